@@ -31,6 +31,9 @@ pub use volumes::{AskVolumeMove, VolumeMove, VolumeMoveState};
 
 /// Path of the decisions about containers: `/flotilla/v1/decisions/{container}`.
 pub const DECISIONS: &str = "/flotilla/v1/decisions";
+/// Path below which the pages of the dashboard lie.
+pub const DASHBOARD: &str = "/flotilla/dashboard/";
+
 /// Path for dry runs.
 pub const PLAN: &str = "/flotilla/v1/plan";
 /// Path for moving containers so that nodes are as full as the strategy wants them. A GET plans, a POST begins.

@@ -13,6 +13,7 @@
 //! | [`reconcile`] | What follows for each object now: commands to commit, jobs for engines |
 //! | [`overlay`] | What a node needs for a network that crosses hosts |
 //! | [`api`] | Our own API, `/flotilla/v1`, as types |
+//! | [`dashboard`] | The dashboard's screens, as functions from values to HTML |
 //! | [`seal`] | Encrypts what must not lie on a disk in the clear |
 //!
 //! | shell | what it does |
@@ -42,6 +43,7 @@ pub mod cli;
 pub mod clock;
 pub mod config;
 pub mod control;
+pub mod dashboard;
 pub mod data;
 pub mod engine;
 pub mod inventory;

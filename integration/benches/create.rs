@@ -20,7 +20,7 @@ fn main() -> ExitCode {
 }
 
 fn measure(table: &mut Table) -> Result<()> {
-    for (engines, containers) in [(10, 100), (1000, 100)] {
+    for (engines, containers) in [(10, 100), (100, 100), (1000, 100)] {
         let spec = Spec {
             create_and_start: ENGINE_TAKES,
             ..Spec::sized(engines, containers)

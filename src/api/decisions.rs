@@ -79,3 +79,23 @@ pub struct Standing {
     /// True if it had the image.
     pub has_image: bool,
 }
+
+impl Standing {
+    /// What speaks against the node, in words.
+    pub fn drawbacks(&self) -> Vec<String> {
+        let plural = if self.soft_unmet == 1 { "" } else { "es" };
+        let all = [
+            (!self.has_image, "lacks the image"),
+            (
+                self.soft_unmet > 0,
+                &format!("breaks {} soft wish{plural}", self.soft_unmet),
+            ),
+            (self.suspect, "did not answer just now"),
+            (self.unsteady, "was lost more than once lately"),
+        ];
+        all.iter()
+            .filter(|one| one.0)
+            .map(|one| one.1.to_owned())
+            .collect()
+    }
+}

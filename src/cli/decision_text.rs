@@ -102,26 +102,13 @@ fn about(standing: &Standing) -> String {
         left_per_mille % 10,
         several(*containers as usize, "container")
     );
-    if !standing.has_image {
-        words.push_str(", lacks the image");
-    }
-    if standing.soft_unmet > 0 {
-        let wishes = several(standing.soft_unmet, "soft wish");
-        words.push_str(&format!(", breaks {wishes}"));
-    }
-    if standing.suspect {
-        words.push_str(", did not answer just now");
-    }
-    if standing.unsteady {
-        words.push_str(", was lost more than once lately");
-    }
+    words.extend(standing.drawbacks().iter().map(|one| format!(", {one}")));
     words
 }
 
 fn several(count: usize, what: &str) -> String {
     let ending = match count {
         1 => "",
-        _ if what.ends_with('h') => "es",
         _ => "s",
     };
     format!("{count} {what}{ending}")

@@ -37,7 +37,7 @@ use crate::model::{
     BlobId, IfLost, NodeId, Owner, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
 };
 use crate::reconcile::{Key, failed_task};
-use crate::scheduler::{CreateOrder, Pin, Unplaceable, constraints};
+use crate::scheduler::{CreateOrder, Obstacle, Pin, Refusal, Unplaceable, constraints};
 use crate::state::{Cluster, Command};
 use crate::view::{Image, View};
 
@@ -51,7 +51,7 @@ const VALID: Duration = Duration::from_secs(1);
 
 /// The latest reasons why tasks wait, by service, spec and the only node that will do.
 pub(super) type Reasons =
-    parking_lot::Mutex<BTreeMap<(ServiceId, u64, Option<NodeId>), (Instant, Option<String>)>>;
+    parking_lot::Mutex<BTreeMap<(ServiceId, u64, Option<NodeId>), (Instant, Option<Obstacle>)>>;
 
 /// A task that needs a node, with its service.
 struct Waiting {
@@ -273,6 +273,11 @@ impl Manager {
     /// Why a task waits for a node, in the words of a refused create. `None` if it does not. Tasks of a service that can run anywhere
     /// wait for the same reason.
     pub fn why_task_waits(&self, task: &Task) -> Option<String> {
+        self.task_obstacle(task).map(|obstacle| obstacle.why)
+    }
+
+    /// The same, with the reason of each node.
+    pub fn task_obstacle(&self, task: &Task) -> Option<Obstacle> {
         let only = match task.slot {
             Slot::OnNode(node) => Some(node),
             Slot::Replica(_) => None,
@@ -292,15 +297,18 @@ impl Manager {
         why
     }
 
-    fn why_it_waits(&self, task: &Task) -> Option<String> {
+    fn why_it_waits(&self, task: &Task) -> Option<Obstacle> {
         let term = self.term();
         let cluster = self.cluster();
         let waiting = Waiting::find(&cluster, task.service, task.id)?;
         let request = RequestId::from_bytes([0; 16]);
-        match self.assignment(&term, &cluster, &waiting, request) {
-            Ok(_) => None,
-            Err(error) => Some(error.to_string()),
-        }
+        let error = self.assignment(&term, &cluster, &waiting, request).err()?;
+        let why = error.to_string();
+        let nodes = match error {
+            Error::Unplaceable(Unplaceable::NoNode(Refusal::NoNodeFits(nodes))) => nodes.into(),
+            _ => Arc::default(),
+        };
+        Some(Obstacle { why, nodes })
     }
 
     /// Records that a task has ended because an engine refused to make or start its container. Returns true if that is committed.

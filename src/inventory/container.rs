@@ -519,6 +519,13 @@ impl Container {
         self.labels.contains(&label_hash(labels::HELPER, None))
     }
 
+    /// The value of one of its labels.
+    pub fn label(&self, key: &str) -> Option<String> {
+        let mut item = Vec::new();
+        self.render(&mut item, ApiVersion::MAX, self.state.as_str(), "");
+        Head::parse(&item).ok()?.label(key).map(str::to_owned)
+    }
+
     /// Returns true if `reference` is a name from a link, with or without the node in front.
     pub fn is_linked_as(&self, reference: &str) -> bool {
         let mut links = self.links.iter();

@@ -13,6 +13,7 @@ mod build;
 mod build_network;
 mod builders;
 mod containers;
+mod dashboard;
 mod delay_end;
 mod drain_body;
 mod eager;
@@ -70,6 +71,7 @@ pub use tls::end_revoked;
 use crate::balance::EntryPoint;
 use crate::certificates::Server;
 use crate::control::Manager;
+use crate::dashboard::Role;
 use crate::engine::{Fleet, Host};
 use crate::inventory::{Container, Found};
 use crate::managers::Managers;
@@ -120,6 +122,7 @@ pub struct Proxy {
     builders: builders::Builders,
     services: services::Listed,
     versions: system::Advertised,
+    dashboard: dashboard::Shared,
     open: Open,
     admitted: tls::Admitted,
 }
@@ -141,6 +144,7 @@ impl Proxy {
             builders: builders::Builders::default(),
             services: services::Listed::default(),
             versions: system::Advertised::default(),
+            dashboard: dashboard::Shared::default(),
             open: Open::default(),
             admitted: tls::Admitted::default(),
         }
@@ -190,6 +194,9 @@ impl Proxy {
             return reply;
         }
         let uri = request.uri();
+        if uri.path().starts_with(crate::api::DASHBOARD) {
+            return dashboard::answer(self, request, peer, Role::All).await;
+        }
         if flotilla::is_ours(uri.path()) {
             let elsewhere = leader::answer_elsewhere(self, &mut request, &peer).await;
             let mut reply = match elsewhere {

@@ -100,25 +100,25 @@ impl World {
             },
         });
         for number in 1..=nodes {
-            world.add_node(number);
+            let endpoint = format!("tcp://10.0.0.{number}:2375");
+            world.adds_node(node(number), &format!("host{number}"), endpoint);
         }
         world
     }
 
-    fn add_node(&mut self, number: u8) {
-        let name = format!("host{number}");
-        let endpoint = format!("tcp://10.0.0.{number}:2375");
+    /// Adds a node that is ready.
+    pub(crate) fn adds_node(&mut self, node: NodeId, name: &str, endpoint: String) {
         self.apply(Command::AddNode {
-            node: node(number),
+            node,
             name: name.parse().expect("a name"),
             endpoint: endpoint.clone(),
             address: None,
             labels: BTreeMap::new(),
         });
-        self.apply(Command::MarkNodeReady { node: node(number) });
+        self.apply(Command::MarkNodeReady { node });
         let endpoint = endpoint.parse().expect("an endpoint");
         let name = name.parse().expect("a name");
-        let info = NodeInfo::new(node(number), name, None, endpoint, CLUSTER, false);
+        let info = NodeInfo::new(node, name, None, endpoint, CLUSTER, false);
         let facts = Facts::remembered(None, Timestamp::UNIX_EPOCH);
         let health = Health {
             liveness: Liveness::Ready,

@@ -1,0 +1,17 @@
+//! The files that all pages share. They are part of the program.
+
+/// Allows a page nothing but these files, and requests to its own site.
+pub const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The name, type and content of each file.
+pub const ALL: [(&str, &str, &str); 4] = [
+    ("style.css", "text/css", include_str!("assets/style.css")),
+    ("live.js", "text/javascript", include_str!("assets/live.js")),
+    (
+        "idiomorph.js",
+        "text/javascript",
+        include_str!("assets/idiomorph.min.js"),
+    ),
+    ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];

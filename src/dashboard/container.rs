@@ -1,0 +1,230 @@
+//! A container, and why it is on its node.
+
+use std::sync::Arc;
+
+use api_compat::labels;
+use askama::Template;
+
+use super::action::Buttons;
+use super::page::counted;
+use super::pool::Headline;
+use super::{Action, Cell, Page, Role, Table, Tone, link};
+use crate::api::{Decision, Standing};
+use crate::inventory::{Container, RunState};
+use crate::model::Resources;
+use crate::view::View;
+
+/// The label with the name of a task's service.
+const SERVICE: &str = "com.docker.swarm.service.name";
+/// The columns of [`row`].
+pub(super) const COLUMNS: &[&str] = &["Container", "State", "Node", "Image"];
+
+/// A container that has ended badly.
+pub(super) struct Failure {
+    pub(super) name: Cell,
+    pub(super) exit_code: Option<i32>,
+    pub(super) why: String,
+    pub(super) last_lines: String,
+}
+
+#[derive(Template)]
+#[template(path = "failure.html")]
+pub(super) struct Failures(pub(super) Option<Failure>);
+
+/// The nodes that fit, best first, and the reasons of the others.
+#[derive(Template)]
+#[template(path = "ranking.html")]
+pub(super) struct Ranking<'a> {
+    pub(super) heading: &'static str,
+    pub(super) sentences: Vec<String>,
+    pub(super) decision: Option<&'a Decision>,
+}
+
+/// The page. Without a decision, there is the reason why not.
+pub fn page(
+    view: &View<'_>,
+    container: &Container,
+    decision: &Result<Decision, String>,
+    last_lines: String,
+    role: Role,
+) -> Page {
+    let id = container.id.to_string();
+    let failure = has_failed(container).then(|| Failure::of(container, last_lines));
+    Page::new(format!("Container {}", container.name()))
+        .live("headline", &headline(view, container))
+        .live("buttons", &buttons(&id, role))
+        .live("failure", &Failures(failure))
+        .live("why", &Ranking::why_here(decision))
+}
+
+/// Returns true if the container has ended with an error.
+pub fn has_failed(container: &Container) -> bool {
+    container.exit_code().is_some_and(|code| code != 0)
+}
+
+/// The address of the container's page. It goes on leading to the container after a move.
+pub(super) fn address(container: &Container) -> String {
+    format!("container?name={:.12}", container.id.to_string())
+}
+
+/// The name, which leads to the page. A task's is shown without its id.
+pub(super) fn name_cell(container: &Container) -> Cell {
+    let name = container.name();
+    let short = name
+        .rsplit_once('.')
+        .filter(|_| container.label(SERVICE).is_some());
+    Cell::text(short.map_or(&*name, |(short, _)| short)).to(address(container))
+}
+
+pub(super) fn tone(view: &View<'_>, container: &Container) -> Tone {
+    match (container.state, container.health()) {
+        _ if !view.is_up(container.host.id) || has_failed(container) => Tone::Bad,
+        (RunState::Running, "unhealthy") | (RunState::Dead, _) => Tone::Bad,
+        (RunState::Running, "starting") | (RunState::Restarting | RunState::Paused, _) => {
+            Tone::Busy
+        }
+        (RunState::Running, _) => Tone::Good,
+        _ => Tone::Plain,
+    }
+}
+
+/// The container in a list.
+pub(super) fn row(view: &View<'_>, container: &Container) -> Vec<Cell> {
+    let node = Cell::named("node", container.host.name.as_str());
+    vec![
+        name_cell(container),
+        state(view, container),
+        node,
+        Cell::text(image(container)),
+    ]
+}
+
+/// A table of containers, by name.
+pub(super) fn table(view: &View<'_>, mut containers: Vec<&Arc<Container>>) -> Table {
+    containers.sort_by_key(|one| (!one.state.is_up(), &one.names));
+    Table::of("Containers", COLUMNS, &containers, |one| row(view, one))
+}
+
+fn image(container: &Container) -> String {
+    container.image().map(|(name, _)| name).unwrap_or_default()
+}
+
+fn state(view: &View<'_>, container: &Container) -> Cell {
+    let status = container.status_at(i64::try_from(view.now.as_nanosecond()).unwrap_or(i64::MAX));
+    let words = match status.strip_prefix("Up ") {
+        _ if !view.is_up(container.host.id) => "Its host is down".to_owned(),
+        Some(time) => format!("Running for {}", time.to_lowercase()),
+        None => status,
+    };
+    Cell::state(words, tone(view, container))
+}
+
+fn headline(view: &View<'_>, container: &Container) -> Headline {
+    let of = |screen: &str, words: &str, name: &str| {
+        Cell::text(format!("{words} {name}")).to(link(screen, name))
+    };
+    let mut lines = vec![
+        of("node", "On node", container.host.name.as_str()),
+        Cell::text(format!("Image {}", image(container))),
+    ];
+    lines.extend(
+        container
+            .label(SERVICE)
+            .map(|name| of("service", "Of service", &name)),
+    );
+    lines.extend(
+        container
+            .label(labels::GROUP)
+            .map(|name| of("project", "Of project", &name)),
+    );
+    lines.extend(
+        container
+            .published
+            .iter()
+            .map(|port| Cell::text(format!("Port {port}"))),
+    );
+    lines.dedup();
+    Headline {
+        sentence: state(view, container),
+        lines,
+    }
+}
+
+fn buttons(id: &str, role: Role) -> Buttons<'_> {
+    let actions = [
+        Action::RestartContainer,
+        Action::StopContainer,
+        Action::RemoveContainer,
+    ];
+    let mut buttons = Buttons::new(id, &actions, role);
+    buttons.links.extend(
+        (role == Role::All).then(|| Cell::text("Inspect").to(link("inspect-container", id))),
+    );
+    buttons
+}
+
+impl Failure {
+    pub(super) fn of(container: &Container, last_lines: String) -> Self {
+        Self {
+            name: name_cell(container),
+            exit_code: container.exit_code(),
+            why: String::new(),
+            last_lines,
+        }
+    }
+}
+
+impl<'a> Ranking<'a> {
+    fn why_here(decision: &'a Result<Decision, String>) -> Self {
+        Self {
+            heading: "Why here?",
+            sentences: decision
+                .as_ref()
+                .map_or_else(|why| vec![why.clone()], sentences),
+            decision: decision.as_ref().ok(),
+        }
+    }
+}
+
+fn sentences(decision: &Decision) -> Vec<String> {
+    let chosen = format!(
+        "{} was chosen by {} among {}, of which {} fit, on {}",
+        decision.node.as_deref().unwrap_or("No node"),
+        decision.strategy,
+        counted(decision.nodes, "node"),
+        decision.fit,
+        decision.at.strftime("%F at %T UTC"),
+    );
+    let wishes = decision.constraints.iter().chain(&decision.affinities);
+    let wishes = wishes.map(|wish| format!("It asks for {wish}"));
+    [chosen]
+        .into_iter()
+        .chain(wishes)
+        .chain(decision.since.clone())
+        .collect()
+}
+
+/// What a node would have free with the container.
+pub(super) fn left(decision: &Decision, standing: &Standing) -> Resources {
+    let [free, claim] =
+        [standing.free, decision.claim].map(|one| Resources::new(one.cpu_nanos, one.memory_bytes));
+    free.saturating_sub(claim)
+}
+
+fn best(decision: &Decision) -> Table {
+    let columns = &["Node", "Left with it", "Containers", "Against it"];
+    Table::of(
+        "Nodes that fit, best first",
+        columns,
+        &decision.best,
+        |one| {
+            let left = Cell::text(left(decision, one));
+            vec![
+                Cell::named("node", &one.node),
+                left,
+                Cell::text(one.containers),
+                Cell::text(one.drawbacks().join(", ")),
+            ]
+        },
+    )
+}

@@ -1,0 +1,31 @@
+//! The dashboard's screens: functions from values to HTML, a file for each. `proxy::dashboard` gathers the values.
+//!
+//! All pages lie side by side and link to each other by relative addresses, so they work below any path. Links and forms need no
+//! script.
+//!
+//! **Invariant**: nothing here awaits, and no page grows with the cluster.
+
+pub mod assets;
+pub mod container;
+pub mod create;
+pub mod lists;
+pub mod node;
+pub mod pool;
+pub mod project;
+pub mod service;
+pub mod waiting;
+
+mod action;
+mod new_workload;
+mod page;
+mod role;
+mod table;
+#[cfg(test)]
+mod tests;
+mod versions;
+
+pub use action::Action;
+pub use new_workload::NewWorkload;
+pub use page::{Page, Part, Tone, link};
+pub use role::Role;
+pub use table::{Cell, Search, Table};

@@ -1,0 +1,226 @@
+//! What the form for a new container or service means: as a request to the API, and as a command.
+//!
+//! **Invariant**: the command and the request make the same thing.
+
+use api_compat::query::Query;
+use serde_json::{Value, json};
+
+use crate::config::{read_cpus, read_size};
+
+/// Most replicas that the form makes. Each is planned while the visitor types.
+const REPLICAS: u32 = 1000;
+
+/// A service or a container that a visitor wants.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewWorkload {
+    /// Its name. Empty if the cluster is to choose one.
+    pub name: String,
+    /// Its image.
+    pub image: String,
+    /// The number of a service's replicas. `None` for a container.
+    pub replicas: Option<u32>,
+    command: Vec<String>,
+    environment: Vec<String>,
+    constraints: Vec<String>,
+    /// The published port and the container's own.
+    ports: Vec<(u16, u16)>,
+    cpu_nanos: u64,
+    memory_bytes: u64,
+}
+
+impl NewWorkload {
+    /// Reads the form. The error says which field is wrong, and what would be right.
+    pub fn read(form: &Query, is_service: bool) -> Result<Self, String> {
+        let field = |name| Some(form.text(name).trim()).filter(|text| !text.is_empty());
+        let ports = form
+            .text("ports")
+            .split([',', ' '])
+            .filter(|text| !text.is_empty());
+        Ok(Self {
+            name: field("name").unwrap_or_default().to_owned(),
+            image: field("image")
+                .ok_or("Name an image, such as nginx")?
+                .to_owned(),
+            replicas: is_service
+                .then(|| field("replicas").map_or(Ok(1), replicas))
+                .transpose()?,
+            command: shlex::split(form.text("command")).ok_or("Command: a quote is not closed")?,
+            environment: lines(form.text("environment")),
+            constraints: lines(form.text("constraints")),
+            ports: ports.map(port).collect::<Result<_, _>>()?,
+            cpu_nanos: field("cpus")
+                .map_or(Ok(0), read_cpus)
+                .map_err(|why| format!("CPUs: {why}"))?,
+            memory_bytes: field("memory")
+                .map_or(Ok(0), read_size)
+                .map_err(|why| format!("Memory: {why}"))? as u64,
+        })
+    }
+
+    /// The body of `POST /containers/create`. With its restart policy, the container moves if its host dies.
+    pub fn container(&self) -> Value {
+        let constraints = self
+            .constraints
+            .iter()
+            .map(|text| format!("constraint:{text}"));
+        let mut body = json!({
+            "Image": self.image,
+            "Env": self.environment.iter().cloned().chain(constraints).collect::<Value>(),
+            "Cmd": (!self.command.is_empty()).then_some(&self.command),
+            "HostConfig": {
+                "RestartPolicy": {"Name": "unless-stopped"},
+                "NanoCpus": self.cpu_nanos,
+                "Memory": self.memory_bytes,
+            },
+        });
+        // The ports of a service are the managers', and take nothing on a node.
+        for (_, own) in self.ports.iter().filter(|_| self.replicas.is_none()) {
+            body["ExposedPorts"][format!("{own}/tcp")] = json!({});
+            body["HostConfig"]["PortBindings"][format!("{own}/tcp")] = self.bindings(*own);
+        }
+        body
+    }
+
+    fn bindings(&self, own: u16) -> Value {
+        let ports = self.ports.iter().filter(|port| port.1 == own);
+        ports
+            .map(|port| json!({"HostPort": port.0.to_string()}))
+            .collect()
+    }
+
+    /// The body of `POST /services/create`.
+    pub fn service(&self) -> Value {
+        let port =
+            |(published, own): &(u16, u16)| json!({"PublishedPort": published, "TargetPort": own});
+        json!({
+            "Name": self.name,
+            "Mode": {"Replicated": {"Replicas": self.replicas}},
+            "EndpointSpec": {"Ports": self.ports.iter().map(port).collect::<Value>()},
+            "TaskTemplate": {
+                "ContainerSpec": {"Image": self.image, "Args": self.command, "Env": self.environment},
+                "Resources": {"Reservations": {"NanoCPUs": self.cpu_nanos, "MemoryBytes": self.memory_bytes}},
+                "Placement": {"Constraints": self.constraints},
+            },
+        })
+    }
+
+    /// The same for a shell.
+    pub fn command_line(&self) -> String {
+        let begin = match self.replicas {
+            Some(replicas) => format!("docker service create --replicas {replicas}"),
+            None => "docker run -d --restart unless-stopped".to_owned(),
+        };
+        let options = self
+            .options()
+            .into_iter()
+            .flat_map(|(flag, value)| [flag.to_owned(), value]);
+        let words = options
+            .chain([self.image.clone()])
+            .chain(self.command.clone());
+        words.fold(begin, |line, word| {
+            format!("{line} {}", shlex::try_quote(&word).unwrap_or_default())
+        })
+    }
+
+    fn options(&self) -> Vec<(&'static str, String)> {
+        let (cpus, memory, constraint, prefix) = match self.replicas {
+            Some(_) => ("--reserve-cpu", "--reserve-memory", "--constraint", ""),
+            None => ("--cpus", "--memory", "-e", "constraint:"),
+        };
+        let mut options =
+            Vec::from_iter((!self.name.is_empty()).then(|| ("--name", self.name.clone())));
+        options.extend(
+            self.ports
+                .iter()
+                .map(|(published, own)| ("-p", format!("{published}:{own}"))),
+        );
+        options.extend(
+            (self.cpu_nanos > 0).then(|| (cpus, (self.cpu_nanos as f64 / 1e9).to_string())),
+        );
+        options.extend((self.memory_bytes > 0).then(|| (memory, size(self.memory_bytes))));
+        options.extend(
+            self.environment
+                .iter()
+                .map(|variable| ("-e", variable.clone())),
+        );
+        options.extend(
+            self.constraints
+                .iter()
+                .map(|text| (constraint, format!("{prefix}{text}"))),
+        );
+        options
+    }
+}
+
+fn size(bytes: u64) -> String {
+    match bytes.is_multiple_of(1 << 20) {
+        true => format!("{}m", bytes >> 20),
+        false => bytes.to_string(),
+    }
+}
+
+fn lines(text: &str) -> Vec<String> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    lines.map(str::to_owned).collect()
+}
+
+fn replicas(text: &str) -> Result<u32, String> {
+    let number = text
+        .parse()
+        .ok()
+        .filter(|number| (1..=REPLICAS).contains(number));
+    number.ok_or_else(|| format!("Replicas: {text} is no number from 1 to {REPLICAS}"))
+}
+
+fn port(text: &str) -> Result<(u16, u16), String> {
+    let (published, own) = text.split_once(':').unwrap_or((text, text));
+    let ports = published.parse().ok().zip(own.parse().ok());
+    ports.ok_or_else(|| {
+        format!("Ports: {text} is not like 8080:80, where 80 is the container's own")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(form: &str, is_service: bool, expected: &str) {
+        let read = NewWorkload::read(&Query::parse_lossy(form), is_service);
+        assert_eq!(
+            read.map_or_else(|why| why, |new| new.command_line()),
+            expected
+        );
+    }
+
+    #[test]
+    fn a_form_is_a_command() {
+        let form =
+            "name=web&image=nginx&ports=8080:80&cpus=0.5&memory=1g&replicas=3&command=sh+-c+'a+b'";
+        check(
+            form,
+            false,
+            "docker run -d --restart unless-stopped --name web -p 8080:80 --cpus 0.5 --memory 1024m nginx sh -c 'a b'",
+        );
+        check(
+            form,
+            true,
+            "docker service create --replicas 3 --name web -p 8080:80 --reserve-cpu 0.5 --reserve-memory 1024m nginx sh -c 'a b'",
+        );
+    }
+
+    #[test]
+    fn a_wrong_field_is_named() {
+        check("name=web", false, "Name an image, such as nginx");
+        check("image=a&command='", false, "Command: a quote is not closed");
+        check(
+            "image=a&replicas=0",
+            true,
+            "Replicas: 0 is no number from 1 to 1000",
+        );
+        check(
+            "image=a&ports=99999",
+            true,
+            "Ports: 99999 is not like 8080:80, where 80 is the container's own",
+        );
+    }
+}

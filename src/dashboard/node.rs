@@ -1,0 +1,107 @@
+//! A node, and what would happen without it.
+
+use super::action::Buttons;
+use super::page::counted;
+use super::pool::{Card, Cards, Headline};
+use super::{Action, Cell, Page, Role, Table, Tone, container, link};
+use crate::api::Loss;
+use crate::model::{Node, Resources};
+use crate::view::View;
+
+/// The page of a node whose containers use so much.
+pub fn page(view: &View<'_>, node: &Node, used: Option<Resources>, role: Role) -> Page {
+    let containers = view.inventory.on_node(&node.id).collect();
+    Page::new(format!("Node {}", node.name))
+        .live("node", &Cards(vec![Card::new(view, node, used, 0)]))
+        .live("buttons", &buttons(node, role))
+        .live("facts", &facts(node))
+        .live("containers", &container::table(view, containers))
+}
+
+/// The page with what the node's death would do, and what its drain would.
+pub fn what_if(node: &Node, lost: &Loss, drained: &Loss, role: Role) -> Page {
+    let drain = Buttons::new(node.name.as_str(), &[Action::Drain], role);
+    Page::new(format!("What if {} dies?", node.name))
+        .live("headline", &headline(lost))
+        .live("lost", &fates("If it dies", lost, "stops"))
+        .live("drained", &fates("If you drain it", drained, "stays"))
+        .still("buttons", &drain)
+}
+
+fn buttons(node: &Node, role: Role) -> Buttons<'_> {
+    let activate = (!node.takes_new_work()).then_some(Action::Activate);
+    let mut buttons = Buttons::new(node.name.as_str(), activate.as_slice(), role);
+    buttons
+        .links
+        .push(Cell::text("Preview a drain").to(link("what-if", node.name.as_str())));
+    buttons
+}
+
+fn facts(node: &Node) -> Table {
+    let mut facts = vec![[
+        "Status".to_owned(),
+        format!(
+            "{}, since {}",
+            node.status,
+            node.since.strftime("%F %T UTC")
+        ),
+    ]];
+    facts.extend(node.engine.iter().map(|engine| {
+        [
+            "Engine".to_owned(),
+            format!("{} on {}", engine.engine_version, engine.platform),
+        ]
+    }));
+    facts.extend(
+        node.labels
+            .iter()
+            .map(|(key, value)| [format!("Label {key}"), value.clone()]),
+    );
+    Table::of("About it", &["Name", "Value"], &facts, |fact| {
+        fact.iter().map(Cell::text).collect()
+    })
+}
+
+fn headline(loss: &Loss) -> Headline {
+    let sentence = match (loss.movable.len(), loss.stranded.len()) {
+        (0, 0) => Cell::state("Nothing would have to move", Tone::Good),
+        (moved, 0) => Cell::state(
+            format!("It can be lost: {} would move", counted(moved, "container")),
+            Tone::Good,
+        ),
+        (moved, stranded) => Cell::state(
+            format!(
+                "{} would stop, {moved} would move",
+                counted(stranded, "container")
+            ),
+            Tone::Bad,
+        ),
+    };
+    Headline {
+        sentence,
+        lines: Vec::new(),
+    }
+}
+
+/// What becomes of each container. `verb` is for those that do not move.
+fn fates(caption: &str, loss: &Loss, verb: &str) -> Table {
+    let stranded = loss.stranded.iter().map(|one| {
+        (
+            &one.container,
+            Cell::state(format!("{verb}: {}", one.why), Tone::Bad),
+        )
+    });
+    let moved = loss.movable.iter().map(|one| {
+        (
+            &one.container,
+            Cell::state(format!("moves to {}", one.node), Tone::Good),
+        )
+    });
+    let all: Vec<_> = stranded.chain(moved).collect();
+    Table::of(
+        caption,
+        &["Container", "What happens"],
+        &all,
+        |(name, fate)| vec![Cell::named("container", name), fate.clone()],
+    )
+}

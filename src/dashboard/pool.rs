@@ -1,0 +1,217 @@
+//! The start page: one sentence about the whole cluster, and a card for each node.
+
+use std::sync::Arc;
+
+use askama::Template;
+
+use super::container::{name_cell, tone};
+use super::page::counted;
+use super::waiting::Trouble;
+use super::{Cell, Page, Search, Tone, link};
+use crate::api::Loss;
+use crate::model::resources::Kind;
+use crate::model::{NO_NODES, Node, NodeId, Resources};
+use crate::view::View;
+
+/// Most nodes on one page.
+const NODES: usize = 12;
+/// Most containers on one page. Its nodes share them.
+const BLOCKS: usize = 144;
+/// Most lines below the sentence on top.
+const LINES: usize = 5;
+
+/// Looks up what the containers of a node use. Is called for visible nodes only.
+pub type Used<'a> = &'a dyn Fn(NodeId) -> Option<Resources>;
+
+#[derive(Template)]
+#[template(path = "headline.html")]
+pub(super) struct Headline {
+    pub(super) sentence: Cell,
+    pub(super) lines: Vec<Cell>,
+}
+
+#[derive(Template)]
+#[template(path = "nodes.html")]
+pub(super) struct Cards(pub(super) Vec<Card>);
+
+pub(super) struct Card {
+    name: String,
+    state: Cell,
+    bars: [Bar; 2],
+    blocks: Vec<Cell>,
+    /// The number of running containers without a block.
+    more: usize,
+}
+
+struct Bar {
+    label: &'static str,
+    words: String,
+    reserved_percent: u128,
+    used_percent: u128,
+}
+
+/// The page. `losses` has what the loss of each node would mean, if that is known.
+pub fn page(
+    view: &View<'_>,
+    search: &Search,
+    troubles: &[Trouble],
+    losses: Option<&[Loss]>,
+    used: Used<'_>,
+) -> Page {
+    let found = found(view, search);
+    let (nodes, pager) = search.page(&found, NODES);
+    let cards = nodes
+        .iter()
+        .map(|node| Card::new(view, node, used(node.id), BLOCKS / nodes.len()));
+    Page::new("Pool")
+        .live("headline", &Headline::of_pool(view, troubles, losses))
+        .still("search", search)
+        .live("nodes", &Cards(cards.collect()))
+        .live("pager", &pager)
+}
+
+/// The nodes that the visitor looks for, those in trouble first.
+fn found<'a>(view: &'a View<'_>, search: &Search) -> Vec<&'a Arc<Node>> {
+    let nodes = view
+        .cluster
+        .nodes()
+        .filter(|node| search.finds(node.name.as_str()));
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.sort_by_key(|node| (node.is_ready(), &node.name));
+    nodes
+}
+
+impl Headline {
+    fn of_pool(view: &View<'_>, troubles: &[Trouble], losses: Option<&[Loss]>) -> Self {
+        if view.cluster.nodes().next().is_none() {
+            return Self {
+                sentence: Cell::state(NO_NODES, Tone::Bad),
+                lines: Vec::new(),
+            };
+        }
+        let mut headline = match troubles {
+            [] => Self::of_calm(losses),
+            _ => Self::of_troubles(troubles),
+        };
+        headline.lines.push(totals(view));
+        headline
+    }
+
+    fn of_troubles(troubles: &[Trouble]) -> Self {
+        let need = if troubles.len() == 1 { "needs" } else { "need" };
+        let sentence = format!("{} {need} you", counted(troubles.len(), "thing"));
+        Self {
+            sentence: Cell::state(sentence, Tone::Bad).to("waiting".to_owned()),
+            lines: troubles
+                .iter()
+                .take(LINES)
+                .map(|one| one.title.clone())
+                .collect(),
+        }
+    }
+
+    fn of_calm(losses: Option<&[Loss]>) -> Self {
+        let risks = losses
+            .unwrap_or_default()
+            .iter()
+            .filter(|loss| !loss.stranded.is_empty());
+        let lines: Vec<_> = risks.take(LINES).map(risk).collect();
+        let sentence = match losses.is_some() && lines.is_empty() {
+            true => "All is well: any one node can be lost",
+            false => "Nothing needs you now",
+        };
+        Self {
+            sentence: Cell::state(sentence, Tone::Good),
+            lines,
+        }
+    }
+}
+
+fn risk(loss: &Loss) -> Cell {
+    let stranded = counted(loss.stranded.len(), "container");
+    Cell::text(format!("Without {}, {stranded} could not run", loss.node))
+        .to(link("what-if", &loss.node))
+}
+
+fn totals(view: &View<'_>) -> Cell {
+    let nodes = || view.cluster.nodes().filter(|node| !node.is_down());
+    let running = nodes()
+        .map(|node| view.inventory.counts(&node.id).running)
+        .sum();
+    Cell::text(format!(
+        "{} running on {}",
+        counted(running, "container"),
+        counted(nodes().count(), "node")
+    ))
+}
+
+impl Card {
+    /// The card of a node, with at most so many containers.
+    pub(super) fn new(
+        view: &View<'_>,
+        node: &Node,
+        used: Option<Resources>,
+        blocks: usize,
+    ) -> Self {
+        let unmanaged = view.inventory.counts(&node.id).unmanaged_claims;
+        let reserved = view
+            .cluster
+            .totals(node.id)
+            .claimed
+            .saturating_add(unmanaged);
+        let bar = |label, kind| Bar::new(label, kind, node.capacity(), reserved, used);
+        let running = view
+            .inventory
+            .on_node(&node.id)
+            .filter(|one| one.state.is_up());
+        let mut running: Vec<_> = running.map(|one| (tone(view, one), one)).collect();
+        running.sort_by_key(|(tone, one)| (*tone, &one.names));
+        let shown = running.iter().take(blocks).map(|(tone, one)| Cell {
+            tone: *tone,
+            ..name_cell(one)
+        });
+        Self {
+            name: node.name.to_string(),
+            state: state(node),
+            bars: [bar("CPU", Kind::Cpu), bar("Memory", Kind::Memory)],
+            blocks: shown.collect(),
+            more: running.len().saturating_sub(blocks),
+        }
+    }
+}
+
+fn state(node: &Node) -> Cell {
+    match node {
+        _ if node.is_down() => Cell::state("down", Tone::Bad),
+        _ if !node.is_ready() => Cell::state("joining", Tone::Busy),
+        _ if !node.takes_new_work() => Cell::state(node.availability, Tone::Busy),
+        _ => Cell::state("ready", Tone::Good),
+    }
+}
+
+impl Bar {
+    fn new(
+        label: &'static str,
+        kind: Kind,
+        all: Resources,
+        reserved: Resources,
+        used: Option<Resources>,
+    ) -> Self {
+        let percent = |part: Resources| {
+            (u128::from(part.of(kind)) * 100)
+                .div_ceil(all.of(kind).max(1).into())
+                .min(100)
+        };
+        let amount = |part: Resources| kind.amount(part.of(kind));
+        let in_use = used
+            .map(|used| format!("{} used, ", amount(used)))
+            .unwrap_or_default();
+        let free = amount(all.saturating_sub(reserved));
+        Self {
+            label,
+            words: format!("{} reserved, {in_use}{free} free", amount(reserved)),
+            reserved_percent: percent(reserved),
+            used_percent: used.map_or(0, percent),
+        }
+    }
+}

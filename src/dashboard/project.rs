@@ -1,0 +1,139 @@
+//! Compose projects and stacks: the containers and services that were deployed together.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::labels;
+
+use super::action::Buttons;
+use super::container::{self, Failure, Failures, has_failed};
+use super::pool::Headline;
+use super::service::{self, Progress};
+use super::waiting::{Trouble, Troubles};
+use super::{Action, Cell, Page, Role, Table, Tone};
+use crate::inventory::Container;
+use crate::model::Service;
+use crate::view::View;
+
+/// The label with the name of a service's stack.
+const STACK: &str = "com.docker.stack.namespace";
+
+/// The members of a compose project, or of a stack.
+#[derive(Debug, Default)]
+pub struct Project {
+    /// The containers that compose has made.
+    pub containers: Vec<Arc<Container>>,
+    /// The services of the stack.
+    pub services: Vec<Arc<Service>>,
+}
+
+impl Project {
+    /// The project of this name, if it has any member.
+    pub fn find(view: &View<'_>, name: &str) -> Option<Self> {
+        let services = view
+            .cluster
+            .services()
+            .filter(|one| one.name.starts_with(name));
+        let services = services.filter(|one| stack_of(one).as_deref() == Some(name));
+        let mut services: Vec<_> = services.cloned().collect();
+        services.sort_by(|one, other| one.name.cmp(&other.name));
+        let containers = view.inventory.labelled(labels::GROUP, Some(name));
+        (containers.len() + services.len() > 0).then_some(Self {
+            containers,
+            services,
+        })
+    }
+
+    /// All projects, by name.
+    pub(super) fn all(view: &View<'_>) -> BTreeMap<String, Self> {
+        let mut all = BTreeMap::<_, Self>::new();
+        for container in view.inventory.labelled(labels::GROUP, None) {
+            let name = container.label(labels::GROUP).unwrap_or_default();
+            all.entry(name).or_default().containers.push(container);
+        }
+        for (name, service) in view
+            .cluster
+            .services()
+            .filter_map(|one| Some((stack_of(one)?, one)))
+        {
+            all.entry(name)
+                .or_default()
+                .services
+                .push(Arc::clone(service));
+        }
+        all
+    }
+
+    /// The container that has failed last.
+    pub fn last_failure(&self) -> Option<&Arc<Container>> {
+        let failed = self.containers.iter().filter(|one| has_failed(one));
+        failed.max_by_key(|one| one.since.finished)
+    }
+
+    /// The page. `last_lines` are those of its last failure.
+    pub fn page(
+        &self,
+        view: &View<'_>,
+        name: &str,
+        troubles: &[Trouble],
+        last_lines: String,
+        role: Role,
+    ) -> Page {
+        let services = Table::of("Services", service::COLUMNS, &self.services, |one| {
+            service::row(view, one)
+        });
+        let failure = self.last_failure().map(|one| Failure::of(one, last_lines));
+        Page::new(format!("Project {name}"))
+            .live(
+                "headline",
+                &Headline {
+                    sentence: self.state(view),
+                    lines: Vec::new(),
+                },
+            )
+            .still(
+                "buttons",
+                &Buttons::new(name, &[Action::RestartProject], role),
+            )
+            .live("troubles", &Troubles(troubles))
+            .live("services", &services)
+            .live(
+                "containers",
+                &container::table(view, self.containers.iter().collect()),
+            )
+            .live("failure", &Failures(failure))
+    }
+
+    /// How many members are as they should be. Containers that have done their work do not count.
+    pub(super) fn state(&self, view: &View<'_>) -> Cell {
+        let containers = self
+            .containers
+            .iter()
+            .filter(|one| one.exit_code() != Some(0));
+        let services = self
+            .services
+            .iter()
+            .map(|one| Progress::of(view, one).tone());
+        let tones: Vec<_> = containers
+            .map(|one| container::tone(view, one))
+            .chain(services)
+            .collect();
+        let (done, wanted) = (
+            tones.iter().filter(|tone| **tone == Tone::Good).count() as u64,
+            tones.len() as u64,
+        );
+        match tones.contains(&Tone::Bad) {
+            true => Cell::state(format!("Degraded {done}/{wanted}"), Tone::Bad),
+            false => Progress {
+                done,
+                wanted,
+                ..Progress::default()
+            }
+            .cell(),
+        }
+    }
+}
+
+fn stack_of(service: &Service) -> Option<String> {
+    service.spec.read().ok()?.labels.remove(STACK)
+}

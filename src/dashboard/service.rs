@@ -1,0 +1,234 @@
+//! A service: how far it is, its tasks, its last failure and its versions.
+
+use std::sync::Arc;
+
+use api_compat::swarm::service_spec::Mode;
+use api_compat::swarm::task_state::TaskState;
+use askama::Template;
+
+use super::action::Buttons;
+use super::container::{Failure, Failures, address};
+use super::pool::Headline;
+use super::versions::Versions;
+use super::waiting::{Trouble, Troubles};
+use super::{Action, Cell, Page, Role, Table, Tone, link};
+use crate::model::{Service, Slot, Task, UpdateState};
+use crate::scheduler::Obstacle;
+use crate::view::View;
+
+/// The columns of [`row`].
+pub(super) const COLUMNS: &[&str] = &["Service", "State", "Image", "Ports"];
+
+/// How many of the things that should run do so.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    pub(super) done: u64,
+    pub(super) wanted: u64,
+    pub(super) is_job: bool,
+    pub(super) update: Option<UpdateState>,
+}
+
+#[derive(Template)]
+#[template(path = "tasks.html")]
+struct Tasks {
+    live: Table,
+    ended: Option<Table>,
+}
+
+/// The page. `last_lines` are those of its [`last_failure`].
+pub fn page(
+    view: &View<'_>,
+    service: &Service,
+    obstacle: Option<&Obstacle>,
+    last_lines: String,
+    role: Role,
+) -> Page {
+    let trouble = Trouble::of_service(view, service, obstacle);
+    let failure = last_failure(view, service).map(|task| failure(view, service, task, last_lines));
+    Page::new(format!("Service {}", service.name))
+        .live("headline", &headline(view, service))
+        .live("buttons", &buttons(service, role))
+        .live("troubles", &Troubles(trouble.as_slice()))
+        .live("tasks", &Tasks::of(view, service))
+        .live("failure", &Failures(failure))
+        .live("versions", &Versions::of(service, role))
+}
+
+/// The newest task that has failed.
+pub fn last_failure<'a>(view: &'a View<'_>, service: &Service) -> Option<&'a Arc<Task>> {
+    let tasks = view.cluster.tasks_of(service.id);
+    let failed = tasks.filter(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
+    failed.max_by_key(|task| task.number)
+}
+
+/// The service in a list.
+pub(super) fn row(view: &View<'_>, service: &Service) -> Vec<Cell> {
+    let state = Progress::of(view, service).cell();
+    vec![
+        Cell::named("service", &service.name),
+        state,
+        Cell::text(image(service)),
+        Cell::text(ports(service)),
+    ]
+}
+
+impl Progress {
+    pub(super) fn of(view: &View<'_>, service: &Service) -> Self {
+        let mode = mode(service);
+        let status = view.service_status(service, None);
+        let (done, wanted) = match mode {
+            Mode::Replicated { replicas } => (status.running, replicas),
+            Mode::Global => (status.running, status.desired),
+            Mode::ReplicatedJob { total, .. } => (status.completed, total),
+            Mode::GlobalJob => (status.completed, status.completed + status.desired),
+        };
+        let update = service.update.as_ref().map(|update| update.state);
+        Self {
+            done,
+            wanted,
+            is_job: mode.is_job(),
+            update,
+        }
+    }
+
+    fn phase(self) -> (&'static str, Tone) {
+        match self.update {
+            Some(UpdateState::Paused | UpdateState::RollbackPaused) => ("Update paused", Tone::Bad),
+            Some(UpdateState::Updating) => ("Updating", Tone::Busy),
+            Some(UpdateState::RollbackStarted) => ("Rolling back", Tone::Busy),
+            _ if self.is_job && self.done < self.wanted => ("Working", Tone::Busy),
+            _ if self.is_job => ("Complete", Tone::Good),
+            _ if self.done != self.wanted => ("Deploying", Tone::Busy),
+            _ if self.wanted == 0 => ("Stopped", Tone::Good),
+            _ => ("Running", Tone::Good),
+        }
+    }
+
+    pub(super) fn tone(self) -> Tone {
+        self.phase().1
+    }
+
+    pub(super) fn cell(self) -> Cell {
+        let (phase, tone) = self.phase();
+        Cell::state(format!("{phase} {}/{}", self.done, self.wanted), tone)
+    }
+}
+
+fn mode(service: &Service) -> Mode {
+    service.spec.read().map_or(Mode::Global, |spec| spec.mode)
+}
+
+/// The image without the digest that the client has pinned it by.
+fn image(service: &Service) -> String {
+    let image = service
+        .spec
+        .read()
+        .map(|spec| spec.task.container.image)
+        .unwrap_or_default();
+    image.split('@').next().unwrap_or_default().to_owned()
+}
+
+fn ports(service: &Service) -> String {
+    let ports = service.spec.ports.iter();
+    let ports = ports.map(|port| format!("{} → {}/{}", port.published, port.target, port.protocol));
+    ports.collect::<Vec<_>>().join(", ")
+}
+
+fn headline(view: &View<'_>, service: &Service) -> Headline {
+    let mut lines = vec![Cell::text(format!(
+        "Image {}, {}",
+        image(service),
+        mode(service).name()
+    ))];
+    if !service.spec.ports.is_empty() {
+        lines.push(Cell::text(format!("Ports {}", ports(service))));
+    }
+    lines.extend(
+        service
+            .update
+            .iter()
+            .map(|update| Cell::text(&update.message)),
+    );
+    Headline {
+        sentence: Progress::of(view, service).cell(),
+        lines,
+    }
+}
+
+fn buttons(service: &Service, role: Role) -> Buttons<'_> {
+    let replicas = match mode(service) {
+        Mode::Replicated { replicas } => Some(replicas),
+        _ => None,
+    };
+    let mut actions = vec![Action::RestartService, Action::RemoveService];
+    actions.extend(replicas.map(|_| Action::Scale));
+    actions.extend(service.previous.as_ref().map(|_| Action::RollBack));
+    let mut buttons = Buttons::new(&service.name, &actions, role);
+    buttons.replicas = replicas.unwrap_or(0);
+    buttons.links.extend(
+        (role == Role::All)
+            .then(|| Cell::text("Inspect").to(link("inspect-service", &service.name))),
+    );
+    buttons
+}
+
+fn failure(view: &View<'_>, service: &Service, task: &Task, last_lines: String) -> Failure {
+    Failure {
+        name: task_name(view, service, task),
+        exit_code: task.exit_code,
+        why: task.error.clone().unwrap_or_default(),
+        last_lines,
+    }
+}
+
+impl Tasks {
+    fn of(view: &View<'_>, service: &Service) -> Self {
+        let tasks = view.cluster.tasks_of(service.id);
+        let (mut ended, mut live): (Vec<_>, Vec<_>) = tasks.partition(|task| task.has_ended());
+        live.sort_by_cached_key(|task| (task.node.map(|node| view.node_name(node)), task.slot));
+        ended.sort_by_key(|task| std::cmp::Reverse(task.number));
+        let columns = &["Node", "Task", "State", "Since", "Reason"];
+        let table = |caption, tasks: &[&Arc<Task>]| {
+            Table::of(caption, columns, tasks, |task| {
+                task_row(view, service, task)
+            })
+        };
+        Self {
+            live: table("Tasks", &live),
+            ended: (!ended.is_empty()).then(|| table("Newest first", &ended)),
+        }
+    }
+}
+
+fn task_row(view: &View<'_>, service: &Service, task: &Task) -> Vec<Cell> {
+    let shown = view.shown_task(task);
+    let tone = match shown.state {
+        _ if shown.error.is_some() => Tone::Bad,
+        TaskState::Running | TaskState::Complete => Tone::Good,
+        _ if task.has_ended() => Tone::Plain,
+        _ => Tone::Busy,
+    };
+    vec![
+        task.node
+            .map(|node| Cell::named("node", &view.node_name(node)))
+            .unwrap_or_default(),
+        task_name(view, service, task),
+        Cell::state(shown.state.name(), tone),
+        Cell::text(task.state_since.strftime("%F %T UTC")),
+        Cell::text(shown.error.unwrap_or_default()),
+    ]
+}
+
+fn task_name(view: &View<'_>, service: &Service, task: &Task) -> Cell {
+    let slot = match task.slot {
+        Slot::Replica(number) => number.to_string(),
+        Slot::OnNode(node) => view.node_name(node),
+    };
+    let link = view
+        .container_of_task(task)
+        .map(|container| address(container));
+    Cell {
+        link,
+        ..Cell::text(format!("{}.{slot}", service.name))
+    }
+}

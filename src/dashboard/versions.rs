@@ -1,0 +1,106 @@
+//! The difference between a service's spec and the one that a rollback brings back.
+//!
+//! **Invariant**: only who may do everything sees the values of environment variables.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use askama::Template;
+use serde_json::Value;
+
+use super::{Cell, Role, Table};
+use crate::model::Service;
+
+/// The path of the environment variables in a spec.
+const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";
+
+/// The values of a spec by their paths.
+type Settings = BTreeMap<String, String>;
+
+#[derive(Template)]
+#[template(source = "{{ self.0|safe }}", ext = "html")]
+pub(super) struct Versions(Table);
+
+impl Versions {
+    pub(super) fn of(service: &Service, role: Role) -> Self {
+        let before = service.previous.as_ref().unwrap_or(&service.spec);
+        let changes = changes(&before.text, &service.spec.text, role);
+        let columns = &["Setting", "Previous version", "This version"];
+        Self(Table::of(
+            "What the last update changed",
+            columns,
+            &changes,
+            |change| change.iter().map(Cell::text).collect(),
+        ))
+    }
+}
+
+/// The path, the old and the new value of each setting that differs.
+fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
+    let (before, now) = (settings(before), settings(now));
+    let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
+    let shown = |path: &String, settings: &Settings| match settings.get(path) {
+        Some(_)
+            if role < Role::All && path.to_lowercase().starts_with(&ENVIRONMENT.to_lowercase()) =>
+        {
+            "(hidden)".to_owned()
+        }
+        value => value.cloned().unwrap_or_default(),
+    };
+    let changed = paths
+        .into_iter()
+        .filter(|path| before.get(*path) != now.get(*path));
+    changed
+        .map(|path| [path.clone(), shown(path, &before), shown(path, &now)])
+        .collect()
+}
+
+fn settings(spec: &str) -> Settings {
+    let mut settings = Settings::new();
+    flatten(
+        "",
+        &serde_json::from_str(spec).unwrap_or_default(),
+        &mut settings,
+    );
+    settings
+}
+
+fn flatten(path: &str, value: &Value, settings: &mut Settings) {
+    match value {
+        Value::Null => {}
+        Value::Object(members) => {
+            for (key, value) in members {
+                flatten(
+                    format!("{path}.{key}").trim_start_matches('.'),
+                    value,
+                    settings,
+                );
+            }
+        }
+        Value::Array(variables) if path == ENVIRONMENT => {
+            let variables = variables.iter().filter_map(Value::as_str);
+            let pairs = variables.map(|text| text.split_once('=').unwrap_or((text, "")));
+            settings
+                .extend(pairs.map(|(name, value)| (format!("{path}.{name}"), value.to_owned())));
+        }
+        Value::String(text) => drop(settings.insert(path.to_owned(), text.clone())),
+        other => drop(settings.insert(path.to_owned(), other.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_not_for_everybody() {
+        let spec = |key: &str| {
+            format!(r#"{{"TaskTemplate":{{"ContainerSpec":{{"Env":["A=1","KEY={key}"]}}}}}}"#)
+        };
+        let check = |role, values: [&str; 2]| {
+            let expected = ["TaskTemplate.ContainerSpec.Env.KEY", values[0], values[1]];
+            assert_eq!(changes(&spec("old"), &spec("new"), role), [expected]);
+        };
+        check(Role::All, ["old", "new"]);
+        check(Role::Operate, ["(hidden)", "(hidden)"]);
+    }
+}

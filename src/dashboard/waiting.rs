@@ -1,0 +1,168 @@
+//! What should run and does not: the reason for each node, and what would help.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+
+use super::page::counted;
+use super::service::{Progress, last_failure};
+use super::{Cell, Page, Search, Table, Tone, link};
+use crate::model::{Node, Service, Task};
+use crate::scheduler::{Incompatible, Obstacle};
+use crate::view::View;
+
+/// Most troubles on one page.
+const TROUBLES: usize = 10;
+
+/// Something that needs a person.
+#[derive(Debug, Clone)]
+pub struct Trouble {
+    pub(super) title: Cell,
+    advice: String,
+    details: Option<Table>,
+}
+
+#[derive(Template)]
+#[template(path = "troubles.html")]
+pub(super) struct Troubles<'a>(pub(super) &'a [Trouble]);
+
+/// The page.
+pub fn page(troubles: &[Trouble], search: &Search) -> Page {
+    let (shown, pager) = search.page(troubles, TROUBLES);
+    Page::new("Waiting")
+        .live("troubles", &Troubles(shown))
+        .live("pager", &pager)
+}
+
+impl Trouble {
+    /// A trouble that one sentence describes.
+    pub fn new(title: &str, advice: &str) -> Self {
+        Self {
+            title: Cell::text(title),
+            advice: advice.to_owned(),
+            details: None,
+        }
+    }
+
+    /// A node that is down, with the reason why each of its containers waits for it.
+    pub fn of_node(node: &Node, held: &BTreeMap<String, String>) -> Self {
+        let held: Vec<_> = held.iter().collect();
+        let row = |(name, why): &(&String, &String)| {
+            vec![Cell::named("container", name), Cell::text(why)]
+        };
+        Self {
+            title: Cell::text(format!("{} is {}", node.name, node.status))
+                .to(link("node", node.name.as_str())),
+            advice: format!(
+                "Bring the host back. If it is gone for good: flotilla node rm --force {}",
+                node.name
+            ),
+            details: Some(Table::of(
+                "Waiting for it",
+                &["Container", "Why it does not move"],
+                &held,
+                row,
+            )),
+        }
+    }
+
+    /// What is wrong with a service, if anything. `obstacle` keeps its tasks from getting nodes.
+    pub fn of_service(
+        view: &View<'_>,
+        service: &Service,
+        obstacle: Option<&Obstacle>,
+    ) -> Option<Self> {
+        let trouble = obstacle.map(|obstacle| Self::without_node(view, service, obstacle));
+        let mut trouble = trouble
+            .or_else(|| Self::paused(service))
+            .or_else(|| Self::held(view, service))
+            .or_else(|| Self::failing(view, service))?;
+        let title = format!("{}: {}", service.name, trouble.title.text);
+        trouble.title = Cell::text(title).to(link("service", &service.name));
+        Some(trouble)
+    }
+
+    fn without_node(view: &View<'_>, service: &Service, obstacle: &Obstacle) -> Self {
+        let waiting = view
+            .cluster
+            .tasks_of(service.id)
+            .filter(|task| task.is_waiting());
+        let title = format!("no node for {}", counted(waiting.count(), "task"));
+        let advice = match obstacle.nodes.is_empty() {
+            true => &obstacle.why,
+            false => "Tasks start by themselves as soon as a node fits.",
+        };
+        let columns = &["Node", "Why not there", "What would make it fit"];
+        let details = Some(Table::of(
+            "Node by node",
+            columns,
+            &obstacle.nodes,
+            unfit_row,
+        ));
+        Self {
+            details,
+            ..Self::new(&title, advice)
+        }
+    }
+
+    fn paused(service: &Service) -> Option<Self> {
+        let update = service
+            .update
+            .as_ref()
+            .filter(|update| update.state.is_paused())?;
+        Some(Self::new(
+            &update.message,
+            "Roll it back, or update it to a version that works.",
+        ))
+    }
+
+    fn held(view: &View<'_>, service: &Service) -> Option<Self> {
+        let is_held = |task: &Task| {
+            let is_away = task
+                .node
+                .and_then(|node| view.cluster.node(node))
+                .is_some_and(|node| node.is_down());
+            is_away && task.is_live() && !view.is_spared(task)
+        };
+        let task = view
+            .cluster
+            .tasks_of(service.id)
+            .find(|task| is_held(task))?;
+        let placement = view
+            .placement_of_task(task)
+            .filter(|one| view.needs_its_node(one))?;
+        let title = format!("a task waits for {}", view.node_name(placement.node));
+        Some(Self::new(
+            &title,
+            &format!(
+                "That node has {}. Bring it back.",
+                view.pinned_by(placement)?
+            ),
+        ))
+    }
+
+    fn failing(view: &View<'_>, service: &Service) -> Option<Self> {
+        let task =
+            last_failure(view, service).filter(|task| task.spec_version == service.spec.version)?;
+        let successors = view
+            .cluster
+            .tasks_of(service.id)
+            .filter(|next| next.slot == task.slot && next.number > task.number);
+        let has_recovered = successors.into_iter().any(|next| next.ran_at.is_some());
+        let is_short = || Progress::of(view, service).tone() != Tone::Good;
+        (!has_recovered && is_short()).then(|| {
+            Self::new(
+                "a task has failed",
+                task.error.as_deref().unwrap_or_default(),
+            )
+        })
+    }
+}
+
+fn unfit_row(unfit: &Incompatible) -> Vec<Cell> {
+    vec![
+        Cell::named("node", unfit.node.as_str()),
+        Cell::text(unfit),
+        Cell::text(unfit.remedy()),
+    ]
+}

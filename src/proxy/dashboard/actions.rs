@@ -1,0 +1,174 @@
+//! Carries out what a form asks for, by the requests that the docker CLI would send.
+//!
+//! **Invariant**: only ids get into the path of a request, so no name can lead to another operation.
+
+use api_compat::error::ApiError;
+use api_compat::image_ref::ImageRef;
+use api_compat::progress;
+use api_compat::query::Query;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::screens::{find_node, find_project, find_service};
+use super::visitor::{Visitor, escaped};
+use crate::api;
+use crate::dashboard::{Action, NewWorkload, link};
+
+/// The address of the page that shows the result.
+type Next = Result<String, ApiError>;
+
+pub(super) async fn perform(visitor: Visitor, action: Action, form: Query) -> Next {
+    let (visitor, name) = (&visitor, form.text("name"));
+    tracing::info!(?action, name, caller = %visitor.peer.caller, "asked on the dashboard");
+    match action {
+        Action::Create => create(visitor, &form).await,
+        Action::Scale => scale(visitor, name, form.text("replicas")).await,
+        Action::RestartService => update_service(visitor, name, "", force_update).await,
+        Action::RollBack => update_service(visitor, name, "&rollback=previous", |_| ()).await,
+        Action::RemoveService => {
+            remove(
+                visitor,
+                "services",
+                find_service(visitor, name)?.id.to_string(),
+            )
+            .await
+        }
+        Action::RestartProject => restart_project(visitor, name).await,
+        Action::RestartContainer => change_container(visitor, name, "restart").await,
+        Action::StopContainer => change_container(visitor, name, "stop").await,
+        Action::RemoveContainer => {
+            remove(visitor, "containers", container_id(visitor, name)?).await
+        }
+        Action::Drain => set_availability(visitor, name, "drain").await,
+        Action::Activate => set_availability(visitor, name, "active").await,
+    }
+}
+
+async fn create(visitor: &Visitor, form: &Query) -> Next {
+    let is_service = visitor.proxy.manager.cluster().swarm().is_some();
+    let new = NewWorkload::read(form, is_service).map_err(ApiError::bad_parameter)?;
+    if !is_service {
+        return run(visitor, &new).await;
+    }
+    let created: Value = visitor.post("/services/create", &new.service()).await?;
+    Ok(link("service", created["ID"].as_str().unwrap_or_default()))
+}
+
+/// Does what `docker run -d` does. A container that cannot start is removed, so that the corrected form can have its name.
+async fn run(visitor: &Visitor, new: &NewWorkload) -> Next {
+    let created = create_container(visitor, new).await?;
+    let id = created["Id"].as_str().unwrap_or_default();
+    let started = change_container(visitor, id, "start").await;
+    if started.is_err() {
+        drop(remove(visitor, "containers", escaped(id)).await);
+    }
+    started
+}
+
+async fn create_container(visitor: &Visitor, new: &NewWorkload) -> Result<Value, ApiError> {
+    let (target, body) = (
+        format!("/containers/create?name={}", escaped(&new.name)),
+        new.container(),
+    );
+    match visitor.post(&target, &body).await {
+        Err(error) if error.status == StatusCode::NOT_FOUND => pull(visitor, &new.image).await?,
+        outcome => return outcome,
+    }
+    visitor.post(&target, &body).await
+}
+
+async fn pull(visitor: &Visitor, image: &str) -> Result<(), ApiError> {
+    // Without a tag, an engine pulls all of them.
+    let image = ImageRef::parse(image)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))?
+        .or_latest();
+    let target = format!("/images/create?fromImage={}", escaped(&image.familiar()));
+    let lines = visitor.call(Method::POST, &target, None).await?;
+    let error = lines.split(|byte| *byte == b'\n').find_map(progress::error);
+    error.map_or(Ok(()), |why| Err(ApiError::bad_parameter(why)))
+}
+
+async fn scale(visitor: &Visitor, name: &str, replicas: &str) -> Next {
+    let no_number = |_| ApiError::bad_parameter(format!("\"{replicas}\" is no number of replicas"));
+    let replicas: u64 = replicas.trim().parse().map_err(no_number)?;
+    update_service(visitor, name, "", |spec| {
+        spec["Mode"] = json!({"Replicated": {"Replicas": replicas}})
+    })
+    .await
+}
+
+fn force_update(spec: &mut Value) {
+    let count = &mut spec["TaskTemplate"]["ForceUpdate"];
+    *count = count.as_u64().unwrap_or(0).wrapping_add(1).into();
+}
+
+async fn update_service(
+    visitor: &Visitor,
+    name: &str,
+    options: &str,
+    change: impl FnOnce(&mut Value),
+) -> Next {
+    let path = format!("/services/{}", find_service(visitor, name)?.id);
+    let mut service: Value = visitor.get(&path).await?;
+    change(&mut service["Spec"]);
+    let target = format!(
+        "{path}/update?version={}{options}",
+        service["Version"]["Index"]
+    );
+    visitor
+        .call(Method::POST, &target, Some(&service["Spec"]))
+        .await?;
+    Ok(link("service", name))
+}
+
+async fn restart_project(visitor: &Visitor, name: &str) -> Next {
+    let project = find_project(visitor, name)?;
+    // What has done its work, such as a migration, does not run again.
+    for service in project
+        .services
+        .iter()
+        .filter(|one| one.spec.read().is_ok_and(|spec| !spec.mode.is_job()))
+    {
+        update_service(visitor, &service.name, "", force_update).await?;
+    }
+    for container in project
+        .containers
+        .iter()
+        .rev()
+        .filter(|one| one.exit_code() != Some(0))
+    {
+        change_container(visitor, &container.id.to_string(), "restart").await?;
+    }
+    Ok(link("project", name))
+}
+
+fn container_id(visitor: &Visitor, name: &str) -> Result<String, ApiError> {
+    Ok(visitor.proxy.container(name)?.1.id.to_string())
+}
+
+async fn change_container(visitor: &Visitor, name: &str, verb: &str) -> Next {
+    let id = container_id(visitor, name)?;
+    visitor
+        .call(Method::POST, &format!("/containers/{id}/{verb}"), None)
+        .await?;
+    Ok(link("container", &id))
+}
+
+async fn remove(visitor: &Visitor, list: &str, id: String) -> Next {
+    visitor
+        .call(Method::DELETE, &format!("/{list}/{id}?force=1"), None)
+        .await?;
+    Ok(list.to_owned())
+}
+
+async fn set_availability(visitor: &Visitor, name: &str, availability: &str) -> Next {
+    let target = format!("{}/{}/update", api::NODES, find_node(visitor, name)?.id);
+    visitor
+        .call(
+            Method::POST,
+            &target,
+            Some(&json!({"Availability": availability})),
+        )
+        .await?;
+    Ok(link("node", name))
+}

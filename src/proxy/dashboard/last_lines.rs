@@ -1,0 +1,60 @@
+//! The last lines that a failed container has written.
+//!
+//! **Invariant**: an engine is asked once for each failure, however long a page is open.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::stream::Decoder;
+use http::Method;
+use parking_lot::Mutex;
+
+use super::visitor::Visitor;
+use crate::inventory::Container;
+use crate::model::ContainerId;
+
+/// Most failures whose lines are kept.
+const KEPT: usize = 128;
+/// Most bytes of one.
+const MAX_BYTES: usize = 8 << 10;
+/// Time limit for the engine.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The lines by container and time of its end, newest first.
+pub(super) type LastLines = Mutex<VecDeque<((ContainerId, Option<i64>), String)>>;
+
+/// The lines of a container, if there is one.
+pub(super) async fn last_lines(visitor: &Visitor, container: Option<&Arc<Container>>) -> String {
+    let Some(end) = container.map(|one| (one.id, one.since.finished)) else {
+        return String::new();
+    };
+    let kept = &visitor.proxy.dashboard.last_lines;
+    if let Some((_, lines)) = kept.lock().iter().find(|(known, _)| *known == end) {
+        return lines.clone();
+    }
+    let lines = read(visitor, end.0).await;
+    let mut kept = kept.lock();
+    kept.push_front((end, lines.clone()));
+    kept.truncate(KEPT);
+    lines
+}
+
+async fn read(visitor: &Visitor, id: ContainerId) -> String {
+    let target = format!("/containers/{id}/logs?stdout=1&stderr=1&tail=10");
+    let log = match tokio::time::timeout(PATIENCE, visitor.call(Method::GET, &target, None)).await {
+        Ok(Ok(log)) => without_frames(&log).unwrap_or_else(|| log.to_vec()),
+        Ok(Err(error)) => format!("(no log: {})", error.message).into(),
+        Err(_) => "(no log: its node did not answer)".into(),
+    };
+    String::from_utf8_lossy(&log[log.len().saturating_sub(MAX_BYTES)..]).into_owned()
+}
+
+/// The text in a log's frames. `None` for the log of a terminal, which has none.
+fn without_frames(mut log: &[u8]) -> Option<Vec<u8>> {
+    let (mut decoder, mut text) = (Decoder::default(), Vec::new());
+    while let Some(chunk) = decoder.next(&mut log).ok()? {
+        text.extend_from_slice(chunk.bytes);
+    }
+    decoder.is_between_frames().then_some(text)
+}

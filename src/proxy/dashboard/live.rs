@@ -1,0 +1,169 @@
+//! Sends an open page the parts that have changed, as server-sent events.
+//!
+//! **Invariant**: visitors of the same page share one rendering, and a page that is dear is rendered less often.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use api_compat::query::Query;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::StatusCode;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use parking_lot::Mutex;
+
+use super::super::Proxy;
+use super::super::reply::Reply;
+use super::screens::{Gathered, gather};
+use super::visitor::Visitor;
+use crate::clock;
+use crate::dashboard::Role;
+
+/// The pause between two looks, and the shortest one between two renderings.
+const PAUSE: Duration = Duration::from_millis(400);
+/// Ages and usage figures change without any event. They are shown after this time.
+const REFRESH: Duration = Duration::from_secs(2);
+/// The pause after a rendering is at least so many times as long as that took, up to [`LONGEST_PAUSE`].
+const REST: u32 = 40;
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// So many looks may find nothing before the browser is told so, since proxies end silent connections.
+const SILENT_LOOKS: usize = 40;
+
+type KeptPage = Kept<Arc<Gathered>>;
+
+/// The pages that are open, by role and address.
+#[derive(Debug, Default)]
+pub(super) struct Pages(Mutex<BTreeMap<(Role, String), Weak<KeptPage>>>);
+
+/// A value that is computed anew once the cluster has changed.
+#[derive(Debug)]
+pub(super) struct Kept<T>(tokio::sync::Mutex<Option<Computed<T>>>);
+
+#[derive(Debug)]
+struct Computed<T> {
+    value: T,
+    /// The numbers of commits and of events that it knows.
+    changes: (u64, u64),
+    rests_until: Instant,
+    stale_at: Instant,
+}
+
+/// One open page.
+struct Follower {
+    visitor: Visitor,
+    query: Query,
+    page: Arc<KeptPage>,
+    sent: Option<Arc<Gathered>>,
+}
+
+/// The address of the changes of a screen.
+pub(super) fn address(screen: &str, mut query: Query) -> String {
+    query.set("page", screen);
+    format!("live?{}", query.encode())
+}
+
+/// The stream of changes. It begins with all parts, and ends when the manager stops.
+pub(super) fn stream(visitor: Visitor, query: Query) -> Reply {
+    let mut stopping = visitor.proxy.fleet.stopping();
+    let page = visitor.proxy.dashboard.pages.open(visitor.role, &query);
+    let events = stream::unfold(
+        Follower {
+            visitor,
+            query,
+            page,
+            sent: None,
+        },
+        Follower::next,
+    );
+    let events = events.take_until(async move { stopping.wait().await });
+    let body = StreamBody::new(events.map(|event| Ok(Frame::data(Bytes::from(event)))));
+    super::content(StatusCode::OK, "text/event-stream", "").map(|_| body.boxed_unsync())
+}
+
+impl Pages {
+    fn open(&self, role: Role, query: &Query) -> Arc<KeptPage> {
+        let mut pages = self.0.lock();
+        pages.retain(|_, page| page.strong_count() > 0);
+        let known = pages.entry((role, query.encode())).or_default();
+        let page = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&page);
+        page
+    }
+}
+
+impl<T> Default for Kept<T> {
+    fn default() -> Self {
+        Self(tokio::sync::Mutex::default())
+    }
+}
+
+impl<T: Clone> Kept<T> {
+    /// The kept value if it still holds, else the result of `compute`.
+    pub(super) async fn get(&self, proxy: &Proxy, compute: impl Future<Output = T>) -> T {
+        let mut kept = self.0.lock().await;
+        let (begun, changes) = (
+            clock::instant(),
+            (proxy.manager.applied(), proxy.fleet.ring.follow().0),
+        );
+        if let Some(kept) = kept.as_ref().filter(|kept| kept.holds(begun, changes)) {
+            return kept.value.clone();
+        }
+        let value = compute.await;
+        let rest = (clock::instant().duration_since(begun) * REST).clamp(PAUSE, LONGEST_PAUSE);
+        let computed = Computed {
+            value,
+            changes,
+            rests_until: begun + rest,
+            stale_at: begun + REFRESH,
+        };
+        kept.insert(computed).value.clone()
+    }
+}
+
+impl<T> Computed<T> {
+    fn holds(&self, now: Instant, changes: (u64, u64)) -> bool {
+        now < self.rests_until || (changes == self.changes && now < self.stale_at)
+    }
+}
+
+impl Follower {
+    /// Waits for the next event.
+    async fn next(mut self) -> Option<(String, Self)> {
+        for _ in 0..SILENT_LOOKS {
+            if let Some(sent) = &self.sent {
+                // A page that does not follow the cluster may cost engines a request.
+                if sent.as_ref().as_ref().is_ok_and(|page| !page.is_live()) {
+                    return None;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+            let now = self.look().await;
+            let before = self.sent.replace(Arc::clone(&now));
+            if before.as_ref() != Some(&now) {
+                return Some((event(before.as_deref(), &now), self));
+            }
+        }
+        Some((":\n\n".to_owned(), self))
+    }
+
+    async fn look(&self) -> Arc<Gathered> {
+        let render = async {
+            Arc::new(Box::pin(gather(&self.visitor, self.query.text("page"), &self.query)).await)
+        };
+        self.page.get(&self.visitor.proxy, render).await
+    }
+}
+
+/// The event that turns one page into the other. A page that is gone stays as it was, below the reason.
+fn event(before: Option<&Gathered>, now: &Gathered) -> String {
+    let before = before.and_then(|before| before.as_ref().ok());
+    let parts = now.iter().flat_map(|page| page.changed_since(before));
+    let parts: BTreeMap<_, _> = parts.map(|part| (part.id, &part.html)).collect();
+    let notice = now.as_ref().err().map_or("", |error| &error.message);
+    format!(
+        "data: {}\n\n",
+        serde_json::json!({"notice": notice, "parts": parts})
+    )
+}

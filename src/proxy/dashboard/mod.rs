@@ -1,0 +1,170 @@
+//! Serves the dashboard: gathers what [`dashboard`](crate::dashboard) shows, and does what its buttons say.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `screens.rs`, `troubles.rs`, `last_lines.rs` | gather what a screen shows |
+//! | `live.rs` | sends an open page its changes |
+//! | `actions.rs` | carries out forms |
+//! | `visitor.rs` | asks our own API in a visitor's name |
+//!
+//! **Invariant**: the dashboard changes the cluster only through the API, as any other client does.
+
+mod actions;
+mod last_lines;
+mod live;
+mod screens;
+mod troubles;
+mod visitor;
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use bytes::Bytes;
+use http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS,
+};
+use http::{HeaderValue, Method, Request, StatusCode};
+
+use super::Proxy;
+use super::exchange::{Peer, read_body};
+use super::reply::{self, Outcome, Reply};
+use crate::api;
+use crate::dashboard::{Action, Page, Role, assets};
+use crate::engine::{Body, full};
+use crate::tasks::to_its_end;
+use visitor::Visitor;
+
+/// Largest form, in bytes.
+const FORM_MAX_BYTES: usize = 64 << 10;
+
+/// What all visitors share, so that fifty cost about as much as one.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    pages: live::Pages,
+    losses: troubles::Losses,
+    last_lines: last_lines::LastLines,
+}
+
+/// Answers a request below [`api::DASHBOARD`], as far as the role allows.
+pub(super) async fn answer(
+    proxy: &Arc<Proxy>,
+    request: Request<Body>,
+    peer: Peer,
+    role: Role,
+) -> Reply {
+    let visitor = Visitor {
+        proxy: Arc::clone(proxy),
+        peer,
+        role,
+    };
+    let outcome = Box::pin(route(&visitor, request)).await;
+    let refused =
+        |error: ApiError| document(&visitor, error.status, &Page::refusal(&error.message), "");
+    guarded(outcome.unwrap_or_else(refused))
+}
+
+async fn route(visitor: &Visitor, request: Request<Body>) -> Outcome {
+    let (head, mut body) = request.into_parts();
+    let name = head
+        .uri
+        .path()
+        .strip_prefix(api::DASHBOARD)
+        .ok_or_else(ApiError::page_not_found)?;
+    match head.method {
+        Method::GET | Method::HEAD => {
+            get(
+                visitor,
+                name,
+                Query::parse(head.uri.query().unwrap_or_default())?,
+            )
+            .await
+        }
+        Method::POST => {
+            let form = read_body(&mut body, FORM_MAX_BYTES).await?;
+            post(
+                visitor,
+                name,
+                Query::parse(&String::from_utf8_lossy(&form))?,
+            )
+            .await
+        }
+        _ => Err(ApiError::page_not_found()),
+    }
+}
+
+async fn get(visitor: &Visitor, name: &str, query: Query) -> Outcome {
+    if let Some((_, kind, text)) = assets::ALL.into_iter().find(|asset| asset.0 == name) {
+        return Ok(content(StatusCode::OK, kind, text));
+    }
+    if name == "live" {
+        return Ok(live::stream(visitor.clone(), query));
+    }
+    let page = screens::gather(visitor, name, &query).await?;
+    Ok(document(
+        visitor,
+        StatusCode::OK,
+        &page,
+        &live::address(name, query),
+    ))
+}
+
+async fn post(visitor: &Visitor, name: &str, form: Query) -> Outcome {
+    let (action, role) = Action::at(name).ok_or_else(ApiError::page_not_found)?;
+    visitor.needs(role)?;
+    if form.contains("preview") {
+        return get(visitor, name, form).await;
+    }
+    // A container that is created is started too, even if the visitor leaves.
+    let done = to_its_end(actions::perform(visitor.clone(), action, form.clone())).await;
+    match done.ok_or_else(|| ApiError::internal("the manager failed: its log says why"))? {
+        Ok(next) => see_other(&next),
+        Err(error) if action == Action::Create => {
+            let page = screens::create(visitor, &form, Some(&error.message)).await?;
+            Ok(document(
+                visitor,
+                error.status,
+                &page,
+                &live::address(name, form),
+            ))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn document(visitor: &Visitor, status: StatusCode, page: &Page, live: &str) -> Reply {
+    let html = page.html(&visitor.proxy.settings.cluster_name, visitor.role, live);
+    content(status, "text/html; charset=utf-8", html)
+}
+
+fn content(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Reply {
+    let mut reply = Reply::new(full(body.into()));
+    *reply.status_mut() = status;
+    reply
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    reply
+}
+
+fn see_other(address: &str) -> Outcome {
+    let address =
+        HeaderValue::from_str(address).map_err(|error| ApiError::internal(error.to_string()))?;
+    let mut reply = reply::status(StatusCode::SEE_OTHER);
+    reply.headers_mut().insert(LOCATION, address);
+    Ok(reply)
+}
+
+/// Tells the browser to run nothing foreign, and to keep and pass on nothing.
+fn guarded(mut reply: Reply) -> Reply {
+    let headers = [
+        (CONTENT_SECURITY_POLICY, assets::CONTENT_SECURITY_POLICY),
+        (REFERRER_POLICY, "no-referrer"),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    reply
+        .headers_mut()
+        .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    reply
+}

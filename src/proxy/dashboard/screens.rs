@@ -1,0 +1,198 @@
+//! Gathers what each screen shows.
+//!
+//! **Invariant**: a screen that follows the cluster is gathered from the managers' memory.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use serde_json::json;
+
+use super::last_lines::last_lines;
+use super::troubles;
+use super::visitor::{Visitor, escaped};
+use crate::api::{self, Plan};
+use crate::dashboard::create::Form;
+use crate::dashboard::project::Project;
+use crate::dashboard::{self, NewWorkload, Page, Role, Search, lists};
+use crate::model::{Node, Service};
+use crate::state::MoveReason;
+use crate::view::View;
+
+/// A page, or the reason why there is none.
+pub(super) type Gathered = Result<Page, ApiError>;
+
+/// Maps the name of each screen to what gathers it.
+pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Gathered {
+    let (name, search, role) = (query.text("name"), &Search::of(query), visitor.role);
+    let list = |list: fn(&View<'_>, &Search) -> Page| {
+        Ok(visitor.proxy.manager.view(|view| list(view, search)))
+    };
+    match screen {
+        "" => Ok(pool(visitor, search).await),
+        "waiting" => Ok(dashboard::waiting::page(
+            &troubles::all(&visitor.proxy).await,
+            search,
+        )),
+        "create" => create(visitor, query, None).await,
+        "node" => node(visitor, name),
+        "what-if" => what_if(visitor, name).await,
+        "service" => service(visitor, name).await,
+        "project" => project(visitor, name).await,
+        "container" => container(visitor, name).await,
+        "services" => list(lists::services),
+        "projects" => list(lists::projects),
+        "containers" => list(lists::containers),
+        "images" => Ok(lists::images(
+            &visitor.get("/images/json").await?,
+            search,
+            role,
+        )),
+        "volumes" => Ok(lists::volumes(
+            &visitor.get("/volumes").await?,
+            search,
+            role,
+        )),
+        "networks" => Ok(lists::networks(
+            &visitor.get("/networks").await?,
+            search,
+            role,
+        )),
+        other => inspect(visitor, other, name).await,
+    }
+}
+
+async fn pool(visitor: &Visitor, search: &Search) -> Page {
+    let proxy = &visitor.proxy;
+    let (troubles, losses) = (troubles::all(proxy).await, troubles::losses(proxy).await);
+    proxy
+        .manager
+        .view(|view| dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|_| None))
+}
+
+pub(super) async fn create(visitor: &Visitor, fields: &Query, refusal: Option<&str>) -> Gathered {
+    visitor.needs(Role::All)?;
+    let is_service = visitor.proxy.manager.cluster().swarm().is_some();
+    let form = Form {
+        fields,
+        is_service,
+        refusal,
+    };
+    Ok(form.page(&plan(visitor, &form).await))
+}
+
+async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan), String> {
+    let new = NewWorkload::read(form.fields, form.is_service)?;
+    let mut create = new.container();
+    if visitor.proxy.manager.image(&new.image).is_none() {
+        // It will be pulled, so it keeps the container from no node.
+        create["Image"] = "".into();
+    }
+    let plan = visitor
+        .post(api::PLAN, &json!({"Create": create, "Count": new.replicas}))
+        .await;
+    Ok((new, plan.map_err(|error| error.message)?))
+}
+
+fn node(visitor: &Visitor, name: &str) -> Gathered {
+    let node = find_node(visitor, name)?;
+    Ok(visitor
+        .proxy
+        .manager
+        .view(|view| dashboard::node::page(view, &node, None, visitor.role)))
+}
+
+async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
+    let node = find_node(visitor, name)?;
+    let lost = troubles::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
+    let drained = troubles::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
+    Ok(dashboard::node::what_if(
+        &node,
+        &lost,
+        &drained,
+        visitor.role,
+    ))
+}
+
+async fn service(visitor: &Visitor, name: &str) -> Gathered {
+    let (manager, service) = (&visitor.proxy.manager, find_service(visitor, name)?);
+    let failed = manager.view(|view| {
+        view.container_of_task(dashboard::service::last_failure(view, &service)?)
+            .cloned()
+    });
+    let lines = last_lines(visitor, failed.as_ref()).await;
+    let obstacle = troubles::obstacle(&visitor.proxy, &service);
+    Ok(manager.view(|view| {
+        dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
+    }))
+}
+
+async fn project(visitor: &Visitor, name: &str) -> Gathered {
+    let (proxy, project) = (&visitor.proxy, find_project(visitor, name)?);
+    let has_member = |node: &Node| project.containers.iter().any(|one| one.host.id == node.id);
+    let mut troubles = troubles::of_nodes(proxy, has_member).await;
+    troubles.extend(
+        project
+            .services
+            .iter()
+            .filter_map(|one| troubles::of_service(proxy, one)),
+    );
+    let lines = last_lines(visitor, project.last_failure()).await;
+    Ok(proxy
+        .manager
+        .view(|view| project.page(view, name, &troubles, lines, visitor.role)))
+}
+
+async fn container(visitor: &Visitor, name: &str) -> Gathered {
+    let (_, container) = visitor.proxy.container(name)?;
+    let decision = visitor
+        .get(&format!("{}/{}", api::DECISIONS, container.id))
+        .await;
+    let decision = decision.map_err(|error| {
+        error
+            .message
+            .replace(&container.id.to_string(), &container.name())
+    });
+    let lines = last_lines(
+        visitor,
+        dashboard::container::has_failed(&container).then_some(&container),
+    )
+    .await;
+    Ok(visitor
+        .proxy
+        .manager
+        .view(|view| dashboard::container::page(view, &container, &decision, lines, visitor.role)))
+}
+
+async fn inspect(visitor: &Visitor, screen: &str, name: &str) -> Gathered {
+    let target = match screen.strip_prefix("inspect-") {
+        Some(kind @ ("container" | "image")) => format!("/{kind}s/{}/json", escaped(name)),
+        Some(kind @ ("service" | "volume" | "network")) => format!("/{kind}s/{}", escaped(name)),
+        _ => return Err(ApiError::page_not_found()),
+    };
+    // Environment variables and the options of volumes hold passwords.
+    visitor.needs(Role::All)?;
+    Ok(lists::inspect(name, &visitor.get(&target).await?))
+}
+
+pub(super) fn find_node(visitor: &Visitor, name: &str) -> Result<Arc<Node>, ApiError> {
+    let cluster = visitor.proxy.manager.cluster();
+    let node = name.parse().ok().and_then(|name| cluster.node_named(&name));
+    node.cloned()
+        .ok_or_else(|| ApiError::not_found(format!("No such node: {name}")))
+}
+
+pub(super) fn find_service(visitor: &Visitor, name: &str) -> Result<Arc<Service>, ApiError> {
+    let cluster = visitor.proxy.manager.cluster();
+    let service = cluster
+        .service_named(name)
+        .or_else(|| cluster.service(name.parse().ok()?));
+    service
+        .cloned()
+        .ok_or_else(|| ApiError::not_found(format!("No such service: {name}")))
+}
+
+pub(super) fn find_project(visitor: &Visitor, name: &str) -> Result<Project, ApiError> {
+    let project = visitor.proxy.manager.view(|view| Project::find(view, name));
+    project.ok_or_else(|| ApiError::not_found(format!("No such project: {name}")))
+}

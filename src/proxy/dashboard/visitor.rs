@@ -1,0 +1,113 @@
+//! Somebody who has a page open, and requests to our own API in their name.
+
+use std::sync::Arc;
+
+use api_compat::error::ApiError;
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Method, Request};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::super::exchange::Peer;
+use super::super::{Handling, Proxy};
+use crate::dashboard::Role;
+use crate::engine::{Body, NotWhole, full, read_whole};
+
+/// Largest answer that is read, in bytes.
+const ANSWER_MAX_BYTES: usize = 64 << 20;
+
+/// A visitor of the dashboard.
+#[derive(Debug, Clone)]
+pub(super) struct Visitor {
+    pub(super) proxy: Arc<Proxy>,
+    pub(super) peer: Peer,
+    pub(super) role: Role,
+}
+
+impl Visitor {
+    /// Refuses a visitor with a lesser role.
+    pub(super) fn needs(&self, role: Role) -> Result<(), ApiError> {
+        let refusal = || {
+            format!(
+                "this needs the role \"{}\", and you have \"{}\": ask for another link",
+                role.name(),
+                self.role.name()
+            )
+        };
+        (self.role >= role)
+            .then_some(())
+            .ok_or_else(|| ApiError::forbidden(refusal()))
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, ApiError> {
+        decoded(&self.call(Method::GET, target, None).await?)
+    }
+
+    pub(super) async fn post<T: DeserializeOwned>(
+        &self,
+        target: &str,
+        body: &Value,
+    ) -> Result<T, ApiError> {
+        decoded(&self.call(Method::POST, target, Some(body)).await?)
+    }
+
+    /// Sends a request and reads the whole answer. A refusal is an error with the API's own words.
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        target: &str,
+        body: Option<&Value>,
+    ) -> Result<Bytes, ApiError> {
+        let (head, body) = self.send(method, target, body).await?.into_parts();
+        let body = whole(body).await?;
+        if head.status.is_client_error() || head.status.is_server_error() {
+            let message = decoded::<Value>(&body)?["message"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned();
+            return Err(ApiError {
+                status: head.status,
+                message,
+            });
+        }
+        Ok(body)
+    }
+
+    /// Sends a request. It takes the way of any client's, to the leader if need be.
+    pub(super) fn send(&self, method: Method, target: &str, body: Option<&Value>) -> Handling<'_> {
+        let request = Request::builder()
+            .method(method)
+            .uri(target)
+            .header(CONTENT_TYPE, "application/json");
+        let request = request.body(full(body.map(Value::to_string).unwrap_or_default()));
+        Box::pin(async move {
+            let request = request.map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+            Ok(self.proxy.answer_client(request, self.peer.clone()).await)
+        })
+    }
+}
+
+/// A name as part of a path or a query.
+pub(super) fn escaped(name: &str) -> String {
+    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
+}
+
+async fn whole(body: Body) -> Result<Bytes, ApiError> {
+    read_whole(body, ANSWER_MAX_BYTES)
+        .await
+        .map_err(|error| match error {
+            NotWhole::TooLong => {
+                ApiError::too_large("that is too much for a page: use the docker CLI")
+            }
+            NotWhole::Broken(error) => {
+                ApiError::unavailable(format!("the answer broke off: {error}"))
+            }
+        })
+}
+
+fn decoded<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(body)
+        .map_err(|error| ApiError::internal(format!("an answer cannot be read: {error}")))
+}
