@@ -7,6 +7,7 @@
 
 mod certificates;
 mod decisions;
+mod links;
 mod managers;
 mod networks;
 mod nodes;
@@ -16,6 +17,7 @@ mod volumes;
 
 pub use certificates::{AskCertificate, Certificate, SignedCertificate};
 pub use decisions::{Decision, Standing};
+pub use links::{AskLink, LINKS, Link};
 pub use managers::{AskToken, JoinToken, Manager, ManagerRole};
 pub use networks::{
     MemberWithoutNames, NETWORKS, NetworkCheck, NetworkNode, NetworkPath, NetworkProblem,

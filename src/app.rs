@@ -9,16 +9,17 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::balance::EntryPoint;
-use crate::certificates::{HostNames, Server, ServerError, TlsFiles, advertised};
-use crate::config::{Config, Listen, Names, set_policy};
+use crate::certificates::{BrowserServer, HostNames, Server, ServerError, TlsFiles, advertised};
+use crate::config::{Config, Dashboard, Listen, Names, set_policy};
 use crate::control::{self, FilesInState, Manager, Member};
 use crate::data::{self, Data, Folder};
 use crate::engine::{Fleet, Transports};
 use crate::managers::{self, JoinError, Managers, ReadyError};
-use crate::model::Endpoint;
-use crate::proxy::{self, Listener, Proxy};
+use crate::model::{Endpoint, Serial};
+use crate::proxy::{self, Listener, Proxy, Team};
+use crate::seal::Seal;
 use crate::tasks::Tasks;
-use crate::{systemd, view};
+use crate::{clock, systemd, view};
 
 /// The reason why a manager could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +66,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
     for listen in &config.listen {
         listeners.push(bind(listen).await?);
     }
+    let for_browsers = bind_dashboard(&config).await?;
     // A name for clients may lead to any manager.
     let own_address = tls_address(&[], &listeners);
     let tls_address = tls_address(&config.tls_names, &listeners);
@@ -102,7 +104,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
     let log = control::Log {
         store: data.store,
         member: data.member,
-        seal: data.seal,
+        seal: Arc::clone(&data.seal),
         managers: Arc::new(Arc::clone(&managers)),
     };
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
@@ -128,6 +130,12 @@ pub async fn run(config: Config) -> Result<(), Error> {
         Listen::Tcp(_) | Listen::Tls(_) => None,
     });
     let tls = tls(&config, &manager).await?;
+    let team = match &for_browsers {
+        Some((dashboard, _)) => {
+            Some(team(dashboard, &config.tls_names, &manager, data.seal).await?)
+        }
+        None => None,
+    };
     let proxy = Arc::new(Proxy::new(
         Arc::clone(&manager),
         fleet,
@@ -139,6 +147,7 @@ pub async fn run(config: Config) -> Result<(), Error> {
             pull_to: config.pull_to,
             tls,
             tls_address,
+            team: team.clone(),
             managers: Some(Arc::clone(&managers)),
             socket: socket.clone(),
             keeps_services: config.services,
@@ -152,6 +161,13 @@ pub async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("service events"),
         proxy::follow_services(Arc::clone(&proxy), tasks.stopping()),
     );
+    if let Some((team, (dashboard, listener))) = team.zip(for_browsers) {
+        tracing::info!(address = %dashboard.address, "serving the dashboard");
+        tasks.spawn(
+            tracing::info_span!("dashboard"),
+            team.serve(listener, Arc::clone(&proxy), tasks.stopping()),
+        );
+    }
     for (listener, address) in listeners.into_iter().zip(&config.listen) {
         tracing::info!(%address, "listening");
         tasks.spawn(
@@ -309,6 +325,49 @@ async fn bind(listen: &Listen) -> Result<Listener, Error> {
             .map(Listener::Tls)
             .map_err(failed),
     }
+}
+
+/// Listens for browsers, if the configuration says so. The settings that come back have the port that it got.
+async fn bind_dashboard(config: &Config) -> Result<Option<(Dashboard, TcpListener)>, Error> {
+    let Some(dashboard) = config.dashboard.clone() else {
+        return Ok(None);
+    };
+    let failed = |source| Error::Listen {
+        address: dashboard.address.to_string(),
+        source,
+    };
+    let listener = TcpListener::bind(dashboard.address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok(Some((
+        Dashboard {
+            address,
+            ..dashboard
+        },
+        listener,
+    )))
+}
+
+/// The way in for a team's browsers.
+async fn team(
+    dashboard: &Dashboard,
+    names: &[String],
+    manager: &Manager,
+    seal: Arc<Seal>,
+) -> Result<Arc<Team>, Error> {
+    let address = dashboard.address;
+    let tls = match &dashboard.tls {
+        Some(dir) => BrowserServer::of_files(dir)?,
+        None => {
+            let authority = manager.authority().await?;
+            let serial = Serial::from_random(clock::random_bytes());
+            BrowserServer::of_cluster(&authority, names, address.ip(), serial, clock::now())?
+        }
+    };
+    let told = advertised(&[address], names, &HostNames::of_this_machine());
+    Ok(Arc::new(match &dashboard.proxy {
+        Some(file) => Team::by_proxy(tls, file)?,
+        None => Team::by_links(tls, seal, told.unwrap_or_else(|| address.to_string())),
+    }))
 }
 
 /// The manager's side of TLS. Opens the cluster's certificate authority in any case, so that it exists from the first

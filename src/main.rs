@@ -14,6 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
+        Command::Dashboard(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Node(node) => node.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Settings(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),

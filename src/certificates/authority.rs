@@ -117,10 +117,32 @@ impl Authority {
         serial: Serial,
         now: Timestamp,
     ) -> Result<CertificateDer<'static>, Error> {
+        self.sign_names(key, names, serial, now, SERVER_VALIDITY)
+    }
+
+    /// Signs the dashboard's certificate, for a little less than the 825 days that Apple's browsers accept.
+    pub fn sign_for_browsers(
+        &self,
+        key: &impl PublicKeyData,
+        names: &BTreeSet<String>,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<CertificateDer<'static>, Error> {
+        self.sign_names(key, names, serial, now, 820 * DAY)
+    }
+
+    fn sign_names(
+        &self,
+        key: &impl PublicKeyData,
+        names: &BTreeSet<String>,
+        serial: Serial,
+        now: Timestamp,
+        validity: Duration,
+    ) -> Result<CertificateDer<'static>, Error> {
         let named = CertificateParams::new(names.iter().cloned().collect::<Vec<_>>())?;
         let mut params = params("Flotilla manager", serial, now);
         params.subject_alt_names = named.subject_alt_names;
-        params.not_after = date_time_ymd(1970, 1, 1) + since_epoch(now) + SERVER_VALIDITY;
+        params.not_after = date_time_ymd(1970, 1, 1) + since_epoch(now) + validity;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         Ok(params.signed_by(key, &self.issuer)?.into())
     }

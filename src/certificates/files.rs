@@ -71,7 +71,7 @@ impl TlsFiles {
     }
 }
 
-fn read(path: &Path) -> Result<String, BadFile> {
+pub(super) fn read(path: &Path) -> Result<String, BadFile> {
     let bytes = std::fs::read(path).map_err(|error| BadFile::new(path, error))?;
     // What is between PEM blocks does not matter.
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -116,6 +116,17 @@ impl<T> FromFiles<T> {
         let value = Arc::new((self.make)(&self.files)?);
         *last = Some((stamp, Arc::clone(&value)));
         Ok(value)
+    }
+
+    /// The value from the files as they are now, or as they were when they could last be used.
+    pub fn current_or_last(&self) -> Result<Arc<T>, BadFile> {
+        self.current().or_else(|error| match self.last() {
+            Some(last) => {
+                tracing::warn!(%error, "changed TLS files cannot be used: the former ones still count");
+                Ok(last)
+            }
+            None => Err(error),
+        })
     }
 
     /// The last value that could be made, even if the files have changed since.

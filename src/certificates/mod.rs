@@ -6,6 +6,7 @@
 //! | `machine.rs` | reads what this machine is called |
 //! | `names.rs` | the names for which a manager needs a certificate, and the address that clients are told |
 //! | `server.rs` | the TLS settings with which a manager meets its clients |
+//! | `browsers.rs` | those with which it meets browsers, or their proxy |
 //! | `signatures.rs` | the part of a verifier that is the same for clients and servers |
 //! | `request.rs` | a client's key and its request for a certificate |
 //! | `subject.rs` | reads serial number and name from a certificate |
@@ -15,6 +16,7 @@
 //! **Invariant**: no private key is ever shown or logged.
 
 mod authority;
+mod browsers;
 mod content;
 mod files;
 mod machine;
@@ -25,6 +27,7 @@ mod signatures;
 mod subject;
 
 pub use authority::{Authority, Error as AuthorityError, NewAuthority};
+pub use browsers::BrowserServer;
 pub use content::TlsContent;
 pub use files::{BadFile, TlsFiles};
 pub(crate) use files::{FromFiles, bad_key, certificates, private_key, roots};

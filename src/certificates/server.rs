@@ -128,13 +128,7 @@ impl Server {
                 let config = settings(Arc::clone(provider), Arc::clone(verifier), resolver)?;
                 Ok(Arc::new(config))
             }
-            Self::Files(files) => files.current().or_else(|error| match files.last() {
-                Some(last) => {
-                    tracing::warn!(%error, "changed TLS files cannot be used: the former ones still count");
-                    Ok(last)
-                }
-                None => Err(error.into()),
-            }),
+            Self::Files(files) => Ok(files.current_or_last()?),
         }
     }
 }
@@ -157,7 +151,7 @@ fn from_files(files: &TlsFiles) -> Result<ServerConfig, BadFile> {
     settings(provider, verifier, resolver).map_err(|error| BadFile::new(&files.certificate, error))
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
@@ -173,7 +167,7 @@ fn verifier(
         .map_err(|error| rustls::Error::General(error.to_string()))
 }
 
-fn settings(
+pub(super) fn settings(
     provider: Arc<CryptoProvider>,
     verifier: Arc<dyn ClientCertVerifier>,
     resolver: Arc<dyn ResolvesServerCert>,

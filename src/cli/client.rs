@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::io::{self, Write};
 use std::pin::pin;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,8 +22,9 @@ use tokio::net::{TcpStream, UnixStream};
 use super::address::{self, Address};
 use super::asking::Error as AskError;
 use crate::clock;
-use crate::engine::{Connection, Dials as _, Transports, io_cause};
+use crate::engine::{Connection, Dial, Dials as _, Transports, io_cause};
 use crate::model::Endpoint;
+use crate::tasks::spawn_stream;
 
 /// Time limit for a connection. A running manager accepts at once.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
@@ -30,6 +32,8 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 const LOGIN_PATIENCE: Duration = Duration::from_secs(20);
 /// Time limit for an answer. Adding an engine includes waiting for that engine.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+/// Time limit for the answer to a browser. Creating a container includes pulling its image.
+const PAGE_PATIENCE: Duration = Duration::from_secs(600);
 /// Size limit of an answer. Thousands of nodes need a few megabytes.
 const ANSWER_MAX_BYTES: usize = 64 << 20;
 
@@ -65,15 +69,20 @@ pub enum Error {
 }
 
 /// A client for the manager at one address. Each request opens its own connection.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Client {
     address: Address,
+    /// Kept, so that all connections share one ssh login.
+    dialler: Arc<OnceLock<Arc<dyn Dial>>>,
 }
 
 impl Client {
     /// Creates a client. Does not connect yet.
     pub(super) fn new(address: Address) -> Self {
-        Self { address }
+        Self {
+            address,
+            dialler: Arc::default(),
+        }
     }
 
     /// Gets the value at a path.
@@ -142,6 +151,29 @@ impl Client {
         }
     }
 
+    /// Passes a browser's request on. The answer's body comes for as long as it is read.
+    pub(super) async fn pass_on(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<Response<Incoming>, Error> {
+        let asking = async {
+            let stream = TokioIo::new(self.connect().await?);
+            let met = hyper::client::conn::http1::handshake(stream).await;
+            let (mut sender, connection) = met.map_err(|error| io_cause(&error))?;
+            // Its errors show in the answer.
+            spawn_stream(tracing::Span::none(), async { drop(connection.await) });
+            sender
+                .send_request(request)
+                .await
+                .map_err(|error| io_cause(&error))
+        };
+        let reply = in_time(PAGE_PATIENCE, asking).await;
+        reply.map_err(|source| Error::Unreachable {
+            address: self.address.clone(),
+            source,
+        })
+    }
+
     /// Sends a request and returns the body of a successful answer.
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, Error> {
         let request = self.request(method, path, body)?;
@@ -202,11 +234,9 @@ impl Client {
                 let stream = in_time(CONNECT_PATIENCE, TcpStream::connect(place)).await;
                 Ok(Box::new(stream?))
             }
-            endpoint @ Endpoint::Tcp { tls: Some(_), .. } => {
-                Transports::default().dialler(endpoint).dial().await
-            }
-            endpoint @ Endpoint::Ssh { .. } => {
-                let dialler = Transports::default().dialler(endpoint);
+            Endpoint::Tcp { tls: Some(_), .. } => self.dialler().dial().await,
+            Endpoint::Ssh { .. } => {
+                let dialler = self.dialler();
                 let begun = clock::instant();
                 loop {
                     match dialler.dial().await {
@@ -219,6 +249,11 @@ impl Client {
                 }
             }
         }
+    }
+
+    fn dialler(&self) -> &Arc<dyn Dial> {
+        self.dialler
+            .get_or_init(|| Transports::default().dialler(&self.address.endpoint))
     }
 
     fn not_a_manager(&self) -> Error {

@@ -10,6 +10,8 @@ mod client;
 mod client_cert;
 mod client_cert_text;
 mod completions;
+mod dashboard;
+mod dashboard_port;
 mod decision_text;
 mod docker_contexts;
 mod drain;
@@ -39,6 +41,7 @@ pub use backup::Backup;
 pub use client::Error as ClientError;
 pub use client_cert::ClientCert;
 pub use completions::Completions;
+pub use dashboard::Dashboard;
 pub use explain::Explain;
 pub use manager::Manager;
 pub use network::Network;
@@ -73,6 +76,8 @@ pub enum Command {
     /// variable (--node-timeout: FLOTILLA_NODE_TIMEOUT; lists are separated by commas) and a key of the file given
     /// with --config (node-timeout = "3s"). A flag overrides a variable, and a variable overrides the file.
     Serve(Box<Serve>),
+    /// Open the dashboard in a browser, or make a link to it for somebody else
+    Dashboard(Dashboard),
     /// List, add, remove and change the nodes of a running manager
     Node(Node),
     /// Move volumes between nodes

@@ -6,6 +6,7 @@
 //!
 //! **Invariant**: a [`Config`] that exists is consistent; nothing here opens a socket.
 
+mod dashboard;
 mod engines;
 mod listen;
 mod load;
@@ -31,6 +32,7 @@ use crate::model::Endpoint;
 use crate::model::NodeName;
 use crate::scheduler::PullTo;
 
+pub use dashboard::Dashboard;
 pub use engines::Engine;
 pub use listen::{Listen, default_socket};
 pub use policy::{set as set_policy, shown as shown_policy};
@@ -52,6 +54,8 @@ pub struct Config {
     pub tls_names: Vec<String>,
     /// The folder with its TLS files; `None` uses certificates of the cluster's own authority.
     pub tls: Option<PathBuf>,
+    /// The listener for the browsers of a team.
+    pub dashboard: Option<Dashboard>,
     /// The address of a manager whose cluster this one joins.
     pub join: Option<String>,
     /// Join even if engines cannot be reached.
@@ -196,6 +200,7 @@ impl Config {
             listen,
             tls_names: listen::tls_names(&sources)?,
             tls: sources.one("tls", |from| &from.tls, absolute_path)?,
+            dashboard: dashboard::given(&sources)?,
             join: sources.one("join", |from| &from.join, manager_address)?,
             force: sources
                 .one("force", |from| &from.force, yes_or_no)?

@@ -44,6 +44,22 @@ pub struct Settings {
     #[serde(deserialize_with = "text_or_bool")]
     pub insecure: Option<String>,
 
+    /// Serve the dashboard to a team by TLS on this address, such as 0.0.0.0:8443
+    ///
+    /// People sign in by a link from `flotilla dashboard --link`. For yourself, `flotilla dashboard` works without this.
+    #[arg(long, value_name = "IP:PORT")]
+    pub dashboard: Option<String>,
+
+    /// Meet browsers with the cert.pem and key.pem in DIR [default: a certificate that the cluster signs]
+    #[arg(long, value_name = "DIR")]
+    pub dashboard_tls: Option<String>,
+
+    /// Serve the dashboard only to the proxy that has the client certificate in FILE
+    ///
+    /// The proxy signs people in, and sets X-Forwarded-User and X-Flotilla-Role (look, operate or all).
+    #[arg(long, value_name = "FILE")]
+    pub dashboard_proxy: Option<String>,
+
     /// Become a manager of the cluster to which the manager at this address belongs
     ///
     /// `flotilla manager token`, run where that manager is, prints the whole command. Once this one has joined, the setting may
@@ -274,6 +290,9 @@ impl Settings {
         Self {
             listen: many("listen"),
             tls_name: many("tls-name"),
+            dashboard: one("dashboard"),
+            dashboard_tls: one("dashboard-tls"),
+            dashboard_proxy: one("dashboard-proxy"),
             tls: one("tls"),
             insecure: one("insecure"),
             join: one("join"),

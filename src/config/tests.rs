@@ -127,7 +127,8 @@ fn every_flag_is_a_variable_and_a_key() {
             "engine" => "tcp://x:1",
             "engine-tls" => "/x",
             "address" => "10.0.0.1",
-            "data" | "tls" | "switch-image" => "/x",
+            "data" | "tls" | "switch-image" | "dashboard-tls" | "dashboard-proxy" => "/x",
+            "dashboard" => "0.0.0.0:8443",
             "tls-name" => "docker.example.com",
             "join" | "advertise" => "m1:2376",
             "token" => {
@@ -159,6 +160,7 @@ fn every_flag_is_a_variable_and_a_key() {
         // Settings for tcp:// engines have an effect only with such an engine.
         let base = match key {
             "engine-tls" => "--engine=tcp://x:1",
+            "dashboard-tls" | "dashboard-proxy" => "--dashboard=0.0.0.0:8443",
             "insecure" => "--listen=tcp://10.0.0.1:1",
             _ => "",
         };

@@ -15,6 +15,7 @@ pub mod project;
 pub mod service;
 pub mod waiting;
 
+pub mod access;
 mod action;
 mod new_workload;
 mod page;

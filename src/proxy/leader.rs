@@ -130,7 +130,7 @@ pub(super) async fn answer_elsewhere(
     peer: &Peer,
 ) -> Option<Outcome> {
     let is_own = request.method() == Method::GET && OWN_PATHS.contains(&request.uri().path());
-    if proxy.manager.is_alone() || peer.is_manager() || is_own {
+    if proxy.manager.is_alone() || peer.is_manager() || is_own || asks_for_link(request) {
         return None;
     }
     let body = read_body(request.body_mut(), proxy.settings.max_body).await;
@@ -181,6 +181,11 @@ pub(super) async fn answer_elsewhere(
             return Some(Err(error));
         }
     }
+}
+
+/// Returns true for a request for a link to the dashboard. It leads to the manager that is asked, which therefore makes it.
+pub(super) fn asks_for_link(request: &Request<Body>) -> bool {
+    request.method() == Method::POST && request.uri().path() == api::LINKS
 }
 
 fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {

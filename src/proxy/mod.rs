@@ -62,6 +62,7 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use tracing::Instrument as _;
 
+pub use dashboard::team::Team;
 pub use listen::{Listener, Open, SocketFile, serve, serve_manager, serve_one};
 pub use node_sockets::serve_nodes;
 pub use own_node::serve_own_node;
@@ -99,6 +100,8 @@ pub struct Settings {
     pub tls: Option<Arc<Server>>,
     /// The `HOST:PORT` that clients are told for TLS.
     pub tls_address: Option<String>,
+    /// Lets a team's browsers in. `None` without such a listener.
+    pub team: Option<Arc<Team>>,
     /// The managers of the cluster. `None` in a simulation.
     pub managers: Option<Arc<Managers>>,
     /// The cluster's own unix socket, if it has one.
@@ -201,6 +204,10 @@ impl Proxy {
             let elsewhere = leader::answer_elsewhere(self, &mut request, &peer).await;
             let mut reply = match elsewhere {
                 Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
+                None if leader::asks_for_link(&request) => {
+                    let link = dashboard::team::link(self, request.into_body(), peer).await;
+                    link.unwrap_or_else(|error| reply::error(&error))
+                }
                 None => {
                     leader::attempt(request.headers(), &mut peer);
                     flotilla::answer(self, request, peer.caller, peer.transport).await

@@ -32,6 +32,8 @@ pub(crate) enum Transport {
     Tcp,
     /// Over TLS with a client certificate, which browsers do not have.
     Tls,
+    /// Through the dashboard's own listener, after signing in.
+    Browser,
     /// From another manager, which passes on what a client asks.
     Manager,
 }

@@ -374,6 +374,7 @@ impl World {
         manager.pool(members).await;
         let settings = proxy::Settings {
             tls: None,
+            team: None,
             tls_address: None,
             managers: None,
             max_body: 16 << 20,

@@ -5,6 +5,7 @@
 //! | `screens.rs`, `troubles.rs`, `last_lines.rs` | gather what a screen shows |
 //! | `live.rs` | sends an open page its changes |
 //! | `actions.rs` | carries out forms |
+//! | `team.rs` | lets the browsers of a team in |
 //! | `visitor.rs` | asks our own API in a visitor's name |
 //!
 //! **Invariant**: the dashboard changes the cluster only through the API, as any other client does.
@@ -13,6 +14,7 @@ mod actions;
 mod last_lines;
 mod live;
 mod screens;
+pub(super) mod team;
 mod troubles;
 mod visitor;
 

@@ -40,10 +40,12 @@ pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {
 fn check(transport: Transport) -> Result<(), ApiError> {
     match transport {
         Transport::Unix | Transport::Tls => Ok(()),
-        Transport::Loopback | Transport::Tcp | Transport::Manager => Err(ApiError::forbidden(
-            "a backup has the key of the cluster, so it is sent only by the manager's unix socket, or by TLS to a client with a \
+        Transport::Loopback | Transport::Tcp | Transport::Browser | Transport::Manager => {
+            Err(ApiError::forbidden(
+                "a backup has the key of the cluster, so it is sent only by the manager's unix socket, or by TLS to a client with a \
              certificate",
-        )),
+            ))
+        }
     }
 }
 

@@ -1,0 +1,147 @@
+//! `flotilla dashboard`: opens the dashboard in a browser, or makes a link for somebody else.
+//!
+//! **Invariant**: the link is in no program's arguments, which all users of a machine can read.
+
+use std::io::{self, Write};
+use std::process::Stdio;
+
+use clap::Args;
+use tempfile::NamedTempFile;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::address::Target;
+use super::asking::{Error, ask};
+use super::client::Client;
+use super::dashboard_port::Port;
+use crate::api::{AskLink, DASHBOARD, LINKS, Link};
+use crate::dashboard::Role;
+
+/// The arguments of `flotilla dashboard`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Dashboard {
+    /// Print a link that signs one browser in at the manager's --dashboard address; it works once, within 15 minutes
+    #[arg(long)]
+    link: bool,
+
+    /// The rights that the link gives: `look`, `operate` (scale, restart, roll back) or `all` [default: all]
+    #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
+    role: Option<Role>,
+
+    /// The same as --role look
+    #[arg(long, requires = "link", conflicts_with = "role")]
+    read_only: bool,
+
+    /// Listen on this port of 127.0.0.1 [default: a random one]
+    #[arg(long, conflicts_with_all = FOR_LINKS)]
+    port: Option<u16>,
+
+    /// Only print the link; otherwise $BROWSER or xdg-open opens it
+    #[arg(long, conflicts_with_all = FOR_LINKS)]
+    no_open: bool,
+
+    #[command(flatten)]
+    target: Target,
+}
+
+const FOR_LINKS: [&str; 3] = ["link", "role", "read_only"];
+
+const EXAMPLES: &str = "\
+Examples:
+  Open it here, until Ctrl-C:
+    flotilla dashboard
+
+  Let a colleague look, if the manager runs with --dashboard:
+    flotilla dashboard --link --read-only";
+
+impl Dashboard {
+    /// Runs the command and prints to `out`.
+    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+        ask(&self.target, async |client| match self.link {
+            true => self.print_link(client, out).await,
+            false => self.serve(client, out).await,
+        })
+    }
+
+    async fn print_link(&self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+        let role = self
+            .read_only
+            .then_some(Role::Look)
+            .or(self.role)
+            .unwrap_or(Role::All);
+        let link: Link = client.post(LINKS, &AskLink { role }).await?;
+        Ok(writeln!(out, "{}", link.url)?)
+    }
+
+    async fn serve(&self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+        client.download(DASHBOARD, &mut io::sink()).await?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
+        let port = Port::bind(client.clone(), self.port.unwrap_or(0)).await?;
+        let link = port.link()?;
+        writeln!(
+            out,
+            "The dashboard is open until Ctrl-C. This link signs one browser in:\n{link}"
+        )?;
+        let file = (!self.no_open).then(|| open(&link));
+        if let Some(Err(error)) = &file {
+            writeln!(
+                out,
+                "No browser could be started ({error}): open the link yourself."
+            )?;
+        }
+        tokio::select! {
+            () = port.serve() => {}
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        Ok(())
+    }
+}
+
+/// Hands a link to the user's browser, in a file that only the user can read.
+fn open(link: &str) -> io::Result<NamedTempFile> {
+    let mut file = tempfile::Builder::new()
+        .prefix("flotilla-")
+        .suffix(".html")
+        .tempfile()?;
+    writeln!(
+        file,
+        r#"<!doctype html><meta http-equiv="refresh" content="0; url={link}"><a href="{link}">Open the dashboard</a>"#
+    )?;
+    let browser = std::env::var_os("BROWSER").filter(|name| !name.is_empty());
+    tokio::process::Command::new(browser.unwrap_or_else(|| "xdg-open".into()))
+        .arg(file.path())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        // Ctrl-C must not end the browser too.
+        .process_group(0)
+        .spawn()?;
+    Ok(file)
+}
+
+fn role(text: &str) -> Result<Role, &'static str> {
+    serde_json::from_value(text.into()).map_err(|_| "give look, operate or all")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    #[test]
+    fn a_role_is_never_ignored() {
+        let parses = |line: &str| {
+            crate::cli::Cli::try_parse_from(format!("flotilla dashboard {line}").split(' ')).is_ok()
+        };
+        assert!(parses("--link --role operate"));
+        for wrong in [
+            "--read-only",
+            "--read-only --no-open",
+            "--role look --port 1",
+            "--link --read-only --role all",
+        ] {
+            assert!(!parses(wrong), "{wrong}");
+        }
+    }
+}

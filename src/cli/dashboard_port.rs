@@ -1,0 +1,107 @@
+//! The loopback port of `flotilla dashboard`, which passes a browser's requests on to the manager.
+//!
+//! **Invariant**: the key of the cookie lives in this process only.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Request, Response};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::client::Client;
+use crate::clock;
+use crate::dashboard::Role;
+use crate::dashboard::access::{Dice, Gate, Notice, Session, SignIn, Visitor};
+use crate::engine::{Body, full};
+use crate::seal::Seal;
+use crate::tasks::spawn_stream;
+
+/// Pause after a failed accept, which mostly means too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A port for the user's browser.
+pub(super) struct Port {
+    listener: TcpListener,
+    client: Client,
+    gate: Mutex<Gate>,
+}
+
+impl Port {
+    /// Listens on a port; 0 takes a free one.
+    pub(super) async fn bind(client: Client, port: u16) -> io::Result<Arc<Self>> {
+        let failed =
+            |error| io::Error::other(format!("cannot listen on 127.0.0.1:{port}: {error}"));
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .await
+            .map_err(failed)?;
+        let seal = Arc::new(Seal::new(&clock::random_bytes()));
+        let gate = Mutex::new(Gate::new(seal, SignIn::Local));
+        Ok(Arc::new(Self {
+            listener,
+            client,
+            gate,
+        }))
+    }
+
+    /// Makes a link that signs one browser in. The manager knows its user as it knows the command line.
+    pub(super) fn link(&self) -> io::Result<String> {
+        let visitor = Visitor {
+            name: String::new(),
+            role: Role::All,
+            certificate: None,
+        };
+        let session = Session {
+            visitor,
+            expires: Timestamp::MAX,
+        };
+        let dice = Dice {
+            token: clock::random_bytes(),
+            path: clock::random_bytes(),
+            nonce: clock::random_bytes(),
+        };
+        let path = self.gate.lock().link(&session, &dice, clock::now());
+        Ok(format!("http://{}{path}", self.listener.local_addr()?))
+    }
+
+    /// Serves browsers for ever.
+    pub(super) async fn serve(self: Arc<Self>) {
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, _)) => spawn_stream(
+                    tracing::Span::none(),
+                    Arc::clone(&self).serve_connection(stream),
+                ),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    }
+
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
+        let service = hyper::service::service_fn(|request| async {
+            let reply = self.answer(request).await;
+            Ok::<_, Infallible>(reply.unwrap_or_else(|notice| notice.reply().map(full)))
+        });
+        // Both fail only if the browser has left.
+        let _ = stream.set_nodelay(true);
+        let _ = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Notice> {
+        let (mut head, body) = request.into_parts();
+        self.gate.lock().admit(&mut head, clock::now())?;
+        let reply = self.client.pass_on(Request::from_parts(head, body)).await;
+        let reply = reply.map_err(|error| Notice::NoManager(error.to_string()))?;
+        Ok(reply.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}

@@ -1,0 +1,44 @@
+//! The settings of the dashboard for a team.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use super::Error;
+use super::settings::Sources;
+use super::values::absolute_path;
+
+/// The listener for browsers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dashboard {
+    /// Its address.
+    pub address: SocketAddr,
+    /// The folder with its certificate; `None` has the cluster's authority sign one.
+    pub tls: Option<PathBuf>,
+    /// The file with the certificate of the proxy that signs people in; `None` if links do.
+    pub proxy: Option<PathBuf>,
+}
+
+pub(super) fn given(sources: &Sources) -> Result<Option<Dashboard>, Error> {
+    let address = sources.one("dashboard", |from| &from.dashboard, address)?;
+    let tls = sources.one("dashboard-tls", |from| &from.dashboard_tls, absolute_path)?;
+    let proxy = sources.one(
+        "dashboard-proxy",
+        |from| &from.dashboard_proxy,
+        absolute_path,
+    )?;
+    if address.is_none() && (tls.is_some() || proxy.is_some()) {
+        return Err(Error::Missing(
+            "--dashboard-tls and --dashboard-proxy need an address: add --dashboard 0.0.0.0:8443",
+        ));
+    }
+    Ok(address.map(|address| Dashboard {
+        address,
+        tls,
+        proxy,
+    }))
+}
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    text.parse()
+        .map_err(|_| format!("{text} must be an IP address and a port, as in 0.0.0.0:8443"))
+}

@@ -1,0 +1,160 @@
+use std::sync::Arc;
+
+use http::request::Parts;
+use jiff::Timestamp;
+
+use super::*;
+use crate::dashboard::Role;
+use crate::seal::Seal;
+
+const USED: Notice = Notice::UsedLink(SignIn::Team);
+const UNKNOWN: Notice = Notice::NotSignedIn(SignIn::Team);
+
+fn minute(number: i64) -> Timestamp {
+    Timestamp::from_second(number * 60).unwrap()
+}
+
+fn gate(key: u8) -> Gate {
+    Gate::new(Arc::new(Seal::new(&[key; 32])), SignIn::Team)
+}
+
+/// Reads `METHOD PATH|name: value|…`.
+fn head(text: &str) -> Parts {
+    let mut lines = text.split('|');
+    let (method, path) = lines.next().unwrap().split_once(' ').unwrap();
+    let mut request = http::Request::builder().method(method).uri(path);
+    for (name, value) in lines.filter_map(|line| line.split_once(": ")) {
+        request = request.header(name, value.as_bytes());
+    }
+    request.body(()).unwrap().into_parts().0
+}
+
+fn ask(gate: &mut Gate, text: &str, at: i64) -> Result<String, Notice> {
+    let mut head = head(text);
+    gate.admit(&mut head, minute(at))?;
+    assert!(!head.headers.contains_key("cookie"));
+    Ok(head.uri.to_string())
+}
+
+fn link(gate: &mut Gate, seed: u8) -> String {
+    let visitor = Visitor {
+        name: "alice".into(),
+        role: Role::Look,
+        certificate: None,
+    };
+    let dice = Dice {
+        token: [seed; 24],
+        path: [seed; 18],
+        nonce: [seed; 12],
+    };
+    gate.link(
+        &Session {
+            visitor,
+            expires: minute(60),
+        },
+        &dice,
+        minute(0),
+    )
+}
+
+/// Returns path and cookie.
+fn sign_in(gate: &mut Gate, seed: u8) -> (String, String) {
+    let link = link(gate, seed);
+    let Err(Notice::SignedIn { path, cookie }) = ask(gate, &format!("POST {link}"), 0) else {
+        panic!("not signed in");
+    };
+    let (cookie, rest) = cookie.split_once("; ").unwrap();
+    assert_eq!(
+        rest,
+        format!("Path={path}; HttpOnly; SameSite=Strict; Secure")
+    );
+    (path, cookie.to_owned())
+}
+
+#[test]
+fn a_link_works_once_and_soon_and_not_for_a_preview() {
+    let gate = &mut gate(1);
+    let link = link(gate, 1);
+    let post = format!("POST {link}");
+    assert_eq!(ask(gate, &format!("GET {link}"), 0), Err(Notice::Button));
+    assert_eq!(
+        ask(gate, &format!("{post}|sec-fetch-site: cross-site"), 0),
+        Err(Notice::Button)
+    );
+    assert_eq!(ask(gate, &format!("{post}x"), 0), Err(USED));
+    assert_eq!(ask(gate, &post, 15), Err(USED));
+    assert!(matches!(ask(gate, &post, 14), Err(Notice::SignedIn { .. })));
+    assert_eq!(ask(gate, &post, 14), Err(USED));
+}
+
+#[test]
+fn a_cookie_is_good_for_its_path_its_time_and_its_cluster() {
+    let (path, cookie) = sign_in(&mut gate(1), 1);
+    let (other, _) = sign_in(&mut gate(1), 2);
+    let check = |key, path: &str, cookie: &str, at| {
+        ask(
+            &mut gate(key),
+            &format!("GET {path}node?name=a|cookie: {cookie}"),
+            at,
+        )
+    };
+    let page = Ok("/flotilla/dashboard/node?name=a".to_owned());
+    assert_eq!(check(1, &path, &cookie, 59), page);
+    assert_eq!(check(1, &path, &format!("flotilla=é; {cookie}"), 0), page);
+    assert_eq!(check(1, &path, &cookie, 60), Err(UNKNOWN));
+    assert_eq!(check(2, &path, &cookie, 0), Err(UNKNOWN));
+    assert_eq!(check(1, &other, &cookie, 0), Err(UNKNOWN));
+    assert_eq!(check(1, "/", &cookie, 0), Err(UNKNOWN));
+    assert_eq!(check(1, &path, "flotilla=", 0), Err(UNKNOWN));
+}
+
+#[test]
+fn a_cookie_opens_only_pages_and_only_for_them() {
+    let gate = &mut gate(1);
+    let (path, cookie) = sign_in(gate, 1);
+    for (request, refusal) in [
+        (
+            "POST @create|sec-fetch-site: same-origin|origin: null",
+            None,
+        ),
+        ("POST @create|origin: https://m:1", None),
+        ("POST @create|origin: https://m:2", Some(Notice::OtherSite)),
+        ("POST @create|origin: null", Some(Notice::OtherSite)),
+        ("GET @|sec-fetch-site: same-site", Some(Notice::OtherSite)),
+        ("GET @../v1/backup", Some(Notice::NoPage)),
+        ("GET @..", Some(Notice::NoPage)),
+        ("GET @%2e%2e%2fv1", Some(Notice::NoPage)),
+        ("DELETE @node", Some(Notice::NoPage)),
+    ] {
+        let text = format!("{}|host: m:1|cookie: {cookie}", request.replace('@', &path));
+        assert_eq!(ask(gate, &text, 0).err(), refusal, "{request}");
+    }
+}
+
+#[test]
+fn a_proxy_names_person_and_role() {
+    let check = |text: &str| behind_proxy(&mut head(text)).map(|visitor| visitor.role);
+    let bob = "x-forwarded-user: bob|x-flotilla-role: operate";
+    let far = "sec-fetch-site: cross-site|sec-fetch-dest";
+    assert_eq!(check(&format!("POST /create|{bob}")), Ok(Role::Operate));
+    assert_eq!(
+        check(&format!("GET /|{bob}|{far}: document")),
+        Ok(Role::Operate)
+    );
+    assert_eq!(
+        check(&format!("GET /|{bob}|{far}: script")),
+        Err(Notice::OtherSite)
+    );
+    assert_eq!(
+        check(&format!("POST /|{bob}|{far}: document")),
+        Err(Notice::OtherSite)
+    );
+    for wrong in [
+        "x-forwarded-user: bob",
+        "x-forwarded-user: |x-flotilla-role: all",
+        "x-forwarded-user: bob|x-flotilla-role: root",
+        &format!("x-flotilla-role: all|{bob}"),
+    ] {
+        assert_eq!(check(&format!("GET /|{wrong}")), Err(Notice::NobodyNamed));
+    }
+}

@@ -1,0 +1,215 @@
+//! The dashboard for a team: a listener of its own, for browsers that have signed in by a link or come through a known proxy.
+//!
+//! **Invariant**: nothing but the dashboard is reached from here, and no stream goes on after its session has ended.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::error::ApiError;
+use futures_util::StreamExt as _;
+use http::Request;
+use http::request::Parts;
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
+
+use crate::api::{AskLink, Link};
+use crate::certificates::BrowserServer;
+use crate::clock;
+use crate::dashboard::access::{
+    Dice, Gate, LINK_VALIDITY, Notice, Session, SignIn, Visitor, behind_proxy,
+};
+use crate::engine::{Body, full, keep_alive};
+use crate::model::{Caller, Realm};
+use crate::proxy::Proxy;
+use crate::proxy::exchange::{Peer, read_body};
+use crate::proxy::listen::ACCEPT_PAUSE;
+use crate::proxy::reply::{self, Outcome, Reply};
+use crate::proxy::web_pages::Transport;
+use crate::seal::Seal;
+use crate::tasks::{Stopping, spawn_stream};
+
+/// The time from making a link to the end of its session.
+const SESSION: SignedDuration = SignedDuration::from_hours(12);
+/// Time limit for a handshake, and for the head of the next request.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Most connections at once, so that strangers cannot use up the manager's open files.
+const CONNECTIONS_MAX: usize = 1024;
+
+/// The way in for a team's browsers.
+#[derive(Debug)]
+pub struct Team {
+    tls: BrowserServer,
+    admission: Admission,
+}
+
+#[derive(Debug)]
+enum Admission {
+    Links { gate: Mutex<Gate>, address: String },
+    Proxy,
+}
+
+impl Team {
+    /// People sign in by links, which lead to this `HOST:PORT`.
+    pub fn by_links(tls: BrowserServer, seal: Arc<Seal>, address: String) -> Self {
+        let gate = Mutex::new(Gate::new(seal, SignIn::Team));
+        Self {
+            tls,
+            admission: Admission::Links { gate, address },
+        }
+    }
+
+    /// People are signed in by the proxy that has the certificate in this file.
+    pub fn by_proxy(
+        tls: BrowserServer,
+        file: &std::path::Path,
+    ) -> Result<Self, crate::certificates::ServerError> {
+        Ok(Self {
+            tls: tls.only_for(file)?,
+            admission: Admission::Proxy,
+        })
+    }
+
+    /// Serves browsers until the manager stops.
+    pub async fn serve(
+        self: Arc<Self>,
+        listener: TcpListener,
+        proxy: Arc<Proxy>,
+        mut stopping: Stopping,
+    ) {
+        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                accepted = listener.accept() => accepted,
+            };
+            let (Ok((stream, address)), Ok(place)) =
+                (accepted, Arc::clone(&room).try_acquire_owned())
+            else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let (team, proxy) = (Arc::clone(&self), Arc::clone(&proxy));
+            spawn_stream(tracing::debug_span!("browser", %address), async move {
+                let _place = place;
+                if let Err(error) = team.serve_connection(stream, &proxy).await {
+                    tracing::debug!(%error, "a browser's connection broke off");
+                }
+            });
+        }
+    }
+
+    async fn serve_connection(&self, stream: TcpStream, proxy: &Arc<Proxy>) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        keep_alive(&stream)?;
+        let acceptor = TlsAcceptor::from(self.tls.config().map_err(io::Error::other)?);
+        let stream = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(stream)).await??;
+        let service = hyper::service::service_fn(|request| async move {
+            let reply = Box::pin(self.answer(proxy, request)).await;
+            Ok::<_, Infallible>(reply.unwrap_or_else(|notice| notice.reply().map(full)))
+        });
+        let serving = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
+            .serve_connection(TokioIo::new(stream), service);
+        serving.await.map_err(io::Error::other)
+    }
+
+    async fn answer(
+        &self,
+        proxy: &Arc<Proxy>,
+        request: Request<Incoming>,
+    ) -> Result<Reply, Notice> {
+        let (mut head, body) = request.into_parts();
+        let session = self.admit(&mut head)?;
+        if !lasts(proxy, &session) {
+            return Err(Notice::NotSignedIn(SignIn::Team));
+        }
+        let request = Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
+        let reply =
+            super::answer(proxy, request, peer(&session.visitor), session.visitor.role).await;
+        Ok(reply.map(|body| while_it_lasts(body, Arc::clone(proxy), session)))
+    }
+
+    fn admit(&self, head: &mut Parts) -> Result<Session, Notice> {
+        match &self.admission {
+            Admission::Links { gate, .. } => gate.lock().admit(head, clock::now()),
+            Admission::Proxy => behind_proxy(head).map(|visitor| session(visitor, clock::now())),
+        }
+    }
+}
+
+/// Answers a client of the API that asks for a link.
+pub(in crate::proxy) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
+    let body = read_body(&mut body, proxy.settings.max_body).await?;
+    let asked: AskLink = serde_json::from_slice(&body)
+        .map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+    let (gate, address) = gate(proxy)?;
+    tracing::info!(by = %peer.caller, role = ?asked.role, "a link to the dashboard was made");
+    let visitor = Visitor {
+        name: format!("{} (by link)", peer.caller),
+        role: asked.role,
+        certificate: peer.certificate,
+    };
+    let dice = Dice {
+        token: clock::random_bytes(),
+        path: clock::random_bytes(),
+        nonce: clock::random_bytes(),
+    };
+    let now = clock::now();
+    let path = gate.lock().link(&session(visitor, now), &dice, now);
+    reply::ok_json(&Link {
+        url: format!("https://{address}{path}"),
+        expires: now + LINK_VALIDITY,
+    })
+}
+
+fn gate(proxy: &Proxy) -> Result<(&Mutex<Gate>, &str), ApiError> {
+    match proxy.settings.team.as_ref().map(|team| &team.admission) {
+        Some(Admission::Links { gate, address }) => Ok((gate, address)),
+        Some(Admission::Proxy) => Err(ApiError::conflict(
+            "a proxy signs people in to this manager's dashboard (--dashboard-proxy): open its address",
+        )),
+        None => Err(ApiError::conflict(
+            "this manager has no address for browsers: start it with --dashboard 0.0.0.0:8443, or leave out --link",
+        )),
+    }
+}
+
+fn session(visitor: Visitor, now: Timestamp) -> Session {
+    Session {
+        visitor,
+        expires: now + SESSION,
+    }
+}
+
+fn peer(visitor: &Visitor) -> Peer {
+    let caller = Caller {
+        identity: visitor.name.clone(),
+        realm: Realm::DEFAULT,
+    };
+    Peer::new(caller, visitor.name.clone(), Transport::Browser)
+}
+
+fn lasts(proxy: &Proxy, session: &Session) -> bool {
+    let is_admitted = |serial| proxy.manager.cluster().admits(serial);
+    clock::now() < session.expires && session.visitor.certificate.is_none_or(is_admitted)
+}
+
+fn while_it_lasts(body: Body, proxy: Arc<Proxy>, session: Session) -> Body {
+    if body.size_hint().exact().is_some() {
+        return body;
+    }
+    let frames = BodyStream::new(body).take_while(move |_| ready(lasts(&proxy, &session)));
+    StreamBody::new(frames).boxed_unsync()
+}
