@@ -2,7 +2,7 @@
 //!
 //! If this machine has a recent engine, that one is used. Otherwise the packages are unpacked, not installed, below
 //! the lab folder. This happens once per machine; other processes wait meanwhile. Only `iproute2`, `iptables`,
-//! `procps`, `libfaketime` and, for clients in other languages, `python3-venv`, `nodejs` and `npm` are installed.
+//! `procps`, `libfaketime`, Chromium and, for clients in other languages, `python3-venv`, `nodejs` and `npm` are installed.
 //!
 //! **Invariant**: a folder with its final name is complete; an incomplete folder has another name.
 
@@ -268,6 +268,11 @@ pub fn testcontainers_node() -> Result<PathBuf, Unavailable> {
     client("testcontainers-node", install_testcontainers_node)
 }
 
+/// A folder in which `node` finds playwright-core and axe-core. `chromium-headless-shell` is on the path then.
+pub fn browser() -> Result<PathBuf, Unavailable> {
+    client("browser", install_browser)
+}
+
 /// The folder of a client library. Installs it if needed.
 fn client(name: &str, install: fn(&Path) -> Result<()>) -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
@@ -310,6 +315,17 @@ fn install_testcontainers_node(root: &Path) -> Result<()> {
     say("installing testcontainers with npm");
     // The last version that Debian's Node can run.
     npm(root, &["testcontainers@10"])
+}
+
+fn install_browser(root: &Path) -> Result<()> {
+    let machine = Engine { root: "/".into() };
+    if machine.program("chromium-headless-shell").is_err() {
+        say("installing chromium with apt-get");
+        install_packages(&["chromium-headless-shell", "fonts-liberation"])?;
+    }
+    say("installing playwright-core and axe-core with npm");
+    // Debian's Node can run this playwright. A newer axe may have new rules.
+    npm(root, &["playwright-core@1.56", "axe-core@4.14"])
 }
 
 fn npm(root: &Path, packages: &[&str]) -> Result<()> {

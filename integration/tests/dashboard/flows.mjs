@@ -1,0 +1,166 @@
+// What people do on the dashboard, with scripts or without. The flows share one cluster, and later ones use what earlier ones leave.
+
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+
+import { Person, dashboard, freePort, lab, run, until } from "./rig.mjs";
+
+const me = await Person.at((await dashboard()).link, process.argv[2] === "scripts");
+await me.page.waitForURL(/\/$/);
+
+const nodeOf = (name) => lab(`docker inspect -f {{.Node.Name}} ${name}`);
+const start = (name, flags, line = "sleep 900") => lab(`docker run -d --stop-timeout 0 --name ${name} ${flags} busybox sh -c '${line}'`);
+const port = await freePort();
+const webAnswers = () => until(async () => assert.equal(await (await fetch(`http://127.0.0.1:${port}`)).text(), "hello\n"));
+
+async function fillInCreate(fields) {
+  await me.follow("Create");
+  await me.unfold("Ports, resources");
+  await me.fill({ Image: "busybox", ...fields });
+  if (!me.scripts) await me.press("Preview");
+}
+
+async function remove() {
+  await me.unfold("Remove");
+  await me.press("Yes, for good");
+}
+
+async function takePicture() {
+  await until(async () => assert.equal(await lab("docker service ls -f name=api --format {{.Replicas}}"), "3/3"));
+  await me.sees("(Memory[^W]* used.*){2}");
+  await me.page.setViewportSize({ width: 1200, height: 400 });
+  await me.page.screenshot({ path: fileURLToPath(new URL("../../../docs/dashboard.png", import.meta.url)), fullPage: true });
+}
+
+await run({
+  async "the pool shows what comes, and why it is where it is"() {
+    await me.sees("0 containers running on 3 nodes");
+    const shop = "--restart always -l com.docker.compose.project=shop";
+    await start("db", `${shop} -m 768m --cpus 0.5 -v data:/data`, "echo 42 >/data/answer; echo db is ready; sleep 900");
+    await start("cache", `${shop} -m 256m`, 'echo "<b>cache</b> is ready"; sleep 900');
+    await me.sees("2 containers running");
+    await me.follow("db");
+    await me.sees(`Why here.*${await nodeOf("db")} was chosen by spread among 3 nodes`);
+  },
+
+  async "a web server is created, after a form that was too greedy"() {
+    const Command = "sh -c 'echo hello >/tmp/index.html; exec httpd -f -h /tmp'";
+    await fillInCreate({ Name: "web", Command, Ports: `${port}:80`, CPUs: 0.5, Memory: "64g" });
+    await me.sees("No node fits");
+    await me.press("Create");
+    assert.match(await me.page.getByRole("alert").innerText(), /memory/);
+    await me.fill({ Memory: "512m" });
+    if (!me.scripts) await me.press("Preview");
+    await me.sees("which then has .* left.*docker run .*unless-stopped");
+    await me.press("Create");
+    await me.sees("Container web.*Running");
+    await webAnswers();
+  },
+
+  async "a failure shows its last words, and is removed"() {
+    await start("broken", "", "echo no such table; exit 3");
+    await me.follow("Containers");
+    await me.fill({ Name: "brok" });
+    await me.press("Search");
+    await me.sees("1 found");
+    await me.follow("broken");
+    await me.sees("exit code 3.*no such table");
+    await remove();
+    assert.equal(await lab("docker ps -aq -f name=broken"), "");
+  },
+
+  async "a project is restarted"() {
+    const started = () => lab("docker inspect -f {{.State.StartedAt}} cache");
+    const before = await started();
+    await me.follow("Projects");
+    await me.follow("shop");
+    await me.press("Restart");
+    await me.sees("Running 2/2");
+    assert.notEqual(await started(), before);
+  },
+
+  async "logs are merged, followed and searched, and files are read"() {
+    await me.open("project?name=shop");
+    await me.follow("Logs");
+    await me.sees("db is ready.*<b>cache</b> is ready");
+    await lab("docker exec db sh -c 'echo slow query >/proc/1/fd/1'");
+    await me.sees("slow query");
+    await me.fill({ Text: "slow" });
+    await me.press(me.scripts ? "Pause" : "Search");
+    await me.sees("^(?!.*is ready).*slow query");
+    await me.open("container?name=db");
+    for (const link of ["Files", "data/", "answer"]) await me.follow(link);
+    await me.sees(/\n42/);
+  },
+
+  async "a drain does what its preview says"() {
+    await start("mailer", "--restart always -m 128m");
+    const node = await nodeOf("mailer");
+    await me.open(`what-if?name=${await nodeOf("db")}`);
+    await me.sees(/db\s+stops: .*volume data/);
+    await me.follow("Pool");
+    await me.follow(`What if ${node} dies?`);
+    const [, next] = await me.sees(/If you drain it.*mailer\s+moves to (\S+)/);
+    await me.press("Drain");
+    await until(async () => assert.equal(await nodeOf("mailer"), next));
+    await me.press("Take work again");
+    await me.sees(`${node}\\s+ready`);
+  },
+
+  async "a service waits, says why node by node, and starts once it fits"() {
+    await lab("docker swarm init");
+    await fillInCreate({ Name: "report", Command: "sleep 900", Constraints: "node.labels.zone==b" });
+    await me.sees("docker service create");
+    await me.press("Create");
+    await me.sees("Deploying 0/1");
+    await me.follow("Pool");
+    await me.sees("1 thing needs you");
+    await me.follow("1 thing needs you");
+    const node = await nodeOf("db");
+    await me.sees(`Node by node.*${node}\\s[^\\n]*zone`);
+    await me.follow(/^report/);
+    await lab(`docker node update --label-add zone=b ${node}`);
+    await me.sees("Running 1/1");
+  },
+
+  async "a service is scaled, updated and rolled back"() {
+    const quick = "--no-resolve-image --stop-grace-period 0s --update-monitor 1ms --rollback-monitor 1ms --update-parallelism 0 --rollback-parallelism 0";
+    await lab(`docker service create -d --name api ${quick} --reserve-memory 256m --reserve-cpu 0.25 -e COLOUR=blue busybox sleep 900`);
+    await me.follow("Services");
+    await me.follow("api");
+    await me.fill({ Replicas: 3 });
+    await me.press("Scale");
+    await me.sees("Running 3/3");
+    await lab("docker service update -d --env-add COLOUR=green api");
+    await me.sees(/COLOUR\s+blue\s+green/);
+    await me.press("Roll back");
+    await me.sees(/Running 3\/3.*COLOUR\s+green\s+blue/);
+  },
+
+  async "every screen that a link leads to opens, and can be read in the dark"() {
+    const screens = new Map([[new URL(me.address("./")).pathname, me.address("./")]]);
+    await me.page.emulateMedia({ colorScheme: "dark" });
+    for (const address of screens.values()) {
+      assert.equal((await me.open(address)).status(), 200, address);
+      await me.audit("dark");
+      const links = await me.page.locator("a:not([download])").evaluateAll((all) => all.map((link) => [link.pathname, link.href]));
+      for (const [screen, link] of links) if (!screens.has(screen)) screens.set(screen, link);
+    }
+    await me.page.emulateMedia({ colorScheme: "light" });
+    assert(screens.size >= 18, [...screens.keys()].join());
+  },
+
+  async "the web server loses its host, and says why it moved"() {
+    const lost = await nodeOf("web");
+    await me.follow("Pool");
+    await me.follow("web");
+    await lab(`power-off ${lost}`);
+    await me.sees(`Running.*On node (?!${lost}).*Why here.\\s+web moved from ${lost} to \\S+ because ${lost} was lost`);
+    await webAnswers();
+    await me.follow("History");
+    await me.sees(`web moved from ${lost} to \\S+\\s+${lost} was lost`);
+    await me.follow("Pool");
+    await me.sees(`${lost}\\s+down`);
+    if (process.env.UPDATE && me.scripts) await takePicture();
+  },
+});

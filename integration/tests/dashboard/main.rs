@@ -1,0 +1,111 @@
+//! The dashboard in headless Chromium, over real engines.
+//!
+//! The flows are JavaScript, beside this file. They ask for what only the lab can do by lines on their standard output.
+//! `UPDATE=1` makes the picture of the README.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, ExitCode, Stdio};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use integration::harness::{self, case};
+use integration::lab::{HostSpec, Lab, Spec};
+use integration::pool::Pool;
+use integration::{flotilla, install};
+use serde_json::json;
+
+fn main() -> ExitCode {
+    let host = || HostSpec::default().memory_mib(2048);
+    // Each lab has a network of its own then. Chromium drops its requests whenever another test adds an interface to its network.
+    harness::side_by_side(
+        2,
+        Spec::hosts(0).and(host()).and(host()).and(host()),
+        vec![
+            case("links_let_in_and_nothing_else_does", links),
+            case("a_proxy_is_known_by_its_certificate", proxy),
+            case("flows_with_scripts", |lab| {
+                run(lab, &[], "flows.mjs", &["scripts"])
+            }),
+            case("flows_without_scripts", |lab| {
+                run(lab, &[], "flows.mjs", &[])
+            }),
+        ],
+    )
+}
+
+fn links(lab: &Lab) -> Result<()> {
+    let api = format!("tcp://{}", free_address(&lab.gateway())?);
+    let settings = ["--dashboard", &free_address("127.0.0.1")?, "--listen", &api];
+    run(lab, &settings, "links.mjs", &[&api])
+}
+
+fn proxy(lab: &Lab) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (files, authority) = (folder.path(), lab.authority());
+    authority.write_server(&files.join("manager"), &["127.0.0.1"])?;
+    authority.write_client(&files.join("proxy"))?;
+    authority.write_client(&files.join("other"))?;
+    let (files, address) = (files.to_string_lossy(), free_address("127.0.0.1")?);
+    let settings = [
+        "--dashboard",
+        &address,
+        "--dashboard-tls",
+        &format!("{files}/manager"),
+        "--dashboard-proxy",
+        &format!("{files}/proxy/cert.pem"),
+    ];
+    run(lab, &settings, "proxy.mjs", &[&address, &files])
+}
+
+fn free_address(ip: &str) -> Result<String> {
+    Ok(TcpListener::bind((ip, 0))?.local_addr()?.to_string())
+}
+
+/// Runs a program against a manager with these settings.
+fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Result<()> {
+    let (modules, temporary) = (install::browser()?, tempfile::tempdir()?);
+    let mut pool = Pool::of(&lab.endpoints(), settings)?;
+    let mut node = Command::new("node")
+        .arg(
+            Path::new(env!("CARGO_MANIFEST_DIR"))
+                .join("tests/dashboard")
+                .join(program),
+        )
+        .args(arguments)
+        .current_dir(modules)
+        .env("TMPDIR", temporary.path())
+        .env("FLOTILLA_BIN", flotilla::binary()?)
+        .env("FLOTILLA_HOST", pool.manager.unix())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let served = serve(&mut node, lab, &mut pool);
+    ensure!(
+        node.wait()?.success(),
+        "{program} has failed, and said why above"
+    );
+    served
+}
+
+/// Does what the program asks for, until it ends. It has a time limit of its own.
+fn serve(node: &mut Child, lab: &Lab, pool: &mut Pool) -> Result<()> {
+    let mut answers = node.stdin.take().context("no input")?;
+    for line in BufReader::new(node.stdout.take().context("no output")?).lines() {
+        let outcome = perform(&line?, lab, pool).map_err(|error| format!("{error:#}"));
+        writeln!(answers, "{}", json!(outcome))?;
+    }
+    Ok(())
+}
+
+fn perform(line: &str, lab: &Lab, pool: &mut Pool) -> Result<String> {
+    match line.split_once(' ').unwrap_or((line, "")) {
+        ("docker", rest) => return pool.ok(rest),
+        ("flotilla", rest) => return pool.flotilla(rest)?.ok(),
+        ("power-off", host) => lab.host_named(host)?.power_off()?,
+        ("kill-manager", _) => pool.manager.kill()?,
+        ("start-manager", _) => pool.manager.start_again()?,
+        _ => bail!("the lab cannot `{line}`"),
+    }
+    Ok(String::new())
+}
