@@ -3,41 +3,14 @@
 //!
 //! **Invariant**: a client has its answer once its wish is committed, and never waits for a task.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api_compat::swarm::container_spec::ContainerSpec;
-use api_compat::swarm::kept;
-use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
-use api_compat::swarm::task_spec::TaskSpec;
-
 use super::log::Proposal;
+use super::service_change::{ServiceOrder, Specs, read};
 use super::{Error, Manager, generated_names};
 use crate::clock;
-use crate::model::{
-    Caller, FileId, JoinedNetwork, Protocol, RequestId, Sealed, Service, ServiceId, ServicePort,
-    VersionedSpec,
-};
-use crate::state::{Cluster, Command, Refusal, ServiceChange, WantedService};
-
-/// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
-const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
-
-/// A change of a service that a client asks for.
-#[derive(Debug, Clone)]
-pub enum ServiceOrder {
-    /// It is to have this spec.
-    Spec {
-        /// The spec as the client sent it.
-        text: String,
-        /// The client's registry credentials. `None` keeps those of before.
-        registry_auth: Option<String>,
-        /// Takes the credentials of the previous spec instead of those of the current one.
-        auth_from_previous: bool,
-    },
-    /// It is to have its previous spec.
-    Rollback,
-}
+use crate::model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
+use crate::state::{Cluster, Command, Refusal};
 
 /// The swarm.
 impl Manager {
@@ -90,13 +63,8 @@ impl Manager {
                 false => read.name.clone(),
                 true => free_service_name(cluster),
             };
-            let wanted = WantedService {
-                spec: completed(&spec, &read, &name)?,
-                ports: self.service_ports(cluster, &read, None)?,
-                registry_auth: registry_auth.clone(),
-                files: files_of(&read.task.container),
-                networks: networks_of(&read.task),
-            };
+            let mut wanted = self.specs(cluster).wanted(&spec, &read, &name, None)?;
+            wanted.registry_auth.clone_from(&registry_auth);
             let command = Command::AddService {
                 service,
                 name,
@@ -118,52 +86,17 @@ impl Manager {
         request: RequestId,
         caller: &Caller,
     ) -> Result<(), Error> {
+        let sealed = order.registry_auth().map(|auth| self.seal_auth(id, auth));
         let decide = |cluster: &Arc<Cluster>| {
             let command = Command::UpdateService {
                 service: id,
                 version,
-                change: self.change_of(cluster, id, &order)?,
+                change: self.specs(cluster).change(id, &order, sealed.clone())?,
             };
             let proposal = Proposal::new(request, caller.clone(), command);
             Ok::<_, Error>((proposal, ()))
         };
         self.term().log.decide(decide).await.map(drop)
-    }
-
-    fn change_of(
-        &self,
-        cluster: &Cluster,
-        id: ServiceId,
-        order: &ServiceOrder,
-    ) -> Result<ServiceChange, Error> {
-        let service = cluster.service(id);
-        let service = service.ok_or(Error::Refused(Refusal::NoSuchService { service: id }))?;
-        let ServiceOrder::Spec {
-            text,
-            registry_auth,
-            auth_from_previous,
-        } = order
-        else {
-            return Ok(ServiceChange::Rollback {
-                why: "manually requested rollback".to_owned(),
-                is_automatic: false,
-            });
-        };
-        let read = read(text)?;
-        let known = match auth_from_previous {
-            true => service.previous.as_ref(),
-            false => Some(&service.spec),
-        };
-        let known = known.and_then(|spec| spec.registry_auth.clone());
-        let given = registry_auth.as_ref().map(|auth| self.seal_auth(id, auth));
-        let wanted = WantedService {
-            spec: completed(text, &read, &service.name)?,
-            ports: self.service_ports(cluster, &read, Some(&service.spec))?,
-            registry_auth: given.or(known),
-            files: files_of(&read.task.container),
-            networks: networks_of(&read.task),
-        };
-        Ok(changed(service, &read, wanted))
     }
 
     /// Removes a service. Its containers are stopped and removed after the answer.
@@ -174,68 +107,14 @@ impl Manager {
         self.ask(Command::RemoveService { service }, caller).await
     }
 
-    /// The ports of a service, with numbers for those that leave it to the cluster. A number of before stays.
-    fn service_ports(
-        &self,
-        cluster: &Cluster,
-        spec: &ServiceSpec,
-        before: Option<&VersionedSpec>,
-    ) -> Result<Vec<ServicePort>, Error> {
-        let mut ports: Vec<ServicePort> = Vec::new();
-        for port in &spec.ports {
-            let mut chosen = ServicePort {
-                protocol: Protocol::read(&port.protocol).unwrap_or(Protocol::Tcp),
-                target: port.target,
-                published: port.published,
-                is_ingress: port.mode == PublishMode::Ingress,
-            };
-            if chosen.is_ingress && chosen.published == 0 {
-                let is_its = |known: &&ServicePort| {
-                    ServicePort {
-                        published: 0,
-                        ..**known
-                    } == chosen
-                        && !ports.contains(known)
-                };
-                let known = before.and_then(|before| before.ports.iter().find(is_its));
-                chosen.published = match known {
-                    Some(known) => known.published,
-                    None => self.free_ingress(cluster, chosen.protocol, &ports)?,
-                };
-            }
-            ports.push(chosen);
+    fn specs<'a>(&self, cluster: &'a Cluster) -> Specs<'a, impl Fn(Protocol, u16) -> bool> {
+        let avoided = self.avoided.get();
+        Specs {
+            cluster,
+            is_port_avoided: move |protocol, number| {
+                avoided.is_some_and(|avoided| avoided.0(protocol, number))
+            },
         }
-        Ok(ports)
-    }
-
-    fn free_ingress(
-        &self,
-        cluster: &Cluster,
-        protocol: Protocol,
-        others: &[ServicePort],
-    ) -> Result<u16, Error> {
-        let is_free = |number: &u16| {
-            let is_it =
-                |other: &ServicePort| other.protocol == protocol && other.published == *number;
-            let avoided = self.avoided.get();
-            let has_publisher = || {
-                cluster
-                    .ports()
-                    .published_on(protocol, *number)
-                    .next()
-                    .is_some()
-            };
-            cluster.service_at(protocol, *number).is_none()
-                && !has_publisher()
-                && !others.iter().any(is_it)
-                && !avoided.is_some_and(|avoided| avoided.0(protocol, *number))
-        };
-        PORTS.into_iter().find(is_free).ok_or_else(|| {
-            let (first, last) = (PORTS.start(), PORTS.end());
-            Error::Conflict(format!(
-                "all {protocol} ports from {first} to {last} are taken by services: give the port a number"
-            ))
-        })
     }
 
     fn seal_auth(&self, service: ServiceId, auth: &str) -> Sealed {
@@ -257,49 +136,4 @@ fn free_service_name(cluster: &Cluster) -> String {
     let mut names = (0..).map(|attempt| generated_names::name(clock::random_bytes(), attempt));
     let free = names.find(|name| cluster.service_named(name).is_none());
     free.expect("there are always more names")
-}
-
-/// What a new spec means for the tasks of a service.
-fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
-    if new.mode.is_job() {
-        ServiceChange::JobRun(wanted)
-    } else if replaces_tasks(&service.spec.text, &wanted.spec) {
-        ServiceChange::Tasks(wanted)
-    } else {
-        ServiceChange::Settings(wanted)
-    }
-}
-
-fn read(spec: &str) -> Result<ServiceSpec, Error> {
-    let read = ServiceSpec::parse(spec).map_err(|error| Error::Conflict(error.message))?;
-    let networks = &read.task.networks;
-    let alone = networks
-        .iter()
-        .find(|one| matches!(&*one.target, "host" | "none"));
-    if let Some(alone) = alone.filter(|_| networks.len() > 1 || !read.ports.is_empty()) {
-        return Err(Error::Conflict(format!(
-            "a service in the network {} can neither publish ports nor be in other networks",
-            alone.target
-        )));
-    }
-    Ok(read)
-}
-
-/// The secrets and configs that a container gets.
-fn files_of(container: &ContainerSpec) -> BTreeSet<FileId> {
-    let all = container.secrets.iter().chain(&container.configs);
-    all.filter_map(|file| file.id.parse().ok()).collect()
-}
-
-fn networks_of(task: &TaskSpec) -> Vec<JoinedNetwork> {
-    let joined = task.networks.iter().map(|network| JoinedNetwork {
-        target: network.target.clone(),
-        aliases: network.aliases.clone(),
-    });
-    joined.collect()
-}
-
-/// The spec as it is kept.
-fn completed(spec: &str, read: &ServiceSpec, name: &str) -> Result<String, Error> {
-    kept::completed(spec, read, name).map_err(|error| Error::Conflict(error.message))
 }

@@ -13,11 +13,11 @@ use api_compat::swarm::task_files::{self, TaskFile};
 use api_compat::swarm::task_payloads::{self, Payload};
 
 use super::file_upload::Upload;
-use super::service_tasks::with_node_facts;
 use super::{Error, Manager};
 use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Host};
 use crate::model::{ContainerId, NodeId, Owner, Placement, Slot, Task, TaskId};
+use crate::scheduler::{has_files, with_node_facts};
 use crate::state::Cluster;
 
 /// A task that has secrets or configs.
@@ -79,12 +79,6 @@ impl WithFiles {
         let contents = task_payloads::contents(&context, &payloads.collect::<Vec<_>>());
         contents.map_err(|rejected| Error::Conflict(rejected.0))
     }
-}
-
-/// Returns true if the tasks of a service get secrets or configs.
-pub(super) fn has_files(spec: &ServiceSpec) -> bool {
-    let container = &spec.task.container;
-    !container.secrets.is_empty() || !container.configs.is_empty()
 }
 
 impl Manager {

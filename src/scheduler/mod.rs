@@ -53,9 +53,11 @@ mod spread_tasks;
 mod strategy;
 mod successor;
 mod survival;
+mod task_volumes;
 #[cfg(test)]
 mod tests;
 mod unfit;
+mod waiting_task;
 
 use std::cmp::Reverse;
 
@@ -88,6 +90,7 @@ pub use request::{Near, Pin, Request};
 pub use shared_ports::ports_at_managers;
 pub use survival::{Load, Standby, Survival, best_fit, unschedulable};
 pub use unfit::constraints;
+pub use waiting_task::{Waiting, has_files, with_node_facts};
 
 /// The chosen node.
 #[derive(Debug, Clone, PartialEq, Eq)]

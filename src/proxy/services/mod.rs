@@ -7,6 +7,7 @@
 
 mod change;
 mod container_log;
+mod differences;
 mod events;
 mod files;
 mod find;
