@@ -8,10 +8,11 @@
 //! **Invariant**: a tag that a build has moved is committed once, before any request that follows the build is
 //! answered.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use dashmap::{DashMap, Entry};
 
 use super::exchange::Exchange;
 use super::listen::OpenGuard;
@@ -29,11 +30,11 @@ const BUILDER_LABEL: &str = "com.flotilla.builder";
 /// The node of each client with open build connections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Builders {
-    clients: Arc<Mutex<HashMap<String, Kept>>>,
+    clients: Arc<DashMap<String, Kept>>,
     /// The images of each node that builds or has just built, as they were when its builds began. A tag that has
     /// moved since was moved by a build. This comparison is needed because BuildKit reports its results only to its
     /// client.
-    pictures: Arc<Mutex<HashMap<NodeId, Arc<Images>>>>,
+    pictures: Arc<DashMap<NodeId, Arc<Images>>>,
     /// Held while built tags are committed. Whoever waits for it finds the work done.
     learning: Arc<tokio::sync::Mutex<()>>,
 }
@@ -56,45 +57,34 @@ pub(super) struct BuildConnection {
 }
 
 impl Builders {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Kept>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn pictures(&self) -> MutexGuard<'_, HashMap<NodeId, Arc<Images>>> {
-        self.pictures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps a node's images as they are before a build begins there. Without its first list, all its tags would seem to have
     /// moved since.
     fn remember(&self, host: &Host) {
         if !host.is_synced() {
             return;
         }
-        let mut pictures = self.pictures();
-        pictures
+        self.pictures
             .entry(host.info.id)
             .or_insert_with(|| host.images());
     }
 
     fn is_building(&self, node: NodeId) -> bool {
-        let clients = self.lock();
-        let mut all = clients.values();
-        all.any(|kept| kept.node == node)
+        self.clients.iter().any(|kept| kept.node == node)
     }
 
     /// Commits the tags that builds on this node have moved.
     pub(super) async fn learn_from(&self, host: &Host, manager: &Manager, caller: &Caller) {
         let _learning = self.learning.lock().await;
         let node = host.info.id;
-        if !self.pictures().contains_key(&node) {
+        if !self.pictures.contains_key(&node) {
             return;
         }
         host.reread(ListKind::Images).await;
         let now = host.images();
         let before = if self.is_building(node) {
-            self.pictures().insert(node, Arc::clone(&now))
+            self.pictures.insert(node, Arc::clone(&now))
         } else {
-            self.pictures().remove(&node)
+            self.pictures.remove(&node).map(|(_, before)| before)
         };
         let moved = before
             .map(|before| moved(&before, &now))
@@ -120,13 +110,9 @@ pub(super) async fn learn_elsewhere(proxy: &Proxy, host: &Host) {
 }
 
 async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
-    let nodes: Vec<NodeId> = {
-        let pictures = proxy.builders.pictures();
-        let others = pictures.keys().filter(|node| Some(**node) != but);
-        let mut nodes: Vec<_> = others.copied().collect();
-        nodes.sort_unstable();
-        nodes
-    };
+    let nodes = proxy.builders.pictures.iter().map(|picture| *picture.key());
+    // In order, so that a simulation repeats itself.
+    let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != but).collect();
     for node in nodes {
         match proxy.fleet.host(&node).filter(|host| host.is_up()) {
             Some(host) => {
@@ -135,7 +121,7 @@ async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
                 builders.learn_from(&host, &proxy.manager, &caller).await;
             }
             // The images that a lost node built exist nowhere else.
-            None => drop(proxy.builders.pictures().remove(&node)),
+            None => drop(proxy.builders.pictures.remove(&node)),
         }
     }
 }
@@ -163,23 +149,20 @@ impl BuildConnection {
         if !std::mem::take(&mut self.is_open) {
             return false;
         }
-        let mut kept = self.builders.lock();
-        let Some(entry) = kept.get_mut(&self.client) else {
-            return false;
-        };
-        entry.connections -= 1;
-        let is_last = entry.connections == 0;
-        if is_last {
-            kept.remove(&self.client);
-        }
-        is_last
+        let removed = self
+            .builders
+            .clients
+            .remove_if_mut(&self.client, |_, kept| {
+                kept.connections -= 1;
+                kept.connections == 0
+            });
+        removed.is_some()
     }
 
     /// Moves on to a node that is not in `lost`, and returns true if there is one. A client with another connection
     /// to a node that is up stays there.
     pub(super) fn go_on(&mut self, proxy: &Proxy, lost: &BTreeSet<NodeId>) -> bool {
-        let mut kept = self.builders.lock();
-        let Some(entry) = kept.get_mut(&self.client) else {
+        let Some(mut entry) = self.builders.clients.get_mut(&self.client) else {
             return false;
         };
         let current = proxy.fleet.host(&entry.node).filter(|host| host.is_up());
@@ -196,7 +179,7 @@ impl BuildConnection {
         let Some(next) = next else { return false };
         entry.node = next.info.id;
         self.builders.remember(&next);
-        drop(kept);
+        drop(entry);
         self.learn_behind();
         self.host = next;
         true
@@ -227,11 +210,14 @@ pub(super) fn keep(
         Some(host) => &*format!("{} on {}", exchange.peer.identity, host.info.id),
         None => &*exchange.peer.identity,
     };
-    let mut kept = proxy.builders.lock();
-    let current = kept
-        .get(client)
-        .and_then(|entry| proxy.fleet.host(&entry.node))
-        .filter(|host| host.is_up());
+    let kept = proxy.builders.clients.entry(client.to_owned());
+    let current = match &kept {
+        Entry::Occupied(kept) => proxy
+            .fleet
+            .host(&kept.get().node)
+            .filter(|host| host.is_up()),
+        Entry::Vacant(_) => None,
+    };
     if let Some(host) = only.filter(|host| !may_build(host)) {
         return Err(ApiError::conflict(format!(
             "what this build joins is on node {}, which builds nothing: its engine has the label {BUILDER_LABEL}=false",
@@ -249,7 +235,7 @@ pub(super) fn keep(
             ))
         })?,
     };
-    let entry = kept.entry(client.to_owned()).or_insert(Kept {
+    let mut entry = kept.or_insert(Kept {
         node: host.info.id,
         connections: 0,
     });
