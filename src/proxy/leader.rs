@@ -16,11 +16,13 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
 use super::Proxy;
+use super::before::Before;
 use super::between_managers::CONTAINERS_PATH;
 use super::exchange::{Exchange, Peer, read_body};
-use super::repeated::{Attempt, as_if_done_once, is_start_or_stop, says_not_leader, status_of};
+use super::operations::{Effect, effect, goes_by_images, is_about_the_state};
+use super::repeated::{Attempt, says_not_leader, status_of};
 use super::reply::{self, Outcome};
-use super::{builders, flotilla, networks, services, volumes};
+use super::{builders, flotilla};
 use crate::api;
 use crate::clock;
 use crate::control::Leader;
@@ -36,10 +38,8 @@ const TRY_AGAIN: Duration = Duration::from_millis(50);
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);
 /// The time that the leader has for saying whether there is a container.
 const UNTIL_FOUND: Duration = Duration::from_secs(2);
-/// The time in which this manager observes that a container is gone.
-const UNTIL_GONE: Duration = Duration::from_secs(1);
 /// The pause between two looks at the inventory.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// The paths that each manager answers itself: the list of managers as it sees them, and a backup, which is large.
 const OWN_PATHS: [&str; 2] = [api::MANAGERS, api::BACKUP];
@@ -59,15 +59,12 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return proxy.handle(exchange).await;
     }
     let body = exchange.read_body().await?;
-    let container = proxy.container(exchange.name());
-    let container = container.ok().map(|(_, container)| container.id);
-    let mut is_there = container.is_some();
+    let mut before = Before::default();
     let mut patience = Patience::default();
     loop {
         let attempt = exchange.again(body.clone());
         let operation = attempt.route.operation;
-        // Another manager may have created it a moment before the client asked.
-        is_there |= is_known(proxy, operation, exchange.name());
+        before.look(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
         let outcome = match leader {
             Leader::Me => Some(proxy.handle(attempt).await),
@@ -93,23 +90,8 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         };
         match outcome {
             Some(outcome) if !says_not_leader(&outcome) => {
-                let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND;
-                let is_repeated = exchange.attempt.is_repeated;
-                return match is_repeated {
-                    // The engine refuses to give a container the name that it has.
-                    true if operation == Operation::ContainerRename
-                        && has_new_name(proxy, container, &exchange) =>
-                    {
-                        Ok(reply::status(StatusCode::NO_CONTENT))
-                    }
-                    // What the engine misses may also be a network of the container.
-                    true if is_missing
-                        && is_start_or_stop(operation)
-                        && stays(proxy, container).await =>
-                    {
-                        outcome
-                    }
-                    true => as_if_done_once(operation, is_there, outcome),
+                return match exchange.attempt.is_repeated {
+                    true => before.answer(proxy, exchange, outcome).await,
                     false => outcome,
                 };
             }
@@ -250,53 +232,6 @@ impl Patience {
     }
 }
 
-/// Returns true if the container of a rename has its new name.
-fn has_new_name(proxy: &Proxy, container: Option<ContainerId>, exchange: &Exchange) -> bool {
-    let Ok(query) = exchange.query() else {
-        return false;
-    };
-    let new = query.text("name").trim_start_matches('/');
-    let container = container.and_then(|container| proxy.fleet.inventory.get(&container));
-    container.is_some_and(|container| container.name() == new)
-}
-
-/// Returns true if the leader must know first what this manager's builds have done to tags.
-fn goes_by_images(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerCreate
-            | O::ImageTag
-            | O::ImageRemove
-            | O::ImagePrune
-            | O::ServiceCreate
-            | O::ServiceUpdate
-    )
-}
-
-/// Returns true if this manager knows the network, volume or service that a client wants to remove.
-fn is_known(proxy: &Proxy, operation: Operation, name: &str) -> bool {
-    match operation {
-        Operation::NetworkRemove => networks::is_known(proxy, name),
-        Operation::VolumeRemove => volumes::is_known(proxy, name),
-        Operation::ServiceRemove => services::is_known(proxy, name),
-        _ => false,
-    }
-}
-
-/// Waits a moment for a container to leave the inventory. Returns true if it does not.
-async fn stays(proxy: &Proxy, container: Option<ContainerId>) -> bool {
-    let Some(container) = container else {
-        return false;
-    };
-    let gone = async {
-        while proxy.fleet.inventory.get(&container).is_some() {
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-    };
-    tokio::time::timeout(UNTIL_GONE, gone).await.is_err()
-}
-
 /// What this manager waits to observe, so that its client finds what the leader has changed.
 enum Seen {
     Nothing,
@@ -310,25 +245,18 @@ enum Seen {
 
 impl Seen {
     async fn before(proxy: &Proxy, operation: Operation, name: &str) -> Self {
-        use Operation as O;
-        let last = match operation {
-            O::ContainerCreate => return Self::Created,
-            O::ContainerStart => Some("start"),
-            O::ContainerRestart => Some("restart"),
-            O::ContainerStop => Some("die"),
-            O::ContainerPause => Some("pause"),
-            O::ContainerUnpause => Some("unpause"),
-            O::ContainerRename => Some("rename"),
-            O::ContainerKill | O::ContainerUpdate | O::ContainerRemove => None,
-            _ => return Self::Nothing,
+        let effect = match effect(operation) {
+            None => return Self::Nothing,
+            Some(Effect::Creates) => return Self::Created,
+            Some(effect) => effect,
         };
         let Ok((host, container)) = proxy.container(name) else {
             return Self::Nothing;
         };
         let change = host.change(container.id).await;
-        match operation {
-            O::ContainerRemove => Self::Removed(change),
-            _ => Self::Changed(container, change, last),
+        match effect {
+            Effect::Changes(last) => Self::Changed(container, change, last),
+            _ => Self::Removed(change),
         }
     }
 
@@ -386,21 +314,6 @@ pub(super) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
         true => proxy.handle(again).await,
         false => outcome,
     }
-}
-
-/// Returns true for questions about one object that the replicated state has.
-fn is_about_the_state(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::NetworkInspect
-            | O::VolumeInspect
-            | O::ServiceInspect
-            | O::TaskInspect
-            | O::SecretInspect
-            | O::ConfigInspect
-            | O::NodeInspect
-    )
 }
 
 /// Asks the leader about a container that this manager does not know, before the client is told that there is none.

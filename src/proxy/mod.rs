@@ -8,6 +8,7 @@
 //! collected.
 
 mod any_node;
+mod before;
 mod between_managers;
 mod build;
 mod build_network;
@@ -32,6 +33,7 @@ mod looked_up;
 mod networks;
 mod node_sockets;
 mod nodes;
+mod operations;
 mod own_node;
 mod projects;
 mod prunes;
@@ -48,6 +50,7 @@ mod tls;
 mod unknown;
 mod unsupported;
 mod usage;
+mod verdict;
 mod volumes;
 mod web_pages;
 
@@ -82,6 +85,7 @@ use crate::tasks::to_its_end;
 use crate::view::View;
 use drain_body::{CutOff, Leftover};
 use exchange::{Exchange, Peer};
+use operations::{is_about_a_container, is_finished_without_its_client};
 use reply::{Outcome, Reply};
 use web_pages::Sender;
 
@@ -530,71 +534,4 @@ fn not_listed_yet(node: &str) -> ApiError {
     ApiError::unavailable(format!(
         "node {node} has not listed its containers yet: try again in a moment"
     ))
-}
-
-/// Returns true for operations that name a container and leave it as it is.
-fn is_about_a_container(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerInspect
-            | O::ContainerTop
-            | O::ContainerLogs
-            | O::ContainerChanges
-            | O::ContainerExport
-            | O::ContainerStats
-            | O::ContainerAttachWebsocket
-            | O::ContainerStatPath
-            | O::ContainerArchive
-            | O::ContainerExtract
-            | O::ContainerWait
-            | O::ContainerResize
-            | O::ContainerAttach
-            | O::ExecCreate
-    )
-}
-
-/// Returns true for operations of several steps that must all happen. If the client leaves between two of them, no
-/// name may stay reserved and no change half recorded.
-fn is_finished_without_its_client(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerCreate
-            | O::ContainerStart
-            | O::ContainerStop
-            | O::ContainerRestart
-            | O::ContainerKill
-            | O::ContainerPause
-            | O::ContainerUnpause
-            | O::ContainerRename
-            | O::ContainerUpdate
-            | O::ContainerRemove
-            | O::ContainerPrune
-            | O::Commit
-            | O::ImageTag
-            | O::ImageRemove
-            | O::NetworkCreate
-            | O::NetworkConnect
-            | O::NetworkDisconnect
-            | O::NetworkRemove
-            | O::NetworkPrune
-            | O::VolumeCreate
-            | O::VolumeRemove
-            | O::VolumePrune
-            | O::SwarmInit
-            | O::SwarmLeave
-            | O::SwarmUpdate
-            | O::ServiceCreate
-            | O::ServiceUpdate
-            | O::ServiceRemove
-            | O::NodeUpdate
-            | O::NodeRemove
-            | O::SecretCreate
-            | O::SecretUpdate
-            | O::SecretRemove
-            | O::ConfigCreate
-            | O::ConfigUpdate
-            | O::ConfigRemove
-    )
 }

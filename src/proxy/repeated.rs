@@ -4,12 +4,13 @@
 //! **Invariant**: a client that asked once gets the answer of a change that was made once.
 
 use api_compat::error::ApiError;
-use api_compat::route::Operation;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::exchange::Peer;
-use super::reply::{self, Outcome};
+use super::reply::Outcome;
+use crate::control::Error;
 use crate::model::{Caller, RequestId};
+use crate::state::Refusal;
 
 /// The header with the caller, from the manager that it asked.
 const CALLER: &str = "flotilla-caller";
@@ -53,6 +54,17 @@ impl Attempt {
         }
     }
 
+    /// The result of an update that names a version. A repeated one is out of sequence if an earlier leader has carried it out;
+    /// the object is as asked then.
+    pub(super) fn updated(self, result: Result<(), Error>, is_as_asked: bool) -> Result<(), Error> {
+        match result {
+            Err(Error::Refused(Refusal::OutOfSequence)) if self.is_repeated && is_as_asked => {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
     /// Adds the headers by which the leader knows the request and its caller.
     pub(super) fn put(self, headers: &mut HeaderMap, caller: &Caller) {
         let caller = serde_json::to_string(caller).unwrap_or_default();
@@ -72,40 +84,6 @@ impl Attempt {
 /// Returns true if whoever was asked does not lead any more.
 pub(super) fn says_not_leader(outcome: &Outcome) -> bool {
     status_of(outcome) == StatusCode::MISDIRECTED_REQUEST
-}
-
-/// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out. `is_there` is true
-/// if the object existed when the client asked.
-pub(super) fn as_if_done_once(operation: Operation, is_there: bool, outcome: Outcome) -> Outcome {
-    use Operation as O;
-    let status = status_of(&outcome);
-    let is_done = match operation {
-        // A container that was started with `--rm` may have ended by now.
-        O::ContainerRemove
-        | O::ContainerStart
-        | O::ContainerStop
-        | O::ContainerRestart
-        | O::NetworkRemove
-        | O::VolumeRemove
-        | O::ServiceRemove => is_there && status == StatusCode::NOT_FOUND,
-        O::ContainerKill => {
-            is_there && matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT)
-        }
-        _ => false,
-    };
-    match is_done {
-        true => Ok(reply::status(StatusCode::NO_CONTENT)),
-        false => outcome,
-    }
-}
-
-/// Returns true if the operation starts or stops a container.
-pub(super) fn is_start_or_stop(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::ContainerStart | O::ContainerStop | O::ContainerRestart
-    )
 }
 
 /// Turns an error that only managers understand into a client's.
@@ -131,24 +109,21 @@ mod tests {
     use crate::proxy::web_pages::Transport;
 
     #[test]
-    fn a_repeated_request_is_answered_as_if_it_was_done_once() {
-        use Operation as O;
-        let check = |operation, is_there, status: u16, expected: u16| {
-            let status = StatusCode::from_u16(status).expect("a status");
-            let outcome = as_if_done_once(operation, is_there, Ok(reply::status(status)));
-            let answered = outcome.expect("a reply").status().as_u16();
-            assert_eq!(answered, expected, "{operation:?} {is_there} {status}");
+    fn an_update_is_not_out_of_sequence_with_itself() {
+        let succeeds = |refusal, is_repeated, is_as_asked| {
+            let request = RequestId::from_bytes([1; 16]);
+            let attempt = Attempt {
+                request,
+                is_repeated,
+            };
+            attempt
+                .updated(Err(Error::Refused(refusal)), is_as_asked)
+                .is_ok()
         };
-        check(O::ContainerRemove, true, 404, 204);
-        check(O::ContainerRemove, false, 404, 404);
-        check(O::ContainerStart, true, 404, 204);
-        check(O::ContainerStart, true, 304, 304);
-        check(O::ContainerStart, true, 409, 409);
-        check(O::ContainerKill, true, 409, 204);
-        check(O::NetworkRemove, true, 404, 204);
-        check(O::NetworkRemove, false, 404, 404);
-        check(O::VolumeRemove, false, 404, 404);
-        check(O::VolumeCreate, false, 201, 201);
+        assert!(succeeds(Refusal::OutOfSequence, true, true));
+        assert!(!succeeds(Refusal::OutOfSequence, true, false));
+        assert!(!succeeds(Refusal::OutOfSequence, false, true));
+        assert!(!succeeds(Refusal::NoSwarm, true, true));
     }
 
     #[test]

@@ -23,6 +23,8 @@ mod unlisted;
 pub(super) use drift::warnings;
 pub(super) use meant::{joined, learn_name, resolve};
 pub(super) use pull::in_registry;
+pub(super) use removal::Record;
+pub(super) use remove::would_remove;
 pub(super) use unlisted::look_for;
 
 use std::collections::BTreeSet;

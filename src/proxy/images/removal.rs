@@ -18,7 +18,7 @@ use crate::view::View;
 
 /// One thing that an engine removed: either a name or an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(in crate::proxy) struct Record {
     #[serde(rename = "Untagged", default, skip_serializing_if = "Option::is_none")]
     pub(super) untagged: Option<String>,
     #[serde(rename = "Deleted", default, skip_serializing_if = "Option::is_none")]

@@ -68,6 +68,13 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
+/// The names and ids that a removal would report. `None` if no node knows the image.
+pub(in crate::proxy) fn would_remove(proxy: &Proxy, name: &str) -> Option<Vec<Record>> {
+    proxy
+        .manager
+        .view(|view| Some(gone(view, Vec::new(), &Removal::of(view, name)?.targets)))
+}
+
 /// The nodes that did not answer. They may have done nothing.
 fn silent(parts: &Parts) -> Vec<NodeId> {
     let is_silent = |part: &&Part| {

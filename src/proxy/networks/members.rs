@@ -38,17 +38,12 @@ impl Asked {
     async fn read(mut exchange: Exchange) -> Result<Self, ApiError> {
         let body = exchange.read_json().await?;
         let operation = exchange.route.operation;
-        let change = if operation == Operation::NetworkConnect {
-            Change::Connect
-        } else {
-            Change::Disconnect
-        };
         let Member {
             container,
             forced,
             address,
             aliases,
-        } = change.read(&body)?;
+        } = member_in(operation, &body)?;
         Ok(Self {
             operation,
             version: exchange.version,
@@ -77,6 +72,25 @@ impl Asked {
         let target = with_query(self.operation.target(&[network]), &self.query);
         EngineCall::post(target, Some(body)).at(self.version)
     }
+}
+
+fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
+    match operation {
+        Operation::NetworkConnect => Change::Connect.read(body),
+        _ => Change::Disconnect.read(body),
+    }
+}
+
+/// True if the container of a request is in its network. `None` if this manager does not know both.
+pub(in crate::proxy) fn membership_of(
+    proxy: &Proxy,
+    exchange: &Exchange,
+    body: &[u8],
+) -> Option<bool> {
+    let member = member_in(exchange.route.operation, body).ok()?;
+    let (_, container) = proxy.container(&member.container).ok()?;
+    let network = proxy.manager.view(|view| find(view, exchange.name()));
+    Some(membership::is_in(&container, &network.ok()?))
 }
 
 pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome {

@@ -6,6 +6,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use api_compat::ApiVersion;
 use api_compat::error::ApiError;
 use api_compat::network_list::{self, Found};
 use http::StatusCode;
@@ -55,6 +56,19 @@ pub(super) fn id_for_its_engine(
         elsewhere[0],
         found[0].name,
     )))
+}
+
+/// Returns true if the container is listed with the network.
+pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
+    let places = match network {
+        Meant::Cluster(network) => return container.networks.contains(&network.id),
+        Meant::Engines(places) => places,
+    };
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item: serde_json::Value = serde_json::from_slice(&item).unwrap_or_default();
+    let joined = &item["NetworkSettings"]["Networks"];
+    places.iter().any(|place| joined.get(&place.name).is_some())
 }
 
 /// A network on the engine that may still have the endpoint of a container that is gone.

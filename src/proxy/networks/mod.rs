@@ -28,6 +28,8 @@ use super::exchange::Exchange;
 use super::reply::Outcome;
 use crate::engine::Host;
 
+pub(super) use members::membership_of;
+
 /// Answers requests about networks.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
     if proxy.fleet.only().is_none() {

@@ -13,9 +13,9 @@ use super::files::check_references;
 use super::list::find_service;
 use super::pinned::pinned;
 use super::version_in;
-use crate::control::{Error, ServiceOrder};
+use crate::control::ServiceOrder;
 use crate::model::ServiceId;
-use crate::state::Refusal;
+use crate::state::Cluster;
 use crate::view::View;
 
 /// The header with the credentials for the image's registry.
@@ -69,18 +69,49 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let updated = proxy
         .manager
         .update_service(id, version, order, request, caller);
-    let is_done = || {
-        let service = proxy.manager.cluster().service(id).cloned();
-        let now = service.and_then(|service| service.spec.read().ok());
-        exchange.attempt.is_repeated && asked.is_some() && now == asked
-    };
-    match updated.await {
-        // An earlier leader has carried it out.
-        Err(Error::Refused(Refusal::OutOfSequence)) if is_done() => {}
-        outcome => outcome.map_err(from_manager)?,
-    }
+    let updated = updated.await;
+    let service = proxy.manager.cluster().service(id).cloned();
+    let now = service.and_then(|service| service.spec.read().ok());
+    let is_as_asked = asked.is_some() && now == asked;
+    let updated = exchange.attempt.updated(updated, is_as_asked);
+    updated.map_err(from_manager)?;
     let warnings = warnings(proxy, id, not_pinned).await;
     reply::ok_json(&serde_json::json!({"Warnings": warnings}))
+}
+
+/// A rollback that a client asks for. The request does not say to which spec, so the next leader cannot tell whether it is done.
+#[derive(Debug)]
+pub(in crate::proxy) struct Rollback {
+    service: ServiceId,
+    version: u64,
+    spec: String,
+}
+
+impl Rollback {
+    /// Reads an update. `None` unless it rolls back the version that this manager has.
+    pub(in crate::proxy) fn asked(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
+        if exchange.query().ok()?.text("rollback") != "previous" {
+            return None;
+        }
+        let service = id_of(proxy, exchange).ok()?;
+        let version = version_in(exchange, "service").ok()?;
+        let cluster = proxy.manager.cluster();
+        let known = cluster
+            .service(service)
+            .filter(|it| it.version == version)?;
+        let spec = known.previous.as_ref()?.text.to_string();
+        Some(Self {
+            service,
+            version,
+            spec,
+        })
+    }
+
+    /// Returns true if the service has gone back.
+    pub(in crate::proxy) fn is_done(&self, cluster: &Cluster) -> bool {
+        let now = cluster.service(self.service);
+        now.is_some_and(|now| now.version != self.version && *now.spec.text == *self.spec)
+    }
 }
 
 /// What the client of a changed service should know about its image, its ports and its sockets.

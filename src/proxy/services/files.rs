@@ -101,8 +101,16 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, kind: Kind) -> Outcome {
     let spec = spec_of(&known, data.map_err(from_manager)?);
     let labels = spec.labels_of_update(kind, &body)?;
     let caller = &exchange.peer.caller;
-    let updated = proxy.manager.label_file(known.id, version, labels, caller);
-    updated.await.map_err(from_manager)?;
+    let updated = proxy
+        .manager
+        .label_file(known.id, version, labels.clone(), caller);
+    let updated = updated.await;
+    let cluster = proxy.manager.cluster();
+    let is_as_asked = cluster
+        .file(known.id)
+        .is_some_and(|now| now.labels == labels);
+    let updated = exchange.attempt.updated(updated, is_as_asked);
+    updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
 
@@ -120,7 +128,11 @@ async fn body_of(exchange: &mut Exchange) -> Result<String, ApiError> {
 }
 
 /// Finds a secret or a config by id, name, or the beginning of its id.
-fn named(cluster: &Cluster, kind: Kind, reference: &str) -> Result<Arc<ServiceFile>, ApiError> {
+pub(super) fn named(
+    cluster: &Cluster,
+    kind: Kind,
+    reference: &str,
+) -> Result<Arc<ServiceFile>, ApiError> {
     let all: Vec<_> = cluster.files().filter(|known| known.kind == kind).collect();
     find(&kind.to_string(), reference, all.into_iter()).cloned()
 }

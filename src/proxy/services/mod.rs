@@ -23,12 +23,14 @@ mod swarm;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use api_compat::swarm::file_spec::Kind;
 use http::StatusCode;
 
 use super::exchange::Exchange;
 use super::reply::Outcome;
 use super::{Proxy, unsupported};
 
+pub(super) use change::Rollback;
 pub use events::follow_services;
 pub(super) use leaving::until_tasks_have_left;
 pub(super) use listed::Listed;
@@ -76,10 +78,16 @@ fn version_in(exchange: &Exchange, kind: &str) -> Result<u64, ApiError> {
     })
 }
 
-/// Returns true if this manager knows a service that the reference may name.
-pub(super) fn is_known(proxy: &Proxy, reference: &str) -> bool {
-    let found = proxy
-        .manager
-        .view(|view| list::find_service(view, reference).map(|_| ()));
-    found.map_or_else(|error| error.status != StatusCode::NOT_FOUND, |()| true)
+/// Returns true if this manager knows a node, secret, config or service that the reference of a removal may name.
+pub(super) fn is_known(proxy: &Proxy, removal: Operation, reference: &str) -> bool {
+    let file = |kind| files::named(&proxy.manager.cluster(), kind, reference).err();
+    let error = match removal {
+        Operation::NodeRemove => find::find("node", reference, nodes::entries(proxy).iter()).err(),
+        Operation::SecretRemove => file(Kind::Secret),
+        Operation::ConfigRemove => file(Kind::Config),
+        _ => proxy
+            .manager
+            .view(|view| list::find_service(view, reference).err()),
+    };
+    error.is_none_or(|error| error.status != StatusCode::NOT_FOUND)
 }

@@ -167,16 +167,22 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
             entry.name
         )));
     };
+    let availability = match wanted.availability {
+        Availability::Active => model::Availability::Active,
+        Availability::Pause => model::Availability::Pause,
+        Availability::Drain => model::Availability::Drain,
+    };
     if version != entry.version() {
+        let is_as_asked = node.availability == availability && node.labels == wanted.labels;
+        // An earlier leader has carried it out.
+        if exchange.attempt.is_repeated && is_as_asked {
+            return Ok(reply::status(StatusCode::OK));
+        }
         return Err(ApiError::internal("update out of sequence"));
     }
     let gone = |key: &&String| !wanted.labels.contains_key(*key);
     let change = NodeChange {
-        availability: Some(match wanted.availability {
-            Availability::Active => model::Availability::Active,
-            Availability::Pause => model::Availability::Pause,
-            Availability::Drain => model::Availability::Drain,
-        }),
+        availability: Some(availability),
         remove_labels: node.labels.keys().filter(gone).cloned().collect(),
         add_labels: wanted.labels,
         ..NodeChange::default()

@@ -100,8 +100,12 @@ async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = requests::update(&String::from_utf8_lossy(&body))?;
     let updated = proxy
         .manager
-        .update_swarm(version, spec, &exchange.peer.caller);
-    updated.await.map_err(from_manager)?;
+        .update_swarm(version, spec.clone(), &exchange.peer.caller)
+        .await;
+    let cluster = proxy.manager.cluster();
+    let is_as_asked = cluster.swarm().is_some_and(|now| now.spec == spec);
+    let updated = exchange.attempt.updated(updated, is_as_asked);
+    updated.map_err(from_manager)?;
     Ok(reply::status(StatusCode::OK))
 }
 

@@ -1,0 +1,154 @@
+//! Keeps what a manager knew of an object before it passed a change on. If the change is repeated and refused, `verdict.rs`
+//! decides by this whether an earlier leader has made it.
+//!
+//! **Invariant**: only a refusal is ever replaced.
+
+use std::time::Duration;
+
+use api_compat::route::Operation;
+use http::StatusCode;
+
+use super::exchange::{Exchange, read_body};
+use super::leader::LOOK_AGAIN;
+use super::operations::{effect, is_start_or_stop};
+use super::repeated::status_of;
+use super::reply::{self, Outcome};
+use super::verdict::{Refused, lost_status};
+use super::{Proxy, images, networks, services, volumes};
+use crate::engine::full;
+use crate::model::ContainerId;
+
+/// The time in which this manager observes that a container is gone.
+const UNTIL_GONE: Duration = Duration::from_secs(1);
+
+/// The object of a change, before that is made.
+#[derive(Debug, Default)]
+pub(super) struct Before {
+    was_due: bool,
+    container: Option<ContainerId>,
+    rollback: Option<services::Rollback>,
+    /// The names and ids that go with an image.
+    removed: Option<Vec<images::Record>>,
+}
+
+impl Before {
+    /// Looks at the object before an attempt, until there is something to do: another manager may have created it a moment
+    /// before the client asked.
+    pub(super) fn look(&mut self, proxy: &Proxy, exchange: &Exchange, body: &[u8]) {
+        use Operation as O;
+        if self.was_due {
+            return;
+        }
+        let (operation, name) = (exchange.route.operation, exchange.name());
+        self.was_due = match operation {
+            O::NetworkRemove => networks::is_known(proxy, name),
+            O::NetworkConnect => networks::membership_of(proxy, exchange, body) == Some(false),
+            O::NetworkDisconnect => networks::membership_of(proxy, exchange, body) == Some(true),
+            O::VolumeRemove => volumes::is_known(proxy, name),
+            O::ServiceRemove | O::NodeRemove | O::SecretRemove | O::ConfigRemove => {
+                services::is_known(proxy, operation, name)
+            }
+            O::SwarmLeave => proxy.manager.cluster().swarm().is_some(),
+            O::ServiceUpdate => {
+                self.rollback = services::Rollback::asked(proxy, exchange);
+                self.rollback.is_some()
+            }
+            O::ImageRemove => {
+                self.removed = images::would_remove(proxy, name);
+                self.removed.is_some()
+            }
+            _ => effect(operation).is_some() && self.note_container(proxy, operation, name),
+        };
+    }
+
+    /// Notes the container. Returns true if the operation has something to do there.
+    fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
+        let Ok((_, container)) = proxy.container(name) else {
+            return false;
+        };
+        self.container = Some(container.id);
+        match operation {
+            Operation::ContainerPause => !container.state.is_paused(),
+            Operation::ContainerUnpause => container.state.is_paused(),
+            _ => true,
+        }
+    }
+
+    /// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out.
+    pub(super) async fn answer(
+        self,
+        proxy: &Proxy,
+        exchange: Exchange,
+        mut outcome: Outcome,
+    ) -> Outcome {
+        let (operation, status) = (exchange.route.operation, status_of(&outcome));
+        if status < StatusCode::BAD_REQUEST {
+            return outcome;
+        }
+        let is_shown = match is_start_or_stop(operation) {
+            true => status == StatusCode::NOT_FOUND && !stays(proxy, self.container).await,
+            false => self.is_shown(proxy, &exchange),
+        };
+        let message = &message_of(&mut outcome, exchange.max_body).await;
+        let refused = Refused {
+            status,
+            message,
+            was_due: self.was_due,
+            is_shown,
+        };
+        match (lost_status(operation, refused), operation) {
+            (None, _) => outcome,
+            (Some(_), Operation::ImageRemove) => reply::ok_json(&self.removed),
+            (Some(status), Operation::ServiceUpdate) => {
+                Ok(reply::json(status, r#"{"Warnings":[]}"#))
+            }
+            (Some(status), _) => Ok(reply::status(status)),
+        }
+    }
+
+    fn is_shown(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let cluster = proxy.manager.cluster();
+        match exchange.route.operation {
+            Operation::ContainerRename => has_new_name(proxy, self.container, exchange),
+            Operation::SwarmLeave => cluster.swarm().is_none(),
+            _ => self
+                .rollback
+                .as_ref()
+                .is_some_and(|it| it.is_done(&cluster)),
+        }
+    }
+}
+
+/// The words of a refusal, which keeps its body.
+async fn message_of(outcome: &mut Outcome, max: usize) -> String {
+    let reply = match outcome {
+        Ok(reply) => reply,
+        Err(error) => return error.message.clone(),
+    };
+    let body = read_body(reply.body_mut(), max).await.unwrap_or_default();
+    *reply.body_mut() = full(body.clone());
+    String::from_utf8_lossy(&body).into_owned()
+}
+
+/// Returns true if the container of a rename has its new name.
+fn has_new_name(proxy: &Proxy, container: Option<ContainerId>, exchange: &Exchange) -> bool {
+    let Ok(query) = exchange.query() else {
+        return false;
+    };
+    let new = query.text("name").trim_start_matches('/');
+    let container = container.and_then(|container| proxy.fleet.inventory.get(&container));
+    container.is_some_and(|container| container.name() == new)
+}
+
+/// Waits a moment for a container to leave the inventory. Returns true if it does not.
+async fn stays(proxy: &Proxy, container: Option<ContainerId>) -> bool {
+    let Some(container) = container else {
+        return false;
+    };
+    let gone = async {
+        while proxy.fleet.inventory.get(&container).is_some() {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+    };
+    tokio::time::timeout(UNTIL_GONE, gone).await.is_err()
+}

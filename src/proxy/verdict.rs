@@ -1,0 +1,107 @@
+//! Decides whether a repeated change was refused only because an earlier leader has made it.
+//!
+//! **Invariant**: a change that had nothing to do when its client asked stays refused.
+
+use api_compat::route::Operation;
+use http::StatusCode;
+
+/// The refusal of a repeated change, with what the client's manager knows of the object.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Refused<'a> {
+    pub(super) status: StatusCode,
+    pub(super) message: &'a str,
+    /// The change had something to do when the client asked: the object was there, and not yet as asked.
+    pub(super) was_due: bool,
+    /// The object shows the change now. Counts only where the refusal does not tell.
+    pub(super) is_shown: bool,
+}
+
+/// The status of the answer that was lost. `None` if the refusal stands.
+pub(super) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<StatusCode> {
+    use Operation as O;
+    let (ok, no_content) = (StatusCode::OK, StatusCode::NO_CONTENT);
+    let is_missing = refused.status == StatusCode::NOT_FOUND;
+    // Engines give these refusals no status of their own.
+    let says = |words: &str| refused.message.contains(words);
+    let (is_done, status) = match operation {
+        O::ContainerRemove
+        | O::NetworkRemove
+        | O::VolumeRemove
+        | O::SecretRemove
+        | O::ConfigRemove => (is_missing, no_content),
+        O::ServiceRemove | O::NodeRemove | O::ImageRemove => (is_missing, ok),
+        // A container with `--rm` may have ended by now. If it is still there, the engine misses one of its networks.
+        O::ContainerStart | O::ContainerStop | O::ContainerRestart => {
+            (is_missing && refused.is_shown, no_content)
+        }
+        O::ContainerKill => (
+            is_missing || refused.status == StatusCode::CONFLICT,
+            no_content,
+        ),
+        O::ContainerRename => (refused.is_shown, no_content),
+        O::ContainerPause => (says("is already paused"), no_content),
+        O::ContainerUnpause => (says("is not paused"), no_content),
+        O::NetworkConnect => (
+            says("already exists in network") || says("already attached to network"),
+            ok,
+        ),
+        O::NetworkDisconnect => (says("is not connected to"), ok),
+        O::ServiceUpdate | O::SwarmLeave => (refused.is_shown, ok),
+        _ => return None,
+    };
+    (refused.was_due && is_done).then_some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads `404 No such thing`. With `shown` in it, the object shows the change.
+    #[track_caller]
+    fn check(operation: Operation, message: &str, expected: u16) {
+        let status = message[..3].parse().expect("a status");
+        let is_shown = message.contains("shown");
+        let told = |was_due| {
+            lost_status(
+                operation,
+                Refused {
+                    status,
+                    message,
+                    was_due,
+                    is_shown,
+                },
+            )
+        };
+        assert_eq!(told(true).unwrap_or(status), expected);
+        assert_eq!(told(false), None);
+    }
+
+    #[test]
+    fn a_repeated_request_is_answered_as_if_it_was_done_once() {
+        use Operation as O;
+        check(O::ContainerRemove, "404", 204);
+        check(O::NetworkRemove, "404", 204);
+        check(O::VolumeRemove, "409 in use", 409);
+        check(O::SecretRemove, "404", 204);
+        check(O::ConfigRemove, "404", 204);
+        check(O::ServiceRemove, "404", 200);
+        check(O::NodeRemove, "404", 200);
+        check(O::ImageRemove, "404", 200);
+        check(O::ContainerStart, "404 shown", 204);
+        check(O::ContainerStart, "404 no such network", 404);
+        check(O::ContainerStart, "409 shown", 409);
+        check(O::ContainerKill, "409", 204);
+        check(O::ContainerRename, "400 shown", 204);
+        check(O::ContainerRename, "409", 409);
+        check(O::ContainerPause, "409 c is already paused", 204);
+        check(O::ContainerPause, "409 c is not running", 409);
+        check(O::ContainerUnpause, "500 c is not paused", 204);
+        check(O::NetworkConnect, "403 c already exists in network n", 200);
+        check(O::NetworkConnect, "403 Address already in use", 403);
+        check(O::NetworkDisconnect, "500 c is not connected to n", 200);
+        check(O::ServiceUpdate, "500 shown", 200);
+        check(O::ServiceUpdate, "500", 500);
+        check(O::SwarmLeave, "503 shown", 200);
+        check(O::ContainerCreate, "404 shown", 404);
+    }
+}
