@@ -1,6 +1,8 @@
 //! Seeds of the simulated world, and scenarios. `SEEDS=n` runs so many seeds, from `FIRST=k` on; `SEED=k` runs one and
-//! prints all that happened in it. `UPDATE=1` rewrites what is expected of the scenarios.
+//! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
+//! `UPDATE=1` rewrites what is expected of the scenarios.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +33,12 @@ fn several_managers_do_as_one_does() {
     try_seeds(3, 200);
 }
 
+/// Prints past the test harness, which keeps what a test prints until it ends.
+fn say_now(text: &str) {
+    // If nobody reads it, the test still fails in the end.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
 /// Runs the worlds of many seeds, with so many managers each.
 fn try_seeds(managers: usize, usual: u64) {
     if let Some(seed) = number("SEED") {
@@ -39,15 +47,21 @@ fn try_seeds(managers: usize, usual: u64) {
         assert!(report.broken.is_empty(), "{:#?}", report.broken);
         return;
     }
-    let seeds = number("SEEDS").unwrap_or(usual);
+    let seeds = match std::env::var("SEEDS").as_deref() {
+        Ok("forever") => u64::MAX,
+        _ => number("SEEDS").unwrap_or(usual),
+    };
     let first = number("FIRST").unwrap_or(0);
     let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let (crashes, refusals) = (AtomicU64::new(0), AtomicU64::new(0));
     let work = || {
         loop {
             let seed = first + next.fetch_add(1, Ordering::Relaxed);
-            if seed >= first + seeds {
+            if seed - first >= seeds {
                 return;
+            }
+            if seeds == u64::MAX && seed.is_multiple_of(1000) {
+                say_now(&format!("at seed {seed}, managers: {managers}"));
             }
             let report = simulate(sim::run(seed, managers));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
@@ -59,10 +73,9 @@ fn try_seeds(managers: usize, usual: u64) {
                 };
                 let replay =
                     format!("replay: SEED={seed} cargo test --workspace --test simulation {test}");
-                failed
-                    .lock()
-                    .expect("not poisoned")
-                    .push(format!("{replay}\n    {}", report.broken.join("\n    ")));
+                let failure = format!("{replay}\n    {}", report.broken.join("\n    "));
+                say_now(&failure);
+                failed.lock().expect("not poisoned").push(failure);
             }
         }
     };

@@ -8,6 +8,7 @@ pub mod images;
 pub mod moves;
 pub mod names;
 pub mod networks;
+pub mod reservations;
 pub mod services;
 pub mod volumes;
 
@@ -92,6 +93,8 @@ pub struct With {
     pub volumes: Vec<String>,
     /// The name of its image.
     pub image: String,
+    /// The memory that it claims on the node for which clients compete.
+    pub memory_gib: u64,
 }
 
 /// What a client knows of what it asked for.

@@ -115,6 +115,8 @@ pub(super) struct Wanted {
     /// It leaves a lost node even if it has data there.
     pub(super) leaves_data: bool,
     pub(super) cpus: f64,
+    /// So much memory is claimed, on the first node.
+    pub(super) memory_gib: u64,
     /// So many GPUs are claimed.
     pub(super) gpus: u64,
     /// What it is made of; busybox if nothing is said.
@@ -157,7 +159,7 @@ impl Wanted {
         });
         let ports: serde_json::Map<_, _> = ports.collect();
         let exposed = ports.keys().map(|port| (port.clone(), json!({})));
-        json!({
+        let mut body = json!({
             "Image": self.image(),
             "Labels": labels,
             "Cmd": ["sleep", self.seconds.to_string()],
@@ -171,7 +173,12 @@ impl Wanted {
                 "PortBindings": ports,
             },
             "NetworkingConfig": {"EndpointsConfig": endpoints.collect::<serde_json::Map<_, _>>()},
-        })
+        });
+        if self.memory_gib > 0 {
+            body["HostConfig"]["Memory"] = json!(self.memory_gib << 30);
+            body["Env"] = json!(["constraint:node==n1"]);
+        }
+        body
     }
 
     /// The networks of its own.
@@ -207,6 +214,7 @@ impl Client {
                 volumes: wanted.volumes.clone(),
                 image: wanted.image().to_owned(),
                 restarts: wanted.restarts,
+                memory_gib: wanted.memory_gib,
             },
         };
         let query = wanted.name.as_ref().map(|name| format!("?name={name}"));

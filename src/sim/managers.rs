@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use raft_store::sim::Dice;
-use raft_store::{Change, MemberId, Message, Peer, Role, Transport, to_promote};
+use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
 use super::steps::Life;
 use super::world::World;
@@ -17,7 +17,7 @@ use crate::clock;
 use crate::control;
 use crate::engine::{Dial, Dialling};
 use crate::model::ManagerId;
-use crate::state::FEATURE_LEVEL;
+use crate::state::{Cluster, FEATURE_LEVEL};
 
 /// The time between two looks at the members.
 const UPKEEP: Duration = Duration::from_millis(300);
@@ -126,44 +126,85 @@ impl World {
         })
     }
 
-    /// Adds the managers that wait for it, and gives them their votes, until all vote.
+    /// Removes the managers that were replaced, adds those that wait for it, and gives them their votes, until all vote.
     pub(super) async fn keep_managers(self: Arc<Self>) {
-        let all: Vec<_> = (0..self.managers())
-            .map(|number| self.member(number))
-            .collect();
-        loop {
+        while !self.is_complete() {
             tokio::time::sleep(UPKEEP).await;
-            let stores = all.iter().filter_map(|member| self.store_of(*member));
-            let Some(store) = stores
-                .into_iter()
-                .find(|store| store.status().borrow().is_leader())
-            else {
-                continue;
-            };
-            let status = store.status().borrow().clone();
-            let votes = |peer: &Peer| peer.role == Role::Voter;
-            if status.members.values().filter(|peer| votes(peer)).count() == all.len() {
-                return;
-            }
-            let ids = all.iter().map(|member| MemberId(*member.as_bytes()));
-            let missing = ids.filter(|id| !status.members.contains_key(id));
-            let add = missing.map(|member| Change::Add {
-                member,
-                context: bytes::Bytes::new(),
-            });
-            let mut changes: Vec<_> = add.take(1).collect();
-            if changes.is_empty() {
-                changes = to_promote(&status)
-                    .into_iter()
-                    .map(Change::Promote)
-                    .collect();
-            }
-            if !changes.is_empty() {
-                // It is tried again if it failed.
-                let _ = store.change(changes, clock::deadline(CHANGE)).await;
-            }
+            self.change_members(|status| next_changes(status, &self.members()))
+                .await;
         }
     }
+
+    /// Replaces a manager by a new one. It is removed while it runs, or after it was lost with its disk.
+    pub(super) async fn replace_manager(self: &Arc<Self>, number: usize, is_lost: bool) {
+        let (old, life) = (self.member(number), self.give_up(number));
+        let how = if is_lost { "lost" } else { "removed" };
+        self.steps
+            .tell(format!("manager {} is {how} for good", number + 1));
+        if !is_lost {
+            let member = MemberId(*old.as_bytes());
+            // A leader does not remove itself.
+            let removal = |status: &Status| {
+                Vec::from_iter((status.member != member).then_some(Change::Remove(member)))
+            };
+            self.change_members(removal).await;
+            tokio::time::sleep(CHANGE).await;
+        }
+        life.end();
+        while self.member(number) == old && self.refused().is_none() {
+            tokio::time::sleep(UPKEEP).await;
+        }
+        self.spawn(Arc::clone(self).keep_managers());
+    }
+
+    /// Returns true if each manager knows that all of them vote, and nobody else.
+    pub(super) fn is_complete(&self) -> bool {
+        let all = self.members();
+        let knows = |store: &Store<Cluster>| {
+            let status = store.status().borrow().clone();
+            let votes = |peer: &Peer| peer.role == Role::Voter;
+            !status.changing && status.members.keys().eq(&all) && status.members.values().all(votes)
+        };
+        self.stores().filter(knows).count() == all.len()
+    }
+
+    /// Has the leader, if there is one, try to make these changes.
+    async fn change_members(&self, decide: impl FnOnce(&Status) -> Vec<Change>) {
+        let leader = self
+            .stores()
+            .find(|store| store.status().borrow().is_leader());
+        let Some(store) = leader else { return };
+        let status = store.status().borrow().clone();
+        let changes = decide(&status);
+        if !changes.is_empty() {
+            // It is tried again if it failed.
+            let _ = store.change(changes, clock::deadline(CHANGE)).await;
+        }
+    }
+
+    fn members(&self) -> BTreeSet<MemberId> {
+        let id = |number| MemberId(*self.member(number).as_bytes());
+        (0..self.managers()).map(id).collect()
+    }
+
+    fn stores(&self) -> impl Iterator<Item = Store<Cluster>> {
+        (0..self.managers()).filter_map(|number| self.store_of(self.member(number)))
+    }
+}
+
+/// The next step towards a cluster in which just these members vote.
+fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
+    if let Some(gone) = status.members.keys().find(|id| !all.contains(id)) {
+        return vec![Change::Remove(*gone)];
+    }
+    if let Some(&member) = all.iter().find(|id| !status.members.contains_key(id)) {
+        let context = bytes::Bytes::new();
+        return vec![Change::Add { member, context }];
+    }
+    to_promote(status)
+        .into_iter()
+        .map(Change::Promote)
+        .collect()
 }
 
 /// The other managers, as one of them reaches them.

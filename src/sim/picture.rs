@@ -11,7 +11,7 @@ use api_compat::labels;
 use super::checker::{self, Contents, Existing, Operation, Placed, crossing, networks, volumes};
 use super::engine::{Engine, Joined, Made, Network, Phase};
 use super::watching;
-use super::world::World;
+use super::world::{MEMORY_GIB, World};
 use crate::state::{Cause, Cluster};
 
 impl World {
@@ -23,6 +23,7 @@ impl World {
         wrong.extend(checker::held(&placements, &contents));
         wrong.extend(checker::moves::check(&history, &contents));
         wrong.extend(checker::names::check(&history));
+        wrong.extend(checker::reservations::check(&history, MEMORY_GIB));
         let known = known_networks(&seen);
         wrong.extend(networks::check(&history, &known, &placements, &contents));
         wrong.extend(crossing::check(&contents));

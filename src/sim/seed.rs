@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, join5};
+use futures_util::future::{join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::Dice;
 
@@ -65,6 +65,7 @@ pub async fn run(seed: u64, managers: usize) -> Report {
     let play = Play {
         world: Arc::clone(&world),
         has_services: seed % 8 == 1,
+        has_rivals: seed % 4 == 2,
         crosses_hosts,
     };
     world.spawn(Arc::clone(&world).supervise());
@@ -118,6 +119,8 @@ struct Play {
     world: Arc<World>,
     /// One world in eight has services. Their tasks go on by themselves, so it takes as long as four others.
     has_services: bool,
+    /// In one world of four, further clients compete for the memory of a node.
+    has_rivals: bool,
     /// In one world of eight networks cross hosts, and most containers are in some.
     crosses_hosts: bool,
 }
@@ -157,7 +160,14 @@ impl Play {
             self.cuts(&mut cuts),
             self.drains(&mut operator),
         );
-        join(users, fate).await;
+        let mut members = Dice::new(dice.roll());
+        join4(
+            users,
+            fate,
+            self.rivals(dice),
+            self.replacement(&mut members),
+        )
+        .await;
         heal(&self.world);
         if !self.settle().await {
             return;
@@ -167,6 +177,29 @@ impl Play {
         self.try_all_names().await;
         tokio::time::sleep(TIDYING).await;
         self.judge().await;
+    }
+
+    /// Three clients, each at another manager if there are several, want more memory than their node has.
+    async fn rivals(&self, dice: &mut Dice) {
+        if self.has_rivals {
+            let rival = |name| User::new(self.client(name), Dice::new(dice.roll()), false, false);
+            join_all(["r1", "r2", "r3"].map(rival).map(User::compete)).await;
+        }
+    }
+
+    /// In every third world of several managers, one is replaced at a time when the others can do without it.
+    async fn replacement(&self, dice: &mut Dice) {
+        let managers = self.world.managers() as u64;
+        if managers < 3 || dice.below(3) > 0 {
+            return;
+        }
+        for _ in 0..5 {
+            tokio::time::sleep(millis(dice, 6000)).await;
+            if self.world.is_complete() {
+                let number = usize::try_from(dice.below(managers)).unwrap_or_default();
+                return self.world.replace_manager(number, dice.below(2) == 0).await;
+            }
+        }
     }
 
     /// In every third world a second machine may fail while the first one is away.
@@ -386,6 +419,9 @@ impl Play {
 
     async fn wrong(&self) -> Vec<String> {
         let mut wrong = self.world.wrong();
+        if !self.world.is_complete() {
+            wrong.push("the managers do not agree that just they vote".to_owned());
+        }
         if self.has_services {
             wrong.extend(wrong_services(&self.client("last")).await);
         }

@@ -52,16 +52,38 @@ impl User {
         // Services go on by themselves, which takes as long as some more actions.
         let most = if self.has_services { 6 } else { 10 };
         for _ in 0..4 + self.dice.below(most) {
-            // Without a manager there is nothing to do.
-            while !self.client.world.serves() && self.client.world.refused().is_none() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            self.until_served().await;
             self.act().await;
             if self.dice.below(2) == 0 {
                 let name = self.name();
                 self.client.look_up(&name).await;
             }
             tokio::time::sleep(millis(&mut self.dice, 800)).await;
+        }
+    }
+
+    /// Competes with others for the memory of one node, which has room for two or three such containers.
+    pub(super) async fn compete(mut self) {
+        for _ in 0..5 {
+            self.until_served().await;
+            let wanted = Wanted {
+                memory_gib: self.one_of(&[3, 6, 9]),
+                seconds: 1000.0,
+                ..Wanted::default()
+            };
+            let (_, made) = self.client.create(&wanted).await;
+            tokio::time::sleep(millis(&mut self.dice, 4000)).await;
+            if let Some(id) = made {
+                self.until_served().await;
+                self.client.remove(&id, &id, true).await;
+            }
+        }
+    }
+
+    async fn until_served(&self) {
+        // Without a manager there is nothing to do.
+        while !self.client.world.serves() && self.client.world.refused().is_none() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
@@ -177,6 +199,7 @@ impl User {
             exclusive: restarts && self.dice.below(3) == 0,
             leaves_data: restarts && self.dice.below(3) == 0,
             cpus: self.cpus(),
+            memory_gib: 0,
             gpus: self.one_of(&[0, 0, 0, 1, 2]),
             networks,
             volumes: self.some_of(&VOLUMES),

@@ -42,6 +42,9 @@ const TICK_OF_SEVERAL: Duration = Duration::from_millis(50);
 /// Whole snapshots come often, so that crashes meet them.
 const SNAPSHOT_ENTRIES: u64 = 40;
 
+/// The memory of each engine.
+pub(super) const MEMORY_GIB: u64 = 16;
+
 /// Tells one volume from another of its name: node, name and time of its making.
 pub(super) type VolumeKey = (String, String, i64);
 
@@ -68,7 +71,7 @@ struct Door {
 
 /// The machine of one manager.
 struct Machine {
-    member: ManagerId,
+    member: Mutex<ManagerId>,
     state: Mutex<MachineState>,
 }
 
@@ -79,6 +82,11 @@ struct MachineState {
     /// Whether a bit of it was flipped: it may be refused.
     flipped: bool,
     disk_is_full: bool,
+    /// Its manager does not come back from its next end: a new one joins in its place.
+    is_given_up: bool,
+    /// It has had another manager before.
+    is_reused: bool,
+    life: Arc<Life>,
     store: Option<Store<Cluster>>,
     door: Option<Door>,
 }
@@ -138,7 +146,7 @@ impl World {
                 number,
                 name: format!("n{}", number + 1),
                 cpus: shape.cpus,
-                memory_bytes: 16 << 30,
+                memory_bytes: MEMORY_GIB << 30,
                 gpus: 4,
             };
             let dice = Dice::new(shape.seed.wrapping_mul(31).wrapping_add(number + 1));
@@ -157,7 +165,7 @@ impl World {
         };
         let cluster = ClusterId::from_bytes(id());
         let machine = |_| Machine {
-            member: ManagerId::from_bytes(id()),
+            member: Mutex::new(ManagerId::from_bytes(id())),
             state: Mutex::default(),
         };
         Arc::new(Self {
@@ -205,6 +213,7 @@ impl World {
             }
             let (life, process) = (Arc::<Life>::default(), Process::new());
             self.steps.live(number, &life);
+            self.prepare(number, &life);
             let world = Arc::clone(self);
             let (living, inner) = (Arc::clone(&life), process.clone());
             process.spawn(async move {
@@ -232,6 +241,30 @@ impl World {
             let downtime = self.lock().downtime;
             tokio::time::sleep(downtime).await;
         }
+    }
+
+    /// Prepares a machine for the next life of a manager. After one that was given up, that is a new manager with an empty disk.
+    fn prepare(&self, number: usize, life: &Arc<Life>) {
+        let machine = &self.machines[number];
+        let mut state = lock(&machine.state);
+        state.life = Arc::clone(life);
+        if std::mem::take(&mut state.is_given_up) {
+            (state.file, state.is_reused) = (None, true);
+            *lock(&machine.member) = ManagerId::from_bytes(clock::random_bytes());
+            self.steps
+                .tell(format!("{} is a new one", self.name_of(number)));
+        }
+    }
+
+    /// Has a new manager take the place of this one once its life, which is returned, is over.
+    pub(super) fn give_up(&self, number: usize) -> Arc<Life> {
+        let mut state = lock(&self.machines[number].state);
+        state.is_given_up = true;
+        Arc::clone(&state.life)
+    }
+
+    fn is_founder(&self, number: usize) -> bool {
+        number == 0 && !lock(&self.machines[number].state).is_reused
     }
 
     /// What the story calls a manager.
@@ -326,7 +359,7 @@ impl World {
         let mut options = Options::new(clock::instant);
         options.tick = self.tick();
         options.compaction.entries = SNAPSHOT_ENTRIES;
-        let member = MemberId(*machine.member.as_bytes());
+        let member = MemberId(*machine.member().as_bytes());
         let transport = self.transport(number, life);
         let opened = Store::open_stepped_with(member, Cluster::new(), disk, transport, options);
         let (store, stepper) = opened.map_err(|error| Unlivable::Refused(error.to_string()))?;
@@ -334,9 +367,9 @@ impl World {
         self.look(&store);
         let (world, living) = (Arc::clone(self), Arc::clone(life));
         let driven = store.clone();
-        process.spawn(async move { world.drive(driven, stepper, living).await });
+        process.spawn(async move { world.drive(number, driven, stepper, living).await });
         // The first manager founds the cluster, and the others wait for its state.
-        while number > 0 && store.view().id().is_none() {
+        while !self.is_founder(number) && store.view().id().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let tasks = Tasks::new();
@@ -354,7 +387,7 @@ impl World {
         };
         let log = control::Log {
             store,
-            member: machine.member,
+            member: machine.member(),
             seal: Arc::new(Seal::new(&[7; KEY_BYTES])),
             managers: self.others_of(number, life),
         };
@@ -417,13 +450,13 @@ impl World {
         let name = "log".to_owned();
         let identity = LogIdentity {
             cluster: raft_store::ClusterId(*self.cluster.as_bytes()),
-            member: MemberId(*machine.member.as_bytes()),
+            member: MemberId(*machine.member().as_bytes()),
         };
         let before = file.bytes();
         let opened = match known {
             Some(_) => DurableDisk::open_on(open, name),
             // It gets its name only once all of it is written.
-            None if number == 0 => DurableDisk::create_on(open, name, identity),
+            None if self.is_founder(number) => DurableDisk::create_on(open, name, identity),
             None => DurableDisk::create_joining_on(open, name, identity),
         };
         let opened = opened.map_err(|error| {
@@ -441,6 +474,7 @@ impl World {
 
     async fn drive(
         self: Arc<Self>,
+        number: usize,
         store: Store<Cluster>,
         mut stepper: Stepper<Cluster, DurableDisk<OpenFile>>,
         life: Arc<Life>,
@@ -455,6 +489,9 @@ impl World {
                 Ok(stepper) => stepper,
                 Err(_) if life.is_over() => return,
                 Err(Ended::Shutdown) => return,
+                Err(Ended::Removed) if lock(&self.machines[number].state).is_given_up => {
+                    return life.end();
+                }
                 Err(ended) => {
                     return self.steps.break_off(format!("the store ended: {ended}"));
                 }
@@ -610,7 +647,10 @@ impl World {
 
     /// A connection from one manager to another, which takes its requests.
     pub(super) fn enter_as_manager(&self, from: ManagerId, to: ManagerId) -> Option<End> {
-        let machine = self.machines.iter().find(|machine| machine.member == to)?;
+        let machine = self
+            .machines
+            .iter()
+            .find(|machine| machine.member() == to)?;
         machine.enter(|there, door| {
             proxy::serve_manager(there, from, Arc::clone(&door.proxy), door.tasks.stopping())
         })
@@ -661,7 +701,7 @@ impl World {
 
     /// The id of a manager.
     pub(super) fn member(&self, number: usize) -> ManagerId {
-        self.machines[number].member
+        self.machines[number].member()
     }
 
     /// The log of a manager while it lives.
@@ -669,7 +709,7 @@ impl World {
         let machine = self
             .machines
             .iter()
-            .find(|machine| machine.member == member)?;
+            .find(|machine| machine.member() == member)?;
         lock(&machine.state).store.clone()
     }
 
@@ -707,6 +747,10 @@ impl World {
 }
 
 impl Machine {
+    fn member(&self) -> ManagerId {
+        *lock(&self.member)
+    }
+
     fn serves(&self) -> bool {
         let state = lock(&self.state);
         state.door.as_ref().is_some_and(|door| !door.life.is_over())
