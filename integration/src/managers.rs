@@ -356,7 +356,25 @@ impl<'lab> Managers<'lab> {
 
     /// Cuts the connections between two managers: nothing that `from` sends reaches `to`. Their engines stay reachable.
     pub fn deafen(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
-        Cut::new(self.lab.host(to), self.lab.host(from).address())
+        self.cut(
+            to,
+            from,
+            &[format!("--sport {PORT}"), format!("--dport {PORT}")],
+        )
+    }
+
+    /// Loses what `from` answers to the requests of `to`. The log goes on: each sends it by a connection of its own.
+    pub fn lose_answers(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
+        self.cut(to, from, &[format!("--sport {PORT} --tcp-flags PSH PSH")])
+    }
+
+    /// Cuts one manager's machine off from the engine of another host.
+    pub fn hide_engine(&self, manager: usize, host: usize) -> Result<Cut<'lab>> {
+        self.cut(manager, host, &["--sport 2375".to_owned()])
+    }
+
+    fn cut(&self, to: usize, from: usize, packets: &[String]) -> Result<Cut<'lab>> {
+        Cut::new(self.lab.host(to), self.lab.host(from).address(), packets)
     }
 
     /// Cuts a manager off from all others, but not from the engines.
@@ -367,29 +385,32 @@ impl<'lab> Managers<'lab> {
     }
 }
 
-/// A manager that hears nothing from another one until this is dropped.
+/// A host that loses packets from another one until this is dropped.
 #[derive(Debug)]
 pub struct Cut<'lab> {
     host: &'lab Host,
     from: String,
+    /// The kinds of packets, as options of `iptables`.
+    packets: Vec<String>,
 }
 
 impl<'lab> Cut<'lab> {
-    fn new(host: &'lab Host, from: &str) -> Result<Self> {
+    fn new(host: &'lab Host, from: &str, packets: &[String]) -> Result<Self> {
         // Whatever happens from here on, dropping it removes the rules.
         let cut = Self {
             host,
             from: from.to_owned(),
+            packets: packets.to_vec(),
         };
         cut.rules("-I")?;
         Ok(cut)
     }
 
     fn rules(&self, deed: &str) -> Result<()> {
-        for side in ["--sport", "--dport"] {
+        for packets in &self.packets {
             let mut command = self.host.command("iptables")?;
             command.args(["-w", deed, "INPUT", "-p", "tcp", "-s", &self.from]);
-            command.args([side, &PORT.to_string(), "-j", "DROP"]);
+            command.args(packets.split(' ')).args(["-j", "DROP"]);
             let output = command.output().context("cannot start `iptables`")?;
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
             ensure!(output.status.success(), "iptables {deed}: {said}");
@@ -407,7 +428,8 @@ impl Drop for Cut<'_> {
 }
 
 /// The `HOST:PORT` of the manager beside an engine.
-fn address(host: &Host) -> String {
+#[must_use]
+pub fn address(host: &Host) -> String {
     format!("{}:{PORT}", host.address())
 }
 

@@ -3,6 +3,8 @@
 //!
 //! `ROUNDS` is the number of times that each fault happens (default 1).
 
+mod operator;
+mod repeated;
 mod work;
 
 use std::io::Write as _;
@@ -92,6 +94,16 @@ fn cases() -> Vec<Case> {
         case("a_clock_that_jumps_does_no_harm", clock_jumps),
         case("all_have_the_same_node_timeout", node_timeout),
         case("a_port_that_is_taken_at_one_is_not_chosen", taken_port),
+        case(
+            "followers_build_return_and_vouch_for_nodes",
+            operator::followers,
+        ),
+        case("an_operator_goes_on_after_each_loss", operator::losses),
+        case(
+            "a_change_that_is_repeated_has_its_first_answer",
+            repeated::answers_are_lost,
+        )
+        .long(),
     ]
 }
 
