@@ -2,6 +2,7 @@
 //! for whoever wants to know it exactly.
 //!
 //! Switches measure by themselves, so a question costs them a few lines. Each manager asks, since each one answers clients.
+//! The leader also gives a network another number on the wire if a host cannot use the present one.
 //!
 //! **Invariant**: `docker info` waits for no switch. It says what the last round has found.
 
@@ -13,10 +14,12 @@ use futures_util::stream;
 
 use super::Manager;
 use crate::api::NetworkCheck;
+use crate::clock;
 use crate::engine::Host;
 use crate::model::{ContainerId, Network};
 use crate::overlay::protocol::Order;
 use crate::overlay::{Said, problems, warnings};
+use crate::state::Command;
 use crate::tasks::Stopping;
 use crate::view::Switches;
 
@@ -30,6 +33,13 @@ const AT_ONCE: usize = 16;
 impl Manager {
     /// Asks all switches of a network. `None` if it does not cross hosts.
     pub async fn check_network(&self, network: &Network) -> Option<NetworkCheck> {
+        Some(self.ask_switches(network).await?.0)
+    }
+
+    /// The check of a network, and its number on the wire if that is blocked on some host.
+    async fn ask_switches(&self, network: &Network) -> Option<(NetworkCheck, Option<u32>)> {
+        let vni = network.overlay.as_ref()?.vni;
+        let mut is_blocked = false;
         let Switches { mut check, running } = self.view(|view| view.switches_of(network))?;
         let running = running.into_iter();
         let asked: Vec<_> = running
@@ -38,6 +48,7 @@ impl Manager {
         let mut answers = stream::iter(asked).buffer_unordered(AT_ONCE);
         while let Some((host, said)) = answers.next().await {
             if let Some(said) = said {
+                is_blocked |= said.blocked_vni == Some(vni);
                 said.add_to(&mut check, host.info.name.as_str());
             }
         }
@@ -45,7 +56,7 @@ impl Manager {
             .paths
             .sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
         check.problems = problems(&check);
-        Some(check)
+        Some((check, is_blocked.then_some(vni)))
     }
 
     /// What is wrong with networks that cross hosts, a sentence each.
@@ -66,23 +77,41 @@ impl Manager {
         loop {
             tokio::time::sleep(PAUSE).await;
             let mut found = Vec::new();
-            for network in self.networks_on_several_nodes() {
-                let check = self.check_network(&network).await;
-                found.extend(check.iter().flat_map(warnings));
+            let networks: Vec<_> = self.cluster().networks().cloned().collect();
+            for network in networks {
+                let Some((check, blocked)) = self.ask_switches(&network).await else {
+                    continue;
+                };
+                if check.nodes.len() > 1 {
+                    found.extend(warnings(&check));
+                }
+                if let Some(vni) = blocked {
+                    self.renumber(&network, vni).await;
+                }
             }
             *self.network_warnings.lock() = found;
         }
     }
 
-    fn networks_on_several_nodes(&self) -> Vec<Arc<Network>> {
-        let cluster = self.cluster();
-        let crossing = cluster.networks().filter(|network| network.crosses_hosts());
-        let several = crossing.filter(|network| {
-            let mut nodes = cluster.network_nodes(network.id);
-            let first = nodes.next();
-            nodes.any(|other| Some(other) != first)
-        });
-        several.cloned().collect()
+    /// Replaces a blocked number, if this manager leads. After a failure the next round tries again.
+    async fn renumber(&self, network: &Network, from: u32) {
+        if !self.store.status().borrow().is_leader() {
+            return;
+        }
+        let random = u32::from_le_bytes(clock::random_bytes());
+        let Some(to) = self.view(|view| view.free_vni(random)) else {
+            return;
+        };
+        tracing::info!(
+            network = network.name,
+            from,
+            to,
+            "a network gets another number on the wire"
+        );
+        let network = network.id;
+        let renumber = Command::RenumberNetwork { network, from, to };
+        self.log_failure(self.commit(renumber).await);
+        self.term().switches.add(network);
     }
 }
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_switch::Report;
 use flotilla_switch::configuration::Path;
+use flotilla_switch::{Report, Trouble};
 
 use crate::api::{NetworkCheck, NetworkPath, SwitchState};
 
@@ -18,6 +18,8 @@ pub struct Said {
     pub connected: bool,
     /// Why not, for people.
     pub trouble: String,
+    /// The network's number on the wire, if something else on the host has it.
+    pub blocked_vni: Option<u32>,
     /// The ways to the peers.
     pub paths: Vec<Path>,
 }
@@ -27,15 +29,25 @@ impl Said {
     pub fn read(said: &[u8]) -> Option<Self> {
         let mut paths = BTreeMap::new();
         let mut trouble = String::new();
+        let mut blocked_vni = None;
         for at in memchr::memmem::find_iter(said, br#"{""#) {
             let mut reports = serde_json::Deserializer::from_slice(&said[at..]).into_iter();
             match reports.next() {
                 Some(Ok(Report::Path(path))) => drop(paths.insert(path.peer.clone(), path)),
-                Some(Ok(Report::Trouble { message, .. })) => trouble = message,
+                Some(Ok(Report::Trouble {
+                    trouble: kind,
+                    message,
+                })) => {
+                    trouble = message;
+                    if let Trouble::VniInUse(vni) = kind {
+                        blocked_vni = Some(vni);
+                    }
+                }
                 Some(Ok(Report::State { connected, .. })) => {
                     return Some(Self {
                         connected,
                         trouble,
+                        blocked_vni: blocked_vni.filter(|_| !connected),
                         paths: paths.into_values().collect(),
                     });
                 }
@@ -70,6 +82,16 @@ impl Said {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_is_blocked_until_the_switch_is_connected() {
+        let trouble = r#"{"trouble":{"trouble":{"vni_in_use":9},"message":""}}"#;
+        for (connected, expected) in [(false, Some(9)), (true, None)] {
+            let said = format!(r#"{trouble}{{"state":{{"revision":7,"connected":{connected}}}}}"#);
+            let read = Said::read(said.as_bytes()).expect("all");
+            assert_eq!(read.blocked_vni, expected);
+        }
+    }
 
     #[test]
     fn all_is_read_up_to_the_state() {

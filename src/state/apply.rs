@@ -187,6 +187,9 @@ impl Cluster {
             Command::LeaveNetworkLater { request, network } => {
                 self.leave_network_later(request, network)
             }
+            Command::RenumberNetwork { network, from, to } => {
+                self.renumber_network(network, from, to)
+            }
             Command::BeginRemoveNetwork { network } => self.begin_remove_network(network),
             Command::RemoveNetwork { network, at_rest } => self.remove_network(network, &at_rest),
             Command::PointTag { tag, image } => Ok(self.point_tag(realm, tag, image)),

@@ -323,6 +323,15 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         overlay: Option<Overlay>,
     },
+    /// Gives a network that crosses hosts another number on the wire. Changes nothing unless the network has `from` and none has `to`.
+    RenumberNetwork {
+        /// The network.
+        network: NetworkId,
+        /// The number that a host cannot use.
+        from: u32,
+        /// The new number.
+        to: u32,
+    },
     /// Records that a node's engine has created the network.
     RealiseNetwork {
         /// The network.
@@ -526,7 +535,8 @@ impl Command {
             Self::ShareTlsFiles { .. } => TLS_FILES,
             Self::AddNetwork {
                 overlay: Some(_), ..
-            } => OVERLAYS,
+            }
+            | Self::RenumberNetwork { .. } => OVERLAYS,
             Self::JoinNetwork { aliases, .. } if !aliases.is_empty() => OVERLAYS,
             Self::SetPolicy(policy) if policy.has_newer_settings() => NEWER_SETTINGS,
             _ => 1,

@@ -119,6 +119,25 @@ impl Cluster {
         Ok(())
     }
 
+    pub(super) fn renumber_network(
+        &mut self,
+        id: NetworkId,
+        from: u32,
+        to: u32,
+    ) -> Result<Change, Refusal> {
+        let overlay = self.expect_network(id)?.overlay.clone();
+        if let Some(overlay) = overlay.filter(|it| it.vni == from && !self.has_vni(to)) {
+            self.change_overlay(id, Overlay { vni: to, ..overlay });
+        }
+        Ok(Change::Network(id))
+    }
+
+    /// Returns true if a network has this number on the wire.
+    pub fn has_vni(&self, vni: u32) -> bool {
+        let mut overlays = self.networks.values().filter_map(|it| it.overlay.as_ref());
+        overlays.any(|overlay| overlay.vni == vni)
+    }
+
     pub(super) fn realise_network(
         &mut self,
         id: NetworkId,

@@ -191,8 +191,8 @@ pub enum Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
-    /// Something else on the host uses the network's number or port. The switch goes on trying.
-    VniInUse,
+    /// Something else on the host uses this number on the wire. The switch goes on trying until it is given another one.
+    VniInUse(u32),
     /// The engine keeps containers out of the host's network: [`Mode::Nat`] is needed.
     HostIsClosed,
     /// The last line was no valid order, and had no effect.

@@ -193,9 +193,13 @@ fn problem(error: &io::Error, device: &Device) -> Problem {
         vni, port, mode, ..
     } = device;
     let (trouble, message) = match Errno::from_io_error(error) {
-        Some(Errno::EXIST | Errno::ADDRINUSE) => (
-            Trouble::VniInUse,
-            format!("something else on this host uses VXLAN number {vni} or UDP port {port}"),
+        Some(Errno::EXIST) => (
+            Trouble::VniInUse(*vni),
+            format!("something else on this host uses VXLAN number {vni}"),
+        ),
+        Some(Errno::ADDRINUSE) => (
+            Trouble::Other,
+            format!("something else on this host uses UDP port {port}"),
         ),
         Some(Errno::PERM) if *mode == Mode::Host => (
             Trouble::HostIsClosed,
@@ -221,8 +225,8 @@ mod tests {
             };
             assert_eq!(problem(&errno.into(), &device).trouble, expected, "{errno}");
         };
-        check(Errno::EXIST, Mode::Host, Trouble::VniInUse);
-        check(Errno::ADDRINUSE, Mode::Nat, Trouble::VniInUse);
+        check(Errno::EXIST, Mode::Host, Trouble::VniInUse(99));
+        check(Errno::ADDRINUSE, Mode::Nat, Trouble::Other);
         check(Errno::PERM, Mode::Host, Trouble::HostIsClosed);
         check(Errno::PERM, Mode::Nat, Trouble::Other);
         check(Errno::NODEV, Mode::Host, Trouble::Other);

@@ -167,7 +167,8 @@ impl Switch {
         let is_quick = now.saturating_sub(since) < QUICK;
         self.look = now + if is_quick { SOON } else { LATER };
         // A number that is still taken right after a restart is no news.
-        let is_known = told.as_ref() == Some(&report) || (is_quick && trouble == Trouble::VniInUse);
+        let is_taken = matches!(trouble, Trouble::VniInUse(_));
+        let is_known = told.as_ref() == Some(&report) || (is_quick && is_taken);
         if !is_known {
             tell(&report);
         }

@@ -62,9 +62,7 @@ impl View<'_> {
             .networks()
             .filter_map(|network| network.overlay.as_ref())
             .collect();
-        let vnis: BTreeSet<u32> = others.iter().map(|overlay| overlay.vni).collect();
-        let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
-        let vni = numbers.find(|vni| *vni > 0 && !vnis.contains(vni))?;
+        let vni = self.free_vni(random)?;
         let subnet = match wanted.subnet {
             Some(subnet) => subnet,
             None => self.free_subnet(&others, managers)?,
@@ -79,6 +77,12 @@ impl View<'_> {
             numbers: BTreeMap::new(),
             former: Vec::new(),
         })
+    }
+
+    /// A number on the wire that no network has.
+    pub fn free_vni(&self, random: u32) -> Option<u32> {
+        let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
+        numbers.find(|vni| *vni > 0 && !self.cluster.has_vni(*vni))
     }
 
     /// The first subnet of the pool that no other network, and no address of a node or manager is in.

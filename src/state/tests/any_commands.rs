@@ -200,6 +200,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (net(), on()).prop_map(|(id, node)| {
             Command::RealiseNetwork { network: id, node, engine_id: network(9) }
         }),
+        1 => (net(), 1u32..5, 1u32..5).prop_map(|(network, from, to)| Command::RenumberNetwork { network, from, to }),
         1 => net().prop_map(|network| Command::BeginRemoveNetwork { network }),
         1 => (net(), prop::collection::btree_set(id(), 0..3)).prop_map(|(network, at_rest)| {
             Command::RemoveNetwork { network, at_rest }

@@ -416,3 +416,17 @@ fn the_number_of_a_node_that_has_left_is_given_again_last() {
     replace(1, 4, "3=3 4=2");
     replace(3, 5, "4=2 5=1");
 }
+
+#[test]
+fn a_network_is_renumbered_once_and_to_a_free_number() {
+    let mut world = World::new();
+    world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
+    world.ok(crossing(1, "10.1.0.0/16", &[]));
+    world.ok(crossing(2, "10.2.0.0/16", &[]));
+    for (from, to, expected) in [(1, 2, 1), (1, 7, 7), (1, 8, 7)] {
+        let network = network(1);
+        world.ok(Command::RenumberNetwork { network, from, to });
+        let record = world.cluster.network(network).expect("there");
+        assert_eq!(record.overlay.as_ref().map(|it| it.vni), Some(expected));
+    }
+}
