@@ -3,7 +3,7 @@
 //! A follower keeps a position and reads from the ring, so a slow one costs the others nothing. A follower that falls
 //! behind the ring misses the events that have left it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_compat::event::Origin;
@@ -48,6 +48,7 @@ struct Kept {
     /// The number of the first event kept.
     first: u64,
     events: VecDeque<Arc<Happened>>,
+    overlays: BTreeSet<String>,
 }
 
 impl Default for Ring {
@@ -73,6 +74,16 @@ impl Ring {
     /// Adds an event about the cluster and wakes the followers.
     pub fn push_of_cluster(&self, at_nanos: i64, line: Bytes) {
         self.add(at_nanos, None, line);
+    }
+
+    /// Sets the names of the networks that cross hosts. Their `create` and `destroy` are events of the cluster, not of nodes.
+    pub fn set_overlays(&self, names: BTreeSet<String>) {
+        self.lock().overlays = names;
+    }
+
+    /// Returns true if a network of this name crosses hosts.
+    pub fn is_overlay(&self, name: &str) -> bool {
+        self.lock().overlays.contains(name)
     }
 
     fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes) {

@@ -93,6 +93,13 @@ impl OwnNetworks {
         self.subnet_across(id).is_some()
     }
 
+    /// Like [`Self::crosses`], even if the network was just removed.
+    pub fn has_crossed(&self, id: NetworkId) -> bool {
+        let known = self.read();
+        let mut all = known.here.iter().chain(&known.gone);
+        all.any(|own| own.id == id && own.overlay.is_some())
+    }
+
     /// The subnet of the network with this id of the cluster's, if it crosses hosts.
     pub fn subnet_across(&self, id: NetworkId) -> Option<Subnet> {
         let known = self.read();

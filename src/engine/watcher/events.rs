@@ -5,6 +5,8 @@
 use std::time::{Duration, Instant};
 
 use api_compat::event::Event;
+use api_compat::json_edit::Edit;
+use api_compat::json_view::Malformed;
 use api_compat::labels;
 use api_compat::swarm::task_files;
 use bytes::{Buf as _, BytesMut};
@@ -80,19 +82,37 @@ impl Watcher {
         }
         let at = event.time_nanos;
         let tag = &self.host.info;
-        let network = (event.kind == "network")
-            .then(|| {
-                let name = event.attribute("name").unwrap_or_default();
-                tag.networks.told(&event.action, &event.actor, name)
-            })
-            .flatten()
-            .map(|ours| ours.to_string());
-        match event.render(&tag.origin(), network.as_deref()) {
+        let line = match event.kind.as_ref() {
+            "network" => self.network_line(event),
+            _ => Some(event.render(&tag.origin(), None)),
+        };
+        let Some(line) = line else { return };
+        match line {
             Ok(line) => self
                 .ring
                 .push(at.saturating_sub(self.clock_ahead_nanos), tag, line.into()),
             Err(error) => tracing::warn!(%error, "an event of this engine cannot be shown"),
         }
+    }
+
+    /// The event of a network as clients know it. `None` if it only says that this node's part of a network that crosses hosts
+    /// came or went.
+    fn network_line(&self, event: &Event<'_>) -> Option<Result<Vec<u8>, Malformed>> {
+        let node = &self.host.info;
+        let name = event.attribute("name").unwrap_or_default();
+        let ours = node.networks.told(&event.action, &event.actor, name);
+        // A part is known by its name until the engine has listed it.
+        let crosses =
+            self.ring.is_overlay(name) || ours.is_some_and(|id| node.networks.has_crossed(id));
+        if crosses && matches!(event.action.as_ref(), "create" | "destroy") {
+            return None;
+        }
+        let id = ours.map(|id| id.to_string());
+        let line = event.render(&node.origin(), id.as_deref());
+        Some(match crosses && ours.is_some() {
+            true => line.and_then(|line| as_overlay(&line)),
+            false => line,
+        })
     }
 
     /// Returns true for events of a switch, of its place in a network, and of its image.
@@ -183,4 +203,13 @@ impl Watcher {
         }
         self.take(object, step);
     }
+}
+
+/// A network's event with the driver that its client asked for.
+fn as_overlay(line: &[u8]) -> Result<Vec<u8>, Malformed> {
+    let mut edit = Edit::new(line.trim_ascii_end())?;
+    edit.set(&["Actor", "Attributes", "type"], r#""overlay""#);
+    let mut line = edit.finish();
+    line.push(b'\n');
+    Ok(line)
 }

@@ -21,6 +21,7 @@ use super::super::reply::{Outcome, ok_json};
 use super::pruning::{Stopped, needs_care};
 use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Error, Host};
+use crate::inventory::Container;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -51,9 +52,15 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let path = "/containers/prune";
     let (hosts, call) = prunes::asked(proxy, path, &query, &wanted, exchange.version);
     let cluster = proxy.manager.cluster();
+    let switches = switches_on(proxy, &hosts);
+    let has_stopped_switch = |node| {
+        switches
+            .iter()
+            .any(|it| it.host.id == node && !it.state.is_up())
+    };
     let (careful, plain): (Vec<_>, Vec<_>) = hosts
         .into_iter()
-        .partition(|host| needs_care(&cluster, host.info.id));
+        .partition(|host| needs_care(&cluster, host.info.id) || has_stopped_switch(host.info.id));
     let until = match wanted.get("until").next().filter(|_| !careful.is_empty()) {
         Some(until) => timestamp::parse(until, clock::now())?,
         None => None,
@@ -70,13 +77,24 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let pruned: Pruned = fan_out::read(&host, &answer.body)?;
         for id in pruned.containers_deleted.unwrap_or_default() {
             proxy.manager.observed_removal(&id).await;
-            total.containers_deleted.get_or_insert_default().push(id);
+            // A switch may have stopped just now. It is made anew.
+            if switches.iter().all(|it| id.parse().ok() != Some(it.id)) {
+                total.containers_deleted.get_or_insert_default().push(id);
+            }
         }
         total.space_reclaimed += pruned.space_reclaimed;
     }
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "container prune", &mut reply);
     Ok(reply)
+}
+
+fn switches_on(proxy: &Proxy, hosts: &[Arc<Host>]) -> Vec<Arc<Container>> {
+    proxy.manager.view(|view| {
+        let nodes = hosts.iter().map(|host| host.info.id);
+        let switches = nodes.flat_map(|node| view.inventory.switches.on(node));
+        switches.cloned().collect()
+    })
 }
 
 /// Prunes a node as its engine would, but keeps the containers that the cluster starts again.

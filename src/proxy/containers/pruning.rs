@@ -49,11 +49,12 @@ impl Stopped {
         is_old && wanted.match_labels_and_not(|name| self.label(name))
     }
 
-    /// Returns true if the cluster starts the container again.
+    /// Returns true if the cluster starts the container again. It does so with all switches.
     pub(super) fn is_awaited(&self, cluster: &Cluster) -> bool {
         let request = self.label(labels::ID).and_then(|id| id.parse().ok());
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
-        placement.is_some_and(|placement| placement.must_be_gone())
+        self.label(labels::SWITCH).is_some()
+            || placement.is_some_and(|placement| placement.must_be_gone())
     }
 
     /// The bytes that its removal frees.

@@ -164,6 +164,12 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
     let Some(ours) = &ours else {
         return Ok(reply::passed_on(answer));
     };
+    if asked.joins()
+        && answer.status.is_success()
+        && let Some(warning) = manager.view(|view| membership::warning(view, container.id, ours))
+    {
+        return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
+    }
     // The network's last container has just left, and so the network was removed from its node.
     let is_gone = !asked.joins() && answer.status == StatusCode::NOT_FOUND;
     told_by_name(answer, &network, &ours.name).map_err(|error| match is_gone {

@@ -1,17 +1,18 @@
-//! Decides which events of services, nodes, secrets and configs lie between two states.
+//! Decides which events of services, nodes, secrets, configs and networks that cross hosts lie between two states.
 //!
 //! **Invariant**: the events follow from the two states alone, so all managers tell the same.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::Mode;
 use jiff::Timestamp;
 
-use crate::model::{Node, NodeId, Service, ServiceFile};
+use crate::model::{Network, Node, NodeId, Service, ServiceFile};
 use crate::state::Cluster;
 
-/// Something that has happened to a service, node, secret or config.
+/// Something that has happened to a service, node, secret, config or network.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Event {
     kind: &'static str,
@@ -58,6 +59,32 @@ pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
     let gone = before.nodes().filter(|one| now.node(one.id).is_none());
     events.extend(gone.map(|node| of_node(node, "remove", now.now())));
     events
+}
+
+pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>> {
+    cluster.networks().filter(|network| network.crosses_hosts())
+}
+
+/// The events of networks that cross hosts between two states.
+pub(super) fn network_events(before: &Cluster, now: &Cluster) -> Vec<Event> {
+    let gone = overlays(before).filter(|one| now.network(one.id).is_none());
+    let gone = gone.map(|network| of_network(network, "destroy", now.now()));
+    let new = overlays(now).filter(|one| before.network(one.id).is_none());
+    let new = new.map(|network| of_network(network, "create", network.created));
+    gone.chain(new).collect()
+}
+
+fn of_network(network: &Network, action: &'static str, at: Timestamp) -> Event {
+    Event {
+        kind: "network",
+        action,
+        id: network.id.to_string(),
+        attributes: BTreeMap::from([
+            ("name", network.name.clone()),
+            ("type", "overlay".to_owned()),
+        ]),
+        at,
+    }
 }
 
 fn of_service(service: &Service, action: &'static str, at: Timestamp) -> Event {

@@ -1,4 +1,5 @@
-//! Events of services, nodes, secrets and configs, which no engine has: they follow from the difference between two states.
+//! Events of services, nodes, secrets, configs and networks that cross hosts, which no engine has: they follow from the difference
+//! between two states.
 //!
 //! Each manager sees the same changes, and tells them to its own clients. What happened before it started is not among them.
 //!
@@ -7,13 +8,17 @@
 use std::sync::Arc;
 
 use super::super::Proxy;
-use super::differences::events;
+use super::differences::{events, network_events, overlays};
+use crate::state::Cluster;
 use crate::tasks::Stopping;
 
 /// Tells clients what happens to them, until the manager stops.
 pub async fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) {
     let mut news = proxy.manager.watch();
     let mut before = proxy.manager.cluster();
+    let ring = &proxy.fleet.ring;
+    let names = |cluster: &Cluster| overlays(cluster).map(|it| it.name.clone()).collect();
+    ring.set_overlays(names(&before));
     loop {
         tokio::select! {
             biased;
@@ -21,9 +26,12 @@ pub async fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) {
             changed = news.changed() => if changed.is_err() { return },
         }
         let now = proxy.manager.cluster();
-        for event in events(&before, &now) {
+        let of_networks = network_events(&before, &now);
+        if !of_networks.is_empty() {
+            ring.set_overlays(names(&now));
+        }
+        for event in of_networks.into_iter().chain(events(&before, &now)) {
             let nanos = i64::try_from(event.at.as_nanosecond()).unwrap_or_default();
-            let ring = &proxy.fleet.ring;
             ring.push_of_cluster(nanos, event.line(nanos).into());
         }
         before = now;
