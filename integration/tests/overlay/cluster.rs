@@ -1,7 +1,7 @@
-//! The cluster makes, uses and removes networks that cross hosts, on engines of three versions.
+//! The cluster makes, uses and removes networks that cross hosts.
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,10 +12,10 @@ use integration::pool::Pool;
 use integration::wait;
 
 use crate::RESTART;
-use crate::joined::silence;
+use crate::joined::{self, silence};
 
 /// Time limit until names and ways have followed a change.
-const FOLLOWS: Duration = Duration::from_secs(30);
+pub(crate) const FOLLOWS: Duration = Duration::from_secs(30);
 
 /// Time limit for one answer. A host that fell silent a moment ago takes connections of a time.
 const ANSWER: Duration = Duration::from_secs(5);
@@ -31,6 +31,14 @@ pub(crate) fn run(lab: &Lab, pool: &Pool, index: usize, name: &str, options: &st
         "run -d --name {name} --hostname {name} --restart unless-stopped --network ov {options} -e constraint:node=={node} {WHO}"
     );
     pool.ok(&line).map(drop)
+}
+
+/// The address of a container in the network.
+pub(crate) fn address(pool: &Pool, container: &str) -> Result<Ipv4Addr> {
+    let format = "{{.NetworkSettings.Networks.ov.IPAddress}}";
+    Ok(pool
+        .ok(&format!("inspect -f {format} {container}"))?
+        .parse()?)
 }
 
 /// Waits until a container reads a page from another one.
@@ -174,6 +182,34 @@ pub(crate) fn comes_back(lab: &Lab) -> Result<()> {
     pool.ok("rm -f here there new")?;
     pool.ok("network rm ov")?;
     nothing_is_left(lab)
+}
+
+pub(crate) fn grows_and_goes_on(lab: &Lab) -> Result<()> {
+    let mut pool = Pool::of(&lab.endpoints()[..2], &[])?;
+    pool.ok("network create -d overlay ov")?;
+    run(lab, &pool, 0, "here", "")?;
+    run(lab, &pool, 1, "there", "")?;
+    reaches(&pool, "here", "there", "there")?;
+    let load = "while sleep 0.05; do wget -qO- there || echo failed; done >/tmp/load 2>&1";
+    pool.ok(&format!("exec -d here sh -c '{load}'"))?;
+    let (first, third) = (lab.host(0), lab.host(2));
+    let lost = silence(first, "here", address(&pool, "there")?, || {
+        pool.flotilla(&format!("node add {}", third.tcp()))?.ok()?;
+        pool.wait_until_ready(3)?;
+        run(lab, &pool, 2, "new", "")?;
+        reaches(&pool, "new", "there", "there")?;
+        reaches(&pool, "here", "new", "new")?;
+        pool.manager.kill()?;
+        // Switches that start again know what they were told last.
+        let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
+        third.docker(&["restart", &switch])?;
+        joined::reaches(first, "here", "new", "new")?;
+        joined::reaches(third, "new", "there", "there")?;
+        pool.manager.start_again()?;
+        pool.wait_until_ready(3)
+    })?;
+    ensure!(lost.is_zero(), "the pings of {lost:?} are lost");
+    pool.says("exec here sort -u /tmp/load", "there")
 }
 
 pub(crate) fn compose(lab: &Lab) -> Result<()> {

@@ -1,11 +1,14 @@
 //! The cluster says how its networks are: closed ports, switches that do not work, and containers that came late.
 
+use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
+
+use crate::cluster::FOLLOWS;
 
 /// Time limit until a change is seen. `docker info` is told what the last round has found.
 const SEEN: Duration = Duration::from_secs(40);
@@ -90,9 +93,43 @@ pub(crate) fn a_switch(lab: &Lab) -> Result<()> {
 pub(crate) fn a_late_container(lab: &Lab) -> Result<()> {
     let pool = network_on_all(lab)?;
     pool.ok("run -d --name late busybox sleep 600")?;
-    pool.ok("network connect ov late")?;
+    let joined = pool.ask("POST", "/networks/ov/connect", br#"{"Container":"late"}"#)?;
+    let warning = joined.json()?["Warnings"][0].to_string();
+    ensure!(
+        warning.contains("finds no names of other hosts"),
+        "{warning}"
+    );
     until_said(&pool, "no names of other hosts for late")?;
     pool.ok("rm -f late")?;
     until_said(&pool, "Nothing is wrong")?;
+    leave(&pool)
+}
+
+/// The device of a killed switch stays for as long as somebody holds its network namespace.
+pub(crate) fn a_blocked_number(lab: &Lab) -> Result<()> {
+    let pool = network_on_all(lab)?;
+    let third = lab.host(2);
+    let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
+    let pid = third.docker(&["inspect", "-f", "{{.State.Pid}}", &switch])?;
+    let _held = File::open(format!(
+        "/proc/{}/root/proc/{pid}/ns/net",
+        third.first_pid()?
+    ))?;
+    ensure!(
+        third
+            .command("kill")?
+            .args(["-KILL", &pid])
+            .status()?
+            .success()
+    );
+    let renumbered = || pool.manager.log().matches("gets another number").count();
+    wait::until_true("another number", 2 * SEEN, || Ok(renumbered() > 0))?;
+    for (from, to) in [("c0", "c2"), ("c2", "c1"), ("c1", "c0")] {
+        wait::until_true(&format!("{from} to reach {to}"), FOLLOWS, || {
+            Ok(pool.run(&format!("exec {from} ping -c 1 -W 1 {to}"))?.code == 0)
+        })?;
+    }
+    until_said(&pool, "Nothing is wrong")?;
+    ensure!(renumbered() == 1, "one number was not enough");
     leave(&pool)
 }

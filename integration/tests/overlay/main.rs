@@ -1,5 +1,5 @@
-//! Networks that cross hosts, on engines of three versions, one of them with user namespaces: containers of all hosts reach each
-//! other, by address and by name, and go on doing so while switches are killed and cables cut.
+//! Networks that cross hosts, on engines 20.10, 28.5 with user namespaces, and 28.5 with containerd's image store: containers of all
+//! hosts reach each other, by address and by name, and go on doing so while switches are killed and cables cut.
 //!
 //! Most cases make the networks from the product's bodies by plain requests, without a manager. Those in `cluster` have the
 //! cluster make them.
@@ -7,7 +7,9 @@
 mod addresses;
 mod cluster;
 mod health;
+mod hidden;
 mod joined;
+mod options;
 mod services;
 
 use std::net::Ipv4Addr;
@@ -96,6 +98,22 @@ fn cases() -> Vec<Case> {
             addresses::by_default,
         ),
         case("a_backup_knows_the_addresses", addresses::restored),
+        case(
+            "events_counts_and_prunes_show_one_network",
+            hidden::one_network,
+        ),
+        case("a_blocked_number_is_replaced", health::a_blocked_number).long(),
+        case(
+            "options_of_a_network_count_on_all_hosts",
+            options::of_networks,
+        )
+        .long(),
+        case("names_follow_name_servers_and_health", options::of_names).long(),
+        case(
+            "traffic_goes_on_as_a_node_joins_and_the_manager_dies",
+            cluster::grows_and_goes_on,
+        )
+        .long(),
     ]
 }
 

@@ -1,0 +1,169 @@
+//! What clients say about a network and its containers has its effect on all hosts.
+
+use std::fs::File;
+use std::net::{Ipv4Addr, UdpSocket};
+use std::os::fd::AsFd as _;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use flotilla::overlay::protocol::Subnet;
+use integration::lab::{Host, Lab};
+use integration::pool::Pool;
+use integration::wait;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::cluster::{FOLLOWS, address, nothing_is_left, reaches, run};
+
+pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
+    let pool = Pool::of(&lab.endpoints(), &["--overlay-pool", "172.29.0.0/16"])?;
+    pool.refuses(
+        "network create -d overlay --subnet 172.28.0.0/27 ov",
+        "too few addresses",
+    )?;
+    for (options, range, mtu) in [
+        (
+            "-o com.docker.network.driver.mtu=1300",
+            "172.29.0.0/16",
+            1300,
+        ),
+        (
+            "--subnet 172.28.0.0/16 --ip-range 172.28.5.0/24",
+            "172.28.5.0/24",
+            1450,
+        ),
+        ("--subnet 172.28.0.0/26 --internal", "172.28.0.0/26", 1450),
+    ] {
+        pool.ok(&format!(
+            "network create -d overlay --label tier=one {options} ov"
+        ))?;
+        let range: Subnet = range.parse().map_err(|_| anyhow!("no subnet"))?;
+        let is_internal = options.contains("--internal");
+        let names = ["c0", "c1", "c2"];
+        for (index, name) in names.iter().enumerate() {
+            run(lab, &pool, index, name, "")?;
+        }
+        for (from, to) in names.iter().zip(["c1", "c2", "c0"]) {
+            let address = address(&pool, from)?;
+            ensure!(range.contains(address), "{options}: {address}");
+            reaches(&pool, from, to, to)?;
+            pool.says(
+                &format!("exec {from} cat /sys/class/net/eth0/mtu"),
+                &mtu.to_string(),
+            )?;
+            pool.ok(&format!("exec {from} ping -c 1 -s {} {to}", mtu - 28))?;
+            let outside = pool.run(&format!("exec {from} ping -c 1 -W 2 {}", lab.gateway()))?;
+            ensure!((outside.code != 0) == is_internal, "{options}: {outside:?}");
+        }
+        pool.says("network ls -f label=tier=one --format {{.Name}}", "ov")?;
+        pool.says(
+            "network inspect -f '{{.Labels}} {{.Internal}}' ov",
+            &format!("map[tier:one] {is_internal}"),
+        )?;
+        pool.ok("rm -f c0 c1 c2")?;
+        pool.ok("network rm ov")?;
+    }
+    nothing_is_left(lab)
+}
+
+pub(crate) fn of_names(lab: &Lab) -> Result<()> {
+    let servers: Vec<_> = lab.hosts().iter().map(name_server).collect::<Result<_>>()?;
+    let pool = Pool::over(lab)?;
+    pool.ok("network create -d overlay ov")?;
+    thread::scope(|scope| {
+        let asking = scope.spawn(|| outside_names(lab, &pool));
+        while !asking.is_finished() {
+            servers
+                .iter()
+                .zip(0..)
+                .for_each(|(socket, index)| drop(answer(socket, index)));
+        }
+        asking.join().map_err(|_| anyhow!("api1 thread panicked"))?
+    })?;
+    healthy_first(lab, &pool)
+}
+
+fn outside_names(lab: &Lab, pool: &Pool) -> Result<()> {
+    for (index, next) in [(0_u8, 1_u8), (1, 2), (2, 0)] {
+        let (usual, own) = (format!("usual{index}"), format!("own{index}"));
+        let server = lab.host(next.into()).address();
+        run(lab, pool, index.into(), &usual, "")?;
+        run(lab, pool, index.into(), &own, &format!("--dns {server}"))?;
+        finds(pool, &usual, "outside.example", &[outside(index)])?;
+        finds(pool, &own, "outside.example", &[outside(next)])?;
+        reaches(pool, &own, "usual0", "usual0")?;
+        pool.says(
+            &format!("inspect -f {{{{.HostConfig.Dns}}}} {own}"),
+            &format!("[{server}]"),
+        )?;
+    }
+    Ok(())
+}
+
+fn healthy_first(lab: &Lab, pool: &Pool) -> Result<()> {
+    let options = "--network-alias api --health-cmd 'test -e /tmp/well' --health-interval 1s --health-retries 1";
+    run(lab, pool, 1, "api1", options)?;
+    run(lab, pool, 2, "api2", options)?;
+    let (a, b) = (address(pool, "api1")?, address(pool, "api2")?);
+    for (change, expected) in [
+        ("api1 true", &[a, b][..]),
+        ("api1 touch /tmp/well", &[a]),
+        ("api2 touch /tmp/well", &[a, b]),
+        ("api1 rm /tmp/well", &[b]),
+    ] {
+        pool.ok(&format!("exec {change}"))?;
+        finds(pool, "usual0", "api", expected)?;
+    }
+    Ok(())
+}
+
+/// Waits until a name means just these addresses to a container.
+fn finds(pool: &Pool, container: &str, name: &str, expected: &[Ipv4Addr]) -> Result<()> {
+    wait::until_true(
+        &format!("{container} to find {name} at {expected:?}"),
+        FOLLOWS,
+        || {
+            let said = pool.ok(&format!("exec {container} nslookup -type=a {name}"))?;
+            let lines = said
+                .lines()
+                .filter_map(|line| line.strip_prefix("Address: "));
+            let found: Vec<Ipv4Addr> = lines.filter_map(|text| text.parse().ok()).collect();
+            ensure!(
+                found.len() == expected.len() && expected.iter().all(|one| found.contains(one)),
+                "{said}"
+            );
+            Ok(true)
+        },
+    )
+}
+
+/// The address that the name server of a host gives for any name.
+const fn outside(host: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, 1 + host)
+}
+
+/// The socket that a host asks for names.
+fn name_server(host: &Host) -> Result<UdpSocket> {
+    let network = File::open(format!("/proc/{}/ns/net", host.first_pid()?))?;
+    let open = || {
+        move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
+        let socket = UdpSocket::bind((host.address(), 53))?;
+        socket.set_read_timeout(Some(Duration::from_millis(10)))?;
+        Ok(socket)
+    };
+    thread::scope(|scope| scope.spawn(open).join()).map_err(|_| anyhow!("api1 thread panicked"))?
+}
+
+/// Answers one question, if there is any.
+fn answer(socket: &UdpSocket, host: u8) -> Result<()> {
+    /// A reply without error, with one question and one answer.
+    const HEAD: [u8; 10] = [0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
+    /// The name of the question has this IPv4 address, for no time.
+    const RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4];
+    let mut asked = [0; 512];
+    let (length, client) = socket.recv_from(&mut asked)?;
+    let (id, question) = (&asked[..2], &asked[12..length.max(12)]);
+    let reply = [id, &HEAD, question, &RECORD, &outside(host).octets()];
+    socket.send_to(&reply.concat(), client)?;
+    Ok(())
+}
