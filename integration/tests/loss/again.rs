@@ -4,16 +4,16 @@
 //! `ROUNDS` is the number of times that each fault happens (default 1).
 
 use std::collections::BTreeSet;
-use std::thread::{ScopedJoinHandle, scope, sleep};
+use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::harness;
 use integration::lab::{Host, Lab};
 use integration::managers::Managers;
 use integration::wait;
 
-use super::{MOVED, SETTLED};
+use super::{MOVED, SETTLED, ended, running};
 
 /// The containers that may run anywhere. Those of the first two share a network.
 const MOVABLE: [&str; 6] = ["web", "api", "w1", "w2", "w3", "w4"];
@@ -30,6 +30,7 @@ const FAULTS: [(&str, Fault); 6] = [
             one.power_off()?;
             work.until_down(one)?;
             other.power_off()?;
+            work.node("undrain", work.spare)?;
             work.until_none_runs_on(&[one, other])
         },
     ),
@@ -38,6 +39,7 @@ const FAULTS: [(&str, Fault); 6] = [
             let off = [one, other].map(|host| scope.spawn(|| host.power_off()));
             off.into_iter().try_for_each(ended)
         })?;
+        work.node("undrain", work.spare)?;
         work.until_none_runs_on(&[one, other])
     }),
     (
@@ -78,19 +80,18 @@ const FAULTS: [(&str, Fault); 6] = [
     }),
 ];
 
-fn ended(thread: ScopedJoinHandle<'_, Result<()>>) -> Result<()> {
-    thread.join().map_err(|_| anyhow!("a thread panicked"))?
-}
-
 /// One manager beside the first host, which stays, and work on the two others.
 struct Work<'of, 'lab> {
     managers: &'of Managers<'lab>,
+    /// The first host. It is drained unless both others are lost, so that work moves to a host that fails too.
+    spare: &'lab Host,
 }
 
 pub(super) fn again(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, 1)?;
     let work = Work {
         managers: &managers,
+        spare: lab.host(0),
     };
     work.begin(lab.host(1))?;
     for round in 1..=harness::number("ROUNDS", 1)? {
@@ -99,7 +100,8 @@ pub(super) fn again(lab: &Lab) -> Result<()> {
                 0 => (lab.host(1), lab.host(2)),
                 _ => (lab.host(2), lab.host(1)),
             };
-            let outcome = fault(&work, one, other);
+            let spread = work.spread([lab.host(1), lab.host(2)]);
+            let outcome = spread.and_then(|()| fault(&work, one, other));
             let recovered = [one, other].into_iter().try_for_each(Host::recover);
             outcome
                 .and(recovered)
@@ -110,12 +112,87 @@ pub(super) fn again(lab: &Lab) -> Result<()> {
     managers.clear(0)
 }
 
+/// Only the engine of the lost host hangs, since the manager beside it is needed for a majority.
+pub(super) fn leader_dies(lab: &Lab) -> Result<()> {
+    const COUNT: usize = 20;
+    let mut managers = Managers::start(lab, 3)?;
+    let (lost, others) = lab.hosts().split_first().context("no host")?;
+    for number in 0..COUNT {
+        let there = format!("-e constraint:node==~{}", lost.name());
+        let line = format!("run -d --name app{number} --restart always {there} busybox sleep 6000");
+        managers.run(0, &line)?.ok()?;
+    }
+    ensure!(running(lost, "app")? == COUNT, "some are elsewhere");
+    let replaced = || {
+        others
+            .iter()
+            .map(|host| running(host, "app"))
+            .sum::<Result<usize>>()
+    };
+    let leader = managers.leader()?;
+    lost.hang()?;
+    wait::until_true("the first replacement", MOVED, || Ok(replaced()? > 0))?;
+    managers.kill(leader)?;
+    ensure!(replaced()? < COUNT, "the leader had finished");
+    wait::until_true("all replacements", 2 * MOVED, || Ok(replaced()? == COUNT))?;
+    lost.resume()?;
+    managers.revive(leader)?;
+    wait::until_true("the old containers to go", 2 * MOVED, || {
+        Ok(running(lost, "app")? == 0)
+    })?;
+    managers.until_settled()?;
+    let (_, engines) = managers.until_agreed()?;
+    let all = engines.iter().flat_map(|engine| &engine.containers);
+    let names: Vec<_> = all.map(|it| &it.name).collect();
+    let distinct: BTreeSet<_> = names.iter().collect();
+    ensure!(names.len() == COUNT && distinct.len() == COUNT, "{names:?}");
+    managers.clear(0)
+}
+
 impl Work<'_, '_> {
     fn ok(&self, line: &str) -> Result<String> {
         self.managers.run(0, line)?.ok()
     }
 
+    fn node(&self, verb: &str, host: &Host) -> Result<()> {
+        let line = format!("node {verb} {}", host.name());
+        self.managers.flotilla(0, &line)?.ok().map(drop)
+    }
+
+    /// Brings all work to the hosts that are to fail. Fails unless each has some that can move.
+    fn spread(&self, victims: [&Host; 2]) -> Result<()> {
+        if !self.all_have_work(victims)? {
+            self.node("undrain", self.spare)?;
+            victims
+                .iter()
+                .try_for_each(|host| self.node("drain", host))?;
+            self.until_none_runs_on(&victims)?;
+            self.is_whole(victims[0])?;
+            victims
+                .iter()
+                .try_for_each(|host| self.node("undrain", host))?;
+        }
+        self.node("drain --wait", self.spare)?;
+        ensure!(
+            self.all_have_work(victims)?,
+            "a host has nothing to lose: {:?}",
+            self.running()?
+        );
+        Ok(())
+    }
+
+    fn all_have_work(&self, hosts: [&Host; 2]) -> Result<bool> {
+        let running = self.running()?;
+        let has_work = |host: &Host| {
+            running
+                .iter()
+                .any(|(name, node)| name != DB && node == host.name())
+        };
+        Ok(hosts.into_iter().all(has_work))
+    }
+
     fn begin(&self, home: &Host) -> Result<()> {
+        self.node("drain", self.spare)?;
         self.ok("network create front")?;
         for name in MOVABLE {
             let network = match name {
@@ -123,7 +200,7 @@ impl Work<'_, '_> {
                 _ => "",
             };
             self.ok(&format!(
-                "run -d --name {name} --restart always --memory 16m {network} busybox sleep 100000"
+                "run -d --name {name} --restart always --stop-timeout 0 --memory 16m {network} busybox sleep 100000"
             ))?;
         }
         let home = format!("-e constraint:node=={}", home.name());

@@ -2,13 +2,16 @@
 //! why it does not, and nothing runs twice.
 
 mod again;
+mod kinds;
+mod planned;
 mod volumes;
 
 use std::net::TcpListener;
 use std::process::ExitCode;
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
 use integration::http;
@@ -38,10 +41,28 @@ fn cases() -> Vec<Case> {
         case("what_was_changed_since_moves_along", changed_since),
         case("what_was_found_moves_too", found),
         case("what_shares_a_network_moves_twice", twice),
-        case("hosts_that_fail_again_and_again", again::again),
+        case("hosts_that_fail_again_and_again", again::again).long(),
         case("what_must_not_run_twice_waits_for_an_operator", exclusive),
         case("a_volume_moves_with_all_that_needs_it", volumes::moved),
         case("a_drained_node_gives_its_volumes_away", volumes::drained),
+        case("containers_of_all_kinds_move", kinds::moved),
+        case("what_is_held_moves_once_it_is_freed", kinds::held).long(),
+        case("nothing_moves_until_maintenance_ends", planned::maintenance).long(),
+        case(
+            "replicas_answer_while_their_node_is_drained",
+            planned::replicas,
+        )
+        .long(),
+        case(
+            "ctrl_c_ends_a_drain_and_a_removal_begins_one",
+            planned::interrupted_and_removed,
+        ),
+        case(
+            "a_rebalance_evens_out_what_has_no_data",
+            planned::rebalanced,
+        )
+        .long(),
+        case("the_next_leader_finishes_a_replacement", again::leader_dies).long(),
     ]
 }
 
@@ -78,6 +99,36 @@ fn runs_elsewhere(pool: &Pool, container: &str, lost: &Host) -> Result<()> {
         let said = pool.run(&line)?;
         Ok(said.stdout.starts_with("true ") && !said.stdout.contains(lost.name()))
     })
+}
+
+fn ended(thread: ScopedJoinHandle<'_, Result<()>>) -> Result<()> {
+    thread.join().map_err(|_| anyhow!("a thread panicked"))?
+}
+
+/// The number of containers that run on an engine and have this in their names.
+fn running(host: &Host, name: &str) -> Result<usize> {
+    let listed = http::get(&host.unix(), "/containers/json", SETTLED)?.json()?;
+    let listed = listed.as_array().context("no list")?.iter();
+    Ok(listed
+        .filter(|one| one["Names"].to_string().contains(name))
+        .count())
+}
+
+/// Drains all other hosts, so that new containers go to this one without a constraint.
+fn only_on(lab: &Lab, pool: &Pool, host: &Host) -> Result<()> {
+    for other in lab.hosts().iter().filter(|one| one.name() != host.name()) {
+        pool.flotilla(&format!("node drain {}", other.name()))?
+            .ok()?;
+    }
+    Ok(())
+}
+
+fn undrain_all(lab: &Lab, pool: &Pool) -> Result<()> {
+    for host in lab.hosts() {
+        pool.flotilla(&format!("node undrain {}", host.name()))?
+            .ok()?;
+    }
+    Ok(())
 }
 
 fn power_loss(lab: &Lab) -> Result<()> {
@@ -248,7 +299,11 @@ fn drained(lab: &Lab) -> Result<()> {
 
 fn restarted_engine(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--engine-grace", "15s"])?;
-    let old = pool.ok(&format!("run -d --name web --restart always {WHO}"))?;
+    let port = free_port()?;
+    let old = pool.ok(&format!(
+        "run -d --name web --hostname web --restart always -p {port}:80 {WHO}"
+    ))?;
+    answers(port, "web")?;
     let host = host_of(lab, &pool, "web")?;
     host.kill_engine()?;
     let is_down = || {
@@ -256,6 +311,7 @@ fn restarted_engine(lab: &Lab) -> Result<()> {
         Ok(status.starts_with("Host Down"))
     };
     wait::until_true("the engine to be missed", SETTLED, is_down)?;
+    ensure!(page(port)? == "web", "its port is not served meanwhile");
     host.start_engine()?;
     pool.wait_until_ready(3)?;
     ensure!(

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use super::{MOVED, SETTLED, host_of};
 
@@ -16,6 +17,11 @@ const FILL: &str = "cd /data; chmod 700 .; chown 70:70 .; mkdir -p base/1 empty;
 /// Says what is there: names, modes, owners, kinds, times and links, then the contents.
 const LOOK: &str = "cd /data; find . | sort | while read -r f; do stat -c '%n %a %u %g %F %Y %h' \"$f\"; done; \
                     find . -type f | sort | while read -r f; do md5sum \"$f\"; done; readlink soft; readlink broken";
+
+/// The extended attribute that engines put into archives.
+const CAPABILITY: &str = "security.capability";
+/// Its value for `cap_net_bind_service=ep`.
+const MAY_BIND: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 fn shell(pool: &Pool, container: &str, script: &str) -> Result<String> {
     let mut command = pool.docker().command()?;
@@ -46,6 +52,14 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     let before = shell(&pool, "db", LOOK)?;
     let from = pool.node_of("db")?;
     let to = other(lab, &from);
+    let file = |node| {
+        anyhow::Ok(
+            lab.host_named(node)?
+                .folder()
+                .join("data/volumes/data/_data/old"),
+        )
+    };
+    setxattr(file(&from)?, CAPABILITY, &MAY_BIND, XattrFlags::empty())?;
     let planned = pool
         .flotilla(&format!("volume move data {to} --dry-run"))?
         .ok()?;
@@ -62,6 +76,9 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     }
     let after = shell(&pool, "db", LOOK)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
+    let mut capability = [0_u8; MAY_BIND.len()];
+    getxattr(file(&to)?, CAPABILITY, &mut capability)?;
+    ensure!(capability == MAY_BIND, "{capability:?}");
     pool.says("volume inspect -f {{.Labels.tier}} data", "one")?;
     pool.says("ps -a --format {{.Names}} --filter name=db", "db")?;
     let helpers = |host: &integration::lab::Host| {

@@ -1,0 +1,130 @@
+//! Containers of many kinds on one host that is lost: which of them move, which wait, and what frees them.
+
+use anyhow::{Context, Result, ensure};
+use integration::lab::{Host, Lab};
+use integration::pool::Pool;
+use integration::wait;
+
+use super::{MOVED, WHO, answers, only_on, runs_elsewhere, undrain_all};
+
+const SLEEPS: &str = "busybox sleep 6000";
+
+pub(super) fn moved(lab: &Lab) -> Result<()> {
+    let (pool, host) = (Pool::over(lab)?, lab.host(0));
+    only_on(lab, &pool, host)?;
+    let kinds = [
+        ("classic", "-e reschedule:on-node-failure"),
+        (
+            "labelled",
+            "-l com.flotilla.on-node-loss=move -v cache:/cache -v /srv:/srv",
+        ),
+        (
+            "clock",
+            "--restart always -v /etc/localtime:/etc/localtime:ro",
+        ),
+        ("borrower", "--restart always --volumes-from clock"),
+    ];
+    for (name, options) in kinds {
+        pool.ok(&format!("run -d --name {name} {options} {SLEEPS}"))?;
+    }
+    pool.ok(&format!(
+        "run -d --name draft --hostname web --restart always -p 80 {WHO}"
+    ))?;
+    pool.ok("rename draft web")?;
+    pool.ok("exec labelled touch /cache/old")?;
+    let port = port_of(&pool, "web")?;
+    undrain_all(lab, &pool)?;
+    host.power_off()?;
+    for name in kinds.map(|(name, _)| name).into_iter().chain(["web"]) {
+        runs_elsewhere(&pool, name, host)?;
+    }
+    ensure!(port_of(&pool, "web")? == port, "it has another port");
+    answers(port, "web")?;
+    pool.refusal("inspect draft")?;
+    ensure!(pool.node_of("borrower")? == pool.node_of("clock")?);
+    pool.ok("exec borrower ls /etc/localtime")?;
+    pool.says("exec labelled ls /cache", "")?;
+    host.power_on()?;
+    pool.wait_until_ready(3)?;
+    wait::until_true("the old containers to go", MOVED, || {
+        Ok(host.docker(&["ps", "-aq"])?.is_empty())
+    })?;
+    let old = host.folder().join("data/volumes/cache/_data/old");
+    ensure!(old.exists(), "the old data is gone");
+    Ok(())
+}
+
+fn port_of(pool: &Pool, container: &str) -> Result<u16> {
+    let said = pool.ok(&format!("port {container} 80"))?;
+    Ok(said.rsplit(':').next().context("no port")?.parse()?)
+}
+
+pub(super) fn held(lab: &Lab) -> Result<()> {
+    let (host, others) = lab.hosts().split_first().context("no host")?;
+    own_image(host, "copied")?;
+    own_image(host, "single")?;
+    let saved = tempfile::tempdir()?;
+    let saved = saved.path().join("single.tar").display().to_string();
+    host.docker(&["save", "-o", &saved, "single"])?;
+    let pool = Pool::over(lab)?;
+    let run = |name: &str, rest: &str| {
+        pool.ok(&format!(
+            "run -d --name {name} --restart always -e constraint:node==~{} {rest}",
+            host.name()
+        ))
+    };
+    run("copied", "copied sleep 6000")?;
+    wait::until_true("a second copy of the image", MOVED, || {
+        Ok(others
+            .iter()
+            .any(|other| other.docker(&["image", "inspect", "copied"]).is_ok()))
+    })?;
+    let memory: u64 = host.docker(&["info", "-f", "{{.MemTotal}}"])?.parse()?;
+    let large = format!("--memory {} {SLEEPS}", memory / 3 * 2);
+    run("large", &large)?;
+    for name in ["blocker1", "blocker2"] {
+        pool.ok(&format!("run -d --name {name} {large}"))?;
+    }
+    run("bound", &format!("-v /srv:/srv {SLEEPS}"))?;
+    run("anonymous", &format!("-v /data {SLEEPS}"))?;
+    // Drained nodes get no copies of images.
+    only_on(lab, &pool, host)?;
+    run("single", "single sleep 6000")?;
+    host.power_off()?;
+    undrain_all(lab, &pool)?;
+    runs_elsewhere(&pool, "copied", host)?;
+    waits(&pool, "single", "its image single is on that node only")?;
+    waits(&pool, "large", "lack memory")?;
+    pool.ok("rm -f blocker1")?;
+    runs_elsewhere(&pool, "large", host)?;
+    pool.ok(&format!("load -i {saved}"))?;
+    runs_elsewhere(&pool, "single", host)?;
+    waits(&pool, "bound", "/srv")?;
+    waits(&pool, "anonymous", "volume")?;
+    host.power_on()?;
+    for name in ["bound", "anonymous"] {
+        let line = format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {name}");
+        pool.comes_to_say(&line, &format!("true {}", host.name()), MOVED)?;
+    }
+    Ok(())
+}
+
+/// Makes an image that only this host has.
+fn own_image(host: &Host, name: &str) -> Result<()> {
+    host.docker(&["create", "--name", name, "busybox", name])?;
+    host.docker(&["commit", name, name])?;
+    host.docker(&["rm", name]).map(drop)
+}
+
+fn waits(pool: &Pool, container: &str, why: &str) -> Result<()> {
+    wait::until_true(&format!("{container} to say why it waits"), MOVED, || {
+        let status = pool.ok(&format!(
+            "ps -a --filter name={container} --format {{{{.Status}}}}"
+        ))?;
+        ensure!(
+            status.starts_with("Host Down") && status.contains(why),
+            "{status}"
+        );
+        Ok(true)
+    })
+}

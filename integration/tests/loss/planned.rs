@@ -1,0 +1,204 @@
+//! What operators do on purpose: maintenance, drains, the removal of a node, and rebalancing.
+
+use std::process::Command;
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use integration::clock::Clock;
+use integration::compose::Project;
+use integration::flotilla::{self, Flotilla};
+use integration::lab::{Host, Lab};
+use integration::pool::Pool;
+use integration::wait;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{
+    MOVED, WHO, answers, ended, free_port, only_on, page, running, runs_elsewhere, undrain_all,
+};
+
+/// The pause between two requests of a steady client.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Runs a server that prefers this host.
+fn run_on(pool: &Pool, host: &Host, name: &str) -> Result<String> {
+    let node = host.name();
+    let id = pool.ok(&format!(
+        "run -d --name {name} --restart always --stop-timeout 0 -e constraint:node==~{node} {WHO}"
+    ))?;
+    ensure!(pool.node_of(name)? == node, "{name} is elsewhere");
+    Ok(id)
+}
+
+pub(super) fn maintenance(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    let (announced, other) = (lab.host(0), lab.host(1));
+    let id = run_on(&pool, announced, "web")?;
+    run_on(&pool, other, "witness")?;
+    let announce = |time| {
+        pool.flotilla(&format!(
+            "node maintenance {} --for {time}",
+            announced.name()
+        ))?
+        .ok()
+    };
+    announce("10m")?;
+    announced.power_off()?;
+    pool.wait_until_ready(2)?;
+    other.power_off()?;
+    // It was lost later, so the first one would have moved by now.
+    wait::until_true("the witness to move", MOVED, || {
+        Ok(pool.node_of("witness")? == lab.host(2).name())
+    })?;
+    runs_elsewhere(&pool, "witness", other)?;
+    pool.says("inspect -f {{.Id}} web", &id)?;
+    announce("1s")?;
+    runs_elsewhere(&pool, "web", announced)
+}
+
+pub(super) fn replicas(lab: &Lab) -> Result<()> {
+    let (pool, host) = (Pool::over(lab)?, lab.host(0));
+    let port = free_port()?;
+    // A new `web` runs before the old one stops. A `writer` has to stop first.
+    let file = format!(
+        r#"
+services:
+  web:
+    image: busybox
+    restart: always
+    stop_grace_period: 1s
+    command: sh -c 'echo web >/tmp/index.html; exec httpd -f -p 80 -h /tmp'
+    ports: ["{port}:80"]
+    labels: [com.flotilla.min-available=2]
+  writer:
+    image: busybox
+    restart: always
+    stop_grace_period: 1s
+    command: sleep 6000
+    labels: [com.flotilla.min-available=2, com.flotilla.exclusive=true]
+networks:
+  default:
+    driver: overlay
+"#
+    );
+    let shop = Project::new(&pool, "shop", &file)?;
+    only_on(lab, &pool, host)?;
+    shop.ok("up -d --scale web=2 --scale writer=2")?;
+    undrain_all(lab, &pool)?;
+    answers(port, "web")?;
+    let drain = || {
+        pool.flotilla(&format!("node drain {}", host.name()))?
+            .ok()?;
+        wait::until_true(
+            "web to leave",
+            MOVED,
+            || Ok(running(host, "shop-web")? == 0),
+        )?;
+        ensure!(running(host, "shop-writer")? == 2, "a writer has left");
+        shop.ok("up -d --no-recreate --scale web=2 --scale writer=3")?;
+        pool.flotilla(&format!("node drain --wait {}", host.name()))?
+            .ok()
+            .map(drop)
+    };
+    holds_during(drain, || {
+        ensure!(page(port).context("a request has failed")? == "web");
+        for service in ["shop-web", "shop-writer"] {
+            // The drained host comes first, so that no move falls between two looks.
+            let each = lab.hosts().iter().map(|host| running(host, service));
+            let count: usize = each.sum::<Result<_>>()?;
+            ensure!(count >= 2, "only {count} of {service} run");
+        }
+        Ok(())
+    })?;
+    ensure!(running(host, "shop")? == 0, "some have stayed");
+    Ok(())
+}
+
+/// Checks something again and again until the work is done.
+fn holds_during(
+    work: impl FnOnce() -> Result<()> + Send,
+    check: impl Fn() -> Result<()>,
+) -> Result<()> {
+    scope(|scope| {
+        let work = scope.spawn(work);
+        while !work.is_finished() {
+            check()?;
+            sleep(PAUSE);
+        }
+        ended(work)
+    })
+}
+
+pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
+    let (pool, host) = (Pool::over(lab)?, lab.host(0));
+    let node = host.name();
+    pool.ok(&format!(
+        "run -d --name job -e constraint:node=={node} busybox sleep 600"
+    ))?;
+    interrupt(
+        &pool,
+        &["node", "drain", "--wait", node],
+        "waiting for the end of job",
+    )?;
+    pool.says("inspect -f {{.State.Running}} job", "true")?;
+    pool.ok("rm -f job")?;
+    run_on(&pool, host, "web")?;
+    pool.flotilla(&format!("node rm {node}"))?.ok()?;
+    pool.says("inspect -f {{.State.Running}} web", "true")?;
+    let left = host.docker(&["ps", "-aq"])?;
+    ensure!(left.is_empty(), "{left} stays");
+    pool.wait_until_ready(2)
+}
+
+/// Runs `flotilla`, and presses Ctrl-C once it has said something.
+fn interrupt(pool: &Pool, arguments: &[&str], after: &str) -> Result<()> {
+    let output = tempfile::NamedTempFile::new()?;
+    let mut command = Command::new(flotilla::binary()?);
+    command
+        .args(arguments)
+        .env("FLOTILLA_HOST", pool.manager.unix());
+    let mut child = command.stdout(output.reopen()?).spawn()?;
+    let said = wait::until_true(after, MOVED, || {
+        Ok(std::fs::read_to_string(output.path())?.contains(after))
+    });
+    kill_process(Pid::from_child(&child), Signal::INT)?;
+    let status = wait::until("its end", MOVED, || Ok(child.try_wait()?));
+    child.kill()?;
+    ensure!(said.and(status)?.success(), "it has failed");
+    Ok(())
+}
+
+pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
+    let clock = Clock::new()?;
+    let mut manager = Flotilla::prepared(&lab.endpoints(), &[])?;
+    manager.follow(clock.clone());
+    manager.start_again()?;
+    let (pool, full) = (Pool::behind(manager, 3)?, lab.host(0));
+    only_on(lab, &pool, full)?;
+    let run = "run -d --restart always --stop-timeout 0";
+    let db = pool.ok(&format!("{run} --name app-db -v data:/data {WHO}"))?;
+    for number in 1..=5 {
+        pool.ok(&format!("{run} --name app{number} {WHO}"))?;
+    }
+    undrain_all(lab, &pool)?;
+    let says = |line: &str, wanted: &str, on_full: usize| {
+        let said = pool.flotilla(line)?.ok()?;
+        ensure!(said.contains(wanted), "{line}: {said}");
+        let count = running(full, "app")?;
+        ensure!(count == on_full, "{count} are left after {line}: {said}");
+        Ok(())
+    };
+    says("rebalance --dry-run", "less than 10 minutes ago", 6)?;
+    clock.set(11 * 60)?;
+    says("rebalance --dry-run", "6 -> 2", 6)?;
+    says(
+        "rebalance --max-moves 1",
+        "as many as --max-moves allows",
+        5,
+    )?;
+    says("rebalance", "Nothing to move", 2)?;
+    for host in lab.hosts() {
+        ensure!(running(host, "app")? == 2, "{}", host.name());
+    }
+    pool.says("inspect -f {{.Id}} app-db", &db)
+}
