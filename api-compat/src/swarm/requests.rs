@@ -18,8 +18,17 @@ use crate::error::ApiError;
 /// The number of ended tasks that are kept for each slot.
 const HISTORY: i64 = 5;
 
-/// Reads the body of `POST /swarm/init`. Returns the swarm's spec.
-pub fn init(body: &str) -> Result<String, ApiError> {
+/// The wishes of `POST /swarm/init`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Init {
+    /// The swarm's spec.
+    pub spec: String,
+    /// The subnet from which overlay networks get theirs, as the client wrote it.
+    pub address_pool: Option<String>,
+}
+
+/// Reads the body of `POST /swarm/init`.
+pub fn init(body: &str) -> Result<Init, ApiError> {
     let asked = Fields::parse(body, "InitRequest")?;
     let refusal = |what: &str| {
         Err(ApiError::not_implemented(format!(
@@ -34,8 +43,15 @@ pub fn init(body: &str) -> Result<String, ApiError> {
     if asked.switch("AutoLockManagers")? {
         return refusal("--autolock");
     }
-    if !asked.texts("DefaultAddrPool")?.is_empty() {
-        return refusal("--default-addr-pool (`flotilla settings overlay-pool=SUBNET` does it)");
+    let pools = asked.texts("DefaultAddrPool")?;
+    if pools.len() > 1 {
+        return refusal("more than one --default-addr-pool");
+    }
+    // The CLI sends 24 unasked.
+    if !matches!(asked.count("SubnetSize")?, 0 | 24) {
+        return refusal(
+            "--default-addr-pool-mask-length (`docker network create --subnet` chooses a size)",
+        );
     }
     if asked.count("DataPathPort")? != 0 {
         return refusal("--data-path-port");
@@ -43,7 +59,10 @@ pub fn init(body: &str) -> Result<String, ApiError> {
     if !matches!(&*asked.text("Availability")?, "" | "active") {
         return refusal("--availability (`docker node update --availability` does it)");
     }
-    spec_of(&asked.object("Spec")?)
+    Ok(Init {
+        spec: spec_of(&asked.object("Spec")?)?,
+        address_pool: pools.first().map(ToString::to_string),
+    })
 }
 
 /// Reads the body of `POST /swarm/update`. Returns the swarm's new spec.
@@ -184,9 +203,9 @@ mod tests {
 
     #[test]
     fn a_swarm_begins_with_the_defaults() {
-        let spec = init(INIT).expect("accepted");
+        let spec = init(INIT).expect("accepted").spec;
         assert_eq!(task_history(&spec), 5);
-        assert_eq!(init("{}"), Ok(spec.clone()));
+        assert_eq!(init("{}").map(|asked| asked.spec), Ok(spec.clone()));
         // What is shown can be sent back.
         assert_eq!(update(&spec), Ok(spec));
         let other = update(r#"{"Orchestration":{"TaskHistoryRetentionLimit":0}}"#);
@@ -207,7 +226,12 @@ mod tests {
             r#"Managers":true,"Av"#,
             "--autolock",
         );
-        check(r#"Pool":null"#, r#"Pool":["10.0.0.0/8"]"#, "overlay-pool");
+        check(
+            r#"Pool":null"#,
+            r#"Pool":["10.0.0.0/8","11.0.0.0/8"]"#,
+            "more than one",
+        );
+        check(r#"Size":24"#, r#"Size":26"#, "mask-length");
         check(r#""active""#, r#""drain""#, "docker node update");
         check(
             "5000000000",

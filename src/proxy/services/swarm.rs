@@ -12,6 +12,8 @@ use super::super::Proxy;
 use super::super::exchange::Exchange;
 use super::super::reply::{self, Outcome, Reply, from_manager};
 use super::{nodes, version_in};
+use crate::config::set_policy;
+use crate::model::Caller;
 
 /// What `docker swarm join-token` shows. Engines refuse it at once.
 const NO_TOKEN: &str = "use-flotilla-node-add";
@@ -56,12 +58,25 @@ async fn init(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         ));
     }
     let body = exchange.read_json().await?;
-    let spec = requests::init(&String::from_utf8_lossy(&body))?;
-    let begun = proxy.manager.init_swarm(spec, &exchange.peer.caller);
+    let asked = requests::init(&String::from_utf8_lossy(&body))?;
+    // First, so that no swarm begins with other addresses than those that were asked for.
+    if let Some(pool) = &asked.address_pool {
+        set_overlay_pool(proxy, pool, &exchange.peer.caller).await?;
+    }
+    let begun = proxy.manager.init_swarm(asked.spec, &exchange.peer.caller);
     begun.await.map_err(from_manager)?;
     let all = nodes::entries(proxy);
     let own = nodes::own(proxy, &all).map(nodes::Entry::id);
     reply::ok_json(&own.unwrap_or_default())
+}
+
+async fn set_overlay_pool(proxy: &Proxy, pool: &str, caller: &Caller) -> Result<(), ApiError> {
+    let before = proxy.manager.cluster().policy();
+    let mut policy = before;
+    set_policy(&mut policy, "overlay-pool", pool)
+        .map_err(|why| ApiError::bad_parameter(format!("--default-addr-pool: {why}")))?;
+    let changed = proxy.manager.set_policy(before, policy, caller.clone());
+    changed.await.map_err(from_manager)
 }
 
 async fn leave(proxy: &Proxy, exchange: Exchange) -> Outcome {
