@@ -20,6 +20,7 @@ use super::Manager;
 use super::transfer::finished;
 use crate::engine::{Host, ListKind, empty};
 use crate::model::{Availability, NodeId, Service};
+use crate::view::Image;
 
 /// Header with the registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
@@ -46,14 +47,23 @@ impl Pulls {
 }
 
 impl Manager {
+    /// The image that a service's spec means, if a node that is up has it.
+    pub(super) fn image_for_task(&self, reference: &str) -> Option<Arc<Image>> {
+        let of_tasks = || {
+            self.view(|view| view.image_of_tasks(reference))
+                .map(Arc::new)
+        };
+        self.image(reference).or_else(of_tasks)
+    }
+
     /// Makes sure that a node has the image. The error says why none has it, as an engine would.
     pub(super) async fn fetch_image(&self, service: &Service, image: &str) -> Result<(), String> {
-        if self.image(image).is_some() {
+        if self.image_for_task(image).is_some() {
             return Ok(());
         }
         let turn = self.pulls.turn(image);
         let had_turn = turn.lock().await;
-        let outcome = match self.image(image) {
+        let outcome = match self.image_for_task(image) {
             Some(_) => Ok(()),
             None => self.pull_somewhere(service, image).await,
         };

@@ -183,7 +183,7 @@ impl Manager {
         waiting: &Waiting,
         request: RequestId,
     ) -> Result<Proposal, Error> {
-        let image = self.image(&waiting.spec.task.container.image);
+        let image = self.image_for_task(&waiting.spec.task.container.image);
         let (image, caller) = (image.as_deref(), self.as_caller());
         let (mut reserved, body) = self.schedule_on(term, cluster, |scheduler, view| {
             self.with_random(|random| {

@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 
-use super::View;
+use super::{Image, View};
 use crate::inventory::{Container, RunState};
 use crate::model::{Placement, PortOrigin, PublishedPort, Service, Slot, Task};
 
@@ -80,6 +81,23 @@ impl View<'_> {
     pub fn container_of_task(&self, task: &Task) -> Option<&Arc<Container>> {
         let placement = self.placement_of_task(task)?;
         self.inventory.get(&placement.container?)
+    }
+
+    /// The image of tasks that were made from this reference with a digest. Only an engine that has pulled an image knows its
+    /// digest: one that got it from another node does not.
+    pub fn image_of_tasks(&self, reference: &str) -> Option<Image> {
+        let (_, digest) = reference.split_once('@')?;
+        let names_it = |spec: &str| {
+            spec.contains(digest)
+                && ServiceSpec::parse(spec).is_ok_and(|spec| spec.task.container.image == reference)
+        };
+        let services = self.cluster.services();
+        services
+            .filter(|service| service.spec.text.contains(digest))
+            .flat_map(|service| self.cluster.tasks_of(service.id))
+            .filter_map(|task| Some((self.container_of_task(task)?, self.cluster.spec_of(task)?)))
+            .filter(|(_, spec)| names_it(spec))
+            .find_map(|(container, _)| self.image(&container.image()?.1))
     }
 
     /// What is seen of a task's container.
