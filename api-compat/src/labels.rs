@@ -62,6 +62,8 @@ pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
 /// The time that open connections have before a task of the service stops, such as `30s`.
 pub const DRAIN: &str = "com.flotilla.drain";
+/// The services that a service waits for, such as `db:healthy,migrate:completed`.
+pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
 /// Marks a container that compose creates to replace another one.
 pub const COMPOSE_REPLACE: &str = "com.docker.compose.replace";
 /// Compose's hash of the service's configuration. Compose uses it to see whether a container is up to date.
@@ -134,7 +136,7 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 2] = [HOST_CONFIG, DRAIN];
+const OF_SERVICES: [&str; 3] = [HOST_CONFIG, DRAIN, DEPENDS_ON];
 /// Our labels that belong on other objects.
 const OF_OTHERS: [(&str, &str); 3] = [
     ("com.flotilla.slots", "nodes"),
@@ -280,7 +282,7 @@ mod tests {
         }
         let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
         let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
-                        com.flotilla.hostconfig, com.flotilla.drain, com.flotilla.resource.NAME";
+                        com.flotilla.hostconfig, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
     }
 

@@ -236,6 +236,11 @@ impl Manager {
         let term = self.term();
         let cluster = self.cluster();
         let waiting = Waiting::find(&cluster, task.service, task.id)?;
+        let unmet = self.view(|view| view.unmet_dependency(&waiting.service, &waiting.spec));
+        if let Some(why) = unmet {
+            let nodes = Arc::default();
+            return Some(Obstacle { why, nodes });
+        }
         let request = RequestId::from_bytes([0; 16]);
         let error = self.assignment(&term, &cluster, &waiting, request).err()?;
         let why = error.to_string();

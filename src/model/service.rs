@@ -77,6 +77,13 @@ pub struct Service {
     pub tasks_made: u64,
 }
 
+impl Service {
+    /// Returns true if the task was made from the current spec, and in the latest run of a job.
+    pub fn is_current(&self, task: &Task) -> bool {
+        task.spec_version == self.spec.version && task.job_iteration == self.job_iteration
+    }
+}
+
 /// A spec, with the number by which tasks say that they were made from it, and what the cluster chose for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionedSpec {

@@ -18,6 +18,7 @@ mod networks;
 mod overlay;
 mod projects;
 mod service_addresses;
+mod service_dependencies;
 mod services;
 mod settings;
 mod superseded;

@@ -9,6 +9,7 @@
 
 pub mod container_body;
 pub mod container_spec;
+pub mod depends_on;
 mod fields;
 pub mod file_spec;
 pub mod filter;

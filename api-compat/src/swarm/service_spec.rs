@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::container_spec::unknown;
+use super::depends_on::{self, Dependency};
 use super::fields::Fields;
 use super::task_spec::{NetworkAttachment, TaskSpec};
 use super::{container_body, names};
@@ -254,6 +255,13 @@ impl ServiceSpec {
         let of_container = &self.task.container.labels;
         let mut all = self.labels.keys().chain(of_container.keys());
         all.try_for_each(|label| labels::check_of_service(label))?;
+        depends_on::read(&self.name, &self.labels)?;
+        if of_container.contains_key(labels::DEPENDS_ON) {
+            return Err(ApiError::bad_parameter(format!(
+                "the label {} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file",
+                labels::DEPENDS_ON
+            )));
+        }
         match self.labels.get(labels::DRAIN) {
             Some(text) if drain(text).is_none() => Err(ApiError::bad_parameter(format!(
                 "the label {}={text} must be a time such as 30s",
@@ -261,6 +269,11 @@ impl ServiceSpec {
             ))),
             _ => Ok(()),
         }
+    }
+
+    /// The services that it waits for.
+    pub fn dependencies(&self) -> Vec<Dependency> {
+        depends_on::read(&self.name, &self.labels).unwrap_or_default()
     }
 
     /// The time that the open connections of a task have before it stops.

@@ -217,8 +217,7 @@ impl<'a> Scene<'a> {
 
     /// Returns true if the task was made from the spec of now.
     fn is_current(&self, task: &Task) -> bool {
-        task.spec_version == self.service.spec.version
-            && task.job_iteration == self.service.job_iteration
+        self.service.is_current(task)
     }
 
     /// What a task should be in the end.

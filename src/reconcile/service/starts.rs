@@ -12,6 +12,8 @@ use crate::view::Sight;
 
 /// The time that engines have to stop a container, beyond the times that its service gives. After that the next task starts.
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
+/// The pause between two looks at the services that a service waits for.
+const DEPENDENCIES_AGAIN: Duration = Duration::from_millis(500);
 
 /// Starts tasks whose time has come.
 pub(super) fn due(scene: &Scene<'_>, next: &mut Next) {
@@ -50,7 +52,17 @@ pub(super) fn to_place(scene: &Scene<'_>, next: &mut Next) -> Vec<TaskId> {
             placed.push(waiting.task.id);
         }
     }
+    if !placed.is_empty() && waits_for_others(scene) {
+        next.look_again_in(DEPENDENCIES_AGAIN);
+        placed.clear();
+    }
     placed
+}
+
+/// Returns true while the service waits for another one. Its tasks must not take the room which that one needs.
+fn waits_for_others(scene: &Scene<'_>) -> bool {
+    let unmet = scene.view.unmet_dependency(scene.service, &scene.spec);
+    unmet.is_some()
 }
 
 /// Returns true if no other task of the slot runs that is to stop. An engine that does not manage to stop one is not waited for

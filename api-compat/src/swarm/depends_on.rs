@@ -1,0 +1,63 @@
+//! Reads the label by which a service waits for others. `docker stack deploy` drops `depends_on` of a compose file.
+//!
+//! **Invariant**: a service of a stack names services of the same stack only.
+
+use std::collections::BTreeMap;
+
+use crate::error::ApiError;
+use crate::labels::DEPENDS_ON;
+
+/// The label with the name of a service's stack.
+const STACK: &str = "com.docker.stack.namespace";
+
+/// A service that another one waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dependency {
+    /// Its full name.
+    pub service: String,
+    /// The state that it has to reach.
+    pub condition: Condition,
+}
+
+/// The state that a dependency has to reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// One of its tasks has started.
+    Started,
+    /// One of its tasks runs, and has passed its health check if it has one.
+    Healthy,
+    /// All its tasks have ended with 0.
+    Completed,
+}
+
+/// Reads the dependencies of the service with this name and these labels.
+pub fn read(name: &str, labels: &BTreeMap<String, String>) -> Result<Vec<Dependency>, ApiError> {
+    let Some(text) = labels.get(DEPENDS_ON) else {
+        return Ok(Vec::new());
+    };
+    let refusal = |why| ApiError::bad_parameter(format!("the label {DEPENDS_ON}={text} {why}"));
+    let stack = labels.get(STACK).map(String::as_str);
+    let all = text
+        .split(',')
+        .map(|one| match dependency(one.trim(), stack) {
+            Some(one) if one.service == name => Err(refusal("names the service itself")),
+            Some(one) => Ok(one),
+            None => Err(refusal(
+                "must be a list such as cache:started,db:healthy,migrate:completed",
+            )),
+        });
+    all.collect()
+}
+
+fn dependency(text: &str, stack: Option<&str>) -> Option<Dependency> {
+    let (name, condition) = text.split_once(':').unwrap_or((text, "started"));
+    let condition = match condition {
+        "started" | "service_started" => Condition::Started,
+        "healthy" | "service_healthy" => Condition::Healthy,
+        "completed" | "service_completed_successfully" => Condition::Completed,
+        _ => return None,
+    };
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
+    let service = stack.map_or_else(|| name.to_owned(), |stack| format!("{stack}_{name}"));
+    (!name.is_empty() && name.chars().all(is_allowed)).then_some(Dependency { service, condition })
+}
