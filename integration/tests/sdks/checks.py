@@ -4,7 +4,10 @@ import sys
 import time
 import traceback
 
+from docker.errors import APIError
+
 CHECKS = []
+SOON = 60
 
 
 def check(function):
@@ -14,6 +17,27 @@ def check(function):
 
 def equal(found, wanted):
     assert found == wanted, f"found {found!r}, wanted {wanted!r}"
+
+
+def refused(status, text, function, *arguments, **named):
+    """The API's error that this call must end with."""
+    try:
+        found = function(*arguments, **named)
+    except APIError as error:
+        equal(error.response.status_code, status)
+        assert text in error.explanation, f"{error.explanation!r} lacks {text!r}"
+        return error
+    raise AssertionError(f"{found!r} instead of {status}")
+
+
+def until(what, probe):
+    end = time.monotonic() + SOON
+    while True:
+        found = probe()
+        if found:
+            return found
+        assert time.monotonic() < end, f"no {what} after {SOON} s"
+        time.sleep(0.05)
 
 
 def run(give=tuple, mend=lambda *_: None):

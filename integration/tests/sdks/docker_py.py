@@ -10,37 +10,16 @@ import threading
 import time
 
 import docker
-from docker.errors import APIError, BuildError, ContainerError, ImageNotFound
+from docker.errors import BuildError, ContainerError, ImageNotFound
 from docker.types import EndpointConfig, Healthcheck, IPAMConfig, IPAMPool, Mount
 from docker.utils.socket import consume_socket_output, demux_adaptor, frames_iter
 
-from checks import check, equal, run
+from checks import check, equal, refused, run, until
 
 IMAGE = "busybox"
 MARK = {"made-by": "docker-py"}
 MINE = {"label": "made-by=docker-py"}
 SOON = 20
-
-
-def refused(status, text, function, *arguments, **named):
-    """The API's error that this call must end with."""
-    try:
-        found = function(*arguments, **named)
-    except APIError as error:
-        equal(error.response.status_code, status)
-        assert text in error.explanation, f"{error.explanation!r} lacks {text!r}"
-        return error
-    raise AssertionError(f"{found!r} instead of {status}")
-
-
-def until(what, probe):
-    end = time.monotonic() + SOON
-    while True:
-        found = probe()
-        if found:
-            return found
-        assert time.monotonic() < end, f"no {what} after {SOON} s"
-        time.sleep(0.05)
 
 
 def archive(files):

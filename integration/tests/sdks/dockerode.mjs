@@ -9,9 +9,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { PassThrough } from "node:stream";
 import { buffer, text } from "node:stream/consumers";
-import { setTimeout as sleep } from "node:timers/promises";
 
-import { run } from "./checks.mjs";
+import { refused, run, until } from "./checks.mjs";
 
 const require = createRequire(join(process.cwd(), "/"));
 const Docker = require("dockerode");
@@ -20,25 +19,8 @@ const tar = require("tar-stream");
 const IMAGE = "busybox";
 const MARK = { "made-by": "dockerode" };
 const MINE = { label: ["made-by=dockerode"] };
-const SOON = 20_000;
 
 const docker = new Docker();
-
-async function refused(status, words, promise) {
-  await assert.rejects(promise, (error) => {
-    assert.equal(error.statusCode, status, error.message);
-    assert.match(error.message, words);
-    return true;
-  });
-}
-
-async function until(what, probe) {
-  for (const end = Date.now() + SOON; Date.now() < end; await sleep(50)) {
-    const found = await probe();
-    if (found) return found;
-  }
-  throw new Error(`no ${what} after ${SOON} ms`);
-}
 
 /** A tar archive of these texts by their names. */
 async function archive(files) {

@@ -28,13 +28,15 @@ const PATIENCE: Duration = Duration::from_secs(240);
 /// A client: its name in sentences, and the function that runs its program against the endpoint of a CLI.
 type Client = (&'static str, fn(&Docker) -> Result<()>);
 
-const CLIENTS: [Client; 6] = [
+const CLIENTS: [Client; 8] = [
     ("docker_py", docker_py),
     ("docker_py_of_2021", docker_py_5),
     ("dockerode", dockerode),
     ("testcontainers_python", testcontainers_python),
     ("testcontainers_node", testcontainers_node),
     ("bollard", bollard::run),
+    ("docker_py_in_swarm_mode", docker_py_services),
+    ("dockerode_in_swarm_mode", dockerode_services),
 ];
 
 fn main() -> ExitCode {
@@ -100,6 +102,14 @@ fn testcontainers_node(docker: &Docker) -> Result<()> {
         &install::testcontainers_node()?,
         "testcontainers_node.mjs",
     )
+}
+
+fn docker_py_services(docker: &Docker) -> Result<()> {
+    python(docker, &install::docker_py()?, "docker_py_services.py")
+}
+
+fn dockerode_services(docker: &Docker) -> Result<()> {
+    node(docker, &install::dockerode()?, "dockerode_services.mjs")
 }
 
 fn python(docker: &Docker, python: &Path, name: &str) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ pub(crate) struct Clients {
 /// A client that has come.
 struct Client {
     came: Instant,
-    asking: JoinHandle<Result<()>>,
+    outcome: Receiver<Result<()>>,
 }
 
 /// How long a client waits for each byte, and how long the next client waits before it comes.
@@ -42,10 +43,11 @@ impl Clients {
                     break;
                 }
                 let address = address.clone();
-                clients.push(Client {
-                    came: Instant::now(),
-                    asking: thread::spawn(move || ask(&address, pace.patience).map(drop)),
-                });
+                let (tell, outcome) = sync_channel(1);
+                let came = Instant::now();
+                clients.push(Client { came, outcome });
+                // A thread that waits to be joined keeps its stack, and a long update has too many for that.
+                thread::spawn(move || drop(tell.send(ask(&address, pace.patience).map(drop))));
                 thread::sleep(pace.pause);
             }
             clients
@@ -72,7 +74,7 @@ impl Clients {
         ensure!(count > 20, "only {count} clients came");
         let mut lost = 0;
         for client in all {
-            let asked = client.asking.join();
+            let asked = client.outcome.recv();
             let Err(why) = asked.unwrap_or_else(|_| Err(anyhow!("a client panicked"))) else {
                 continue;
             };

@@ -39,7 +39,7 @@ fn comes_to_have(pool: &Pool, service: &str, file: &str, data: &str) -> Result<(
 }
 
 /// Returns true if a file below a folder has this text.
-fn has(folder: &Path, text: &str) -> Result<bool> {
+pub(crate) fn has(folder: &Path, text: &str) -> Result<bool> {
     let mut search = Command::new("grep");
     let search = search.args(["-rqaF", "--devices=skip", text]).arg(folder);
     let status = search.status().context("no grep")?;

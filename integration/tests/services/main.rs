@@ -6,19 +6,24 @@ mod addresses;
 mod as_swarm_mode;
 mod clients;
 mod files;
+mod images;
+mod lost_node;
+mod many;
 mod reached;
 mod shop;
 mod sockets;
 mod stacks;
+mod supervision;
 mod updates;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use integration::harness::{self, Case, case};
 use integration::lab::{Lab, Spec};
 use integration::pool::Pool;
+use integration::wait;
 
 /// Time limit until the tasks of a service are as its spec wants them.
 const SETTLED: Duration = Duration::from_secs(60);
@@ -58,6 +63,26 @@ fn cases() -> Vec<Case> {
         case("a_secret_is_replaced_by_another", files::rotation),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
         case("the_stock_cli_sees_no_other_swarm", as_swarm_mode::agrees),
+        case("a_swarm_for_good_tells_of_its_nodes_and_files", for_good),
+        case("a_stack_starts_in_order_and_is_pruned", stacks::in_order),
+        case("a_pinned_image_outlives_its_registry", images::private),
+        case("a_task_stays_with_its_volume", lost_node::volumes),
+        case("logs_go_on_when_a_node_is_lost", lost_node::logs),
+        case("tasks_claim_reservations_and_not_limits", supervision::room),
+        case(
+            "tasks_leave_a_node_that_no_longer_fits",
+            supervision::constraints,
+        ),
+        case("a_failed_update_goes_back_by_itself", supervision::rollback),
+        case(
+            "open_connections_have_the_time_of_the_label",
+            supervision::drain,
+        ),
+        case(
+            "a_change_among_many_touches_only_its_own",
+            many::one_changes,
+        )
+        .long(),
     ]
 }
 
@@ -82,6 +107,45 @@ fn nodes_of(pool: &Pool, service: &str) -> Result<Vec<String>> {
     let mut nodes: Vec<_> = pool.ok(&line)?.lines().map(str::to_owned).collect();
     nodes.sort();
     Ok(nodes)
+}
+
+/// Creates a service whose tasks stop and restart quickly, and does not wait for them.
+fn create(pool: &Pool, rest: &str) -> Result<String> {
+    let quick = "--stop-signal KILL --restart-delay 1s";
+    pool.ok(&format!(
+        "service create -d --no-resolve-image {quick} {rest}"
+    ))
+}
+
+/// Changes a service, and does not wait for its tasks.
+fn update(pool: &Pool, rest: &str) -> Result<String> {
+    pool.ok(&format!("service update -d --no-resolve-image {rest}"))
+}
+
+/// The newest running container of a service.
+fn container_of(pool: &Pool, service: &str) -> Result<String> {
+    let all = pool.ok(&format!(
+        "ps -q -f label=com.docker.swarm.service.name={service}"
+    ))?;
+    Ok(all.lines().next().context("no task runs")?.to_owned())
+}
+
+/// Waits until `docker service ps` shows these words as the error of a task.
+fn says_why(pool: &Pool, service: &str, words: &str) -> Result<()> {
+    let line = format!("service ps --no-trunc --format {{{{.Error}}}} {service}");
+    comes_to_mention(pool, &line, words)
+}
+
+fn comes_to_mention(pool: &Pool, line: &str, words: &str) -> Result<()> {
+    wait::until_true(
+        &format!("`docker {line}` to mention {words:?}"),
+        SETTLED,
+        || {
+            let said = pool.ok(line)?;
+            ensure!(said.contains(words), "it said {said:?}");
+            Ok(true)
+        },
+    )
 }
 
 fn whole_life(lab: &Lab) -> Result<()> {
@@ -138,7 +202,17 @@ fn jobs(lab: &Lab) -> Result<()> {
 fn off(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.refuses("service ls", "This node is not a swarm manager")?;
-    pool.ok("swarm init")?;
+    pool.refuses(
+        "swarm init --default-addr-pool 10.0.0.0/30",
+        "must be a subnet from /8",
+    )?;
+    pool.ok("swarm init --default-addr-pool 10.192.0.0/12")?;
+    pool.ok("network create -d overlay wide")?;
+    pool.says(
+        "network inspect -f '{{(index .IPAM.Config 0).Subnet}}' wide",
+        "10.192.0.0/18",
+    )?;
+    pool.ok("network rm wide")?;
     pool.says(
         "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}'",
         "active true",
@@ -151,6 +225,34 @@ fn off(lab: &Lab) -> Result<()> {
     pool.ok("swarm leave --force")?;
     pool.refuses("service ls", "This node is not a swarm manager")?;
     pool.comes_to_say("ps -aq", "", SETTLED)
+}
+
+fn for_good(lab: &Lab) -> Result<()> {
+    let pool = Pool::of(&lab.endpoints(), &["--services=on"])?;
+    pool.comes_to_say("info -f {{.Swarm.LocalNodeState}}", "active", SETTLED)?;
+    pool.refuses("swarm init", "already part of a swarm")?;
+    pool.refuses("swarm leave --force", "--services=on")?;
+    let events = |kind: &str| format!("events --since 10m --until 0s -f type={kind}");
+    for kind in ["secret", "config"] {
+        let id = pool
+            .run_with(&format!("{kind} create it -"), b"data")?
+            .ok()?;
+        comes_to_mention(
+            &pool,
+            &events(kind),
+            &format!("{kind} create {id} (name=it)"),
+        )?;
+        pool.ok(&format!("{kind} rm it"))?;
+        comes_to_mention(
+            &pool,
+            &events(kind),
+            &format!("{kind} remove {id} (name=it)"),
+        )?;
+    }
+    let node = lab.host(1).name();
+    pool.ok(&format!("node update --availability pause {node}"))?;
+    let change = format!("availability.new=pause, availability.old=active, name={node}");
+    comes_to_mention(&pool, &events("node"), &change)
 }
 
 fn nodes(lab: &Lab) -> Result<()> {

@@ -15,7 +15,7 @@ use crate::{SETTLED, runs, swarm};
 /// A server that answers with its host name.
 const WHO: &str = "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
-fn free_port() -> Result<u16> {
+pub(crate) fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("[::]:0")?.local_addr()?.port())
 }
 

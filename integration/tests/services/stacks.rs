@@ -7,7 +7,7 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, runs, swarm};
+use crate::{SETTLED, container_of, runs, says_why, swarm};
 
 const FILE: &str = "services:
   web:
@@ -22,6 +22,30 @@ const FILE: &str = "services:
       TIER: one
 ";
 
+/// Services that wait for each other. The test says when `db` is healthy and when `migrate` is done.
+const ORDERED: &str = "services:
+  web:
+    image: busybox
+    command: sleep 600
+    deploy:
+      restart_policy: {delay: 1s}
+      labels:
+        com.flotilla.depends-on: db,migrate:completed
+";
+const NEEDED: &str = "  migrate:
+    image: busybox
+    command: sh -c 'until test -e /go; do sleep 0.2; done'
+    deploy:
+      mode: replicated-job
+      labels:
+        com.flotilla.depends-on: db:healthy
+  db:
+    image: busybox
+    command: sleep 600
+    stop_signal: KILL
+    healthcheck: {test: test -e /go, interval: 1s, retries: 600}
+";
+
 /// Deploys this file as the stack `shop`.
 fn deploy(pool: &Pool, file: &str) -> Result<String> {
     let folder = tempfile::tempdir().context("no folder for temporary files")?;
@@ -29,7 +53,7 @@ fn deploy(pool: &Pool, file: &str) -> Result<String> {
     std::fs::write(&path, file)?;
     let path = path.display();
     pool.ok(&format!(
-        "stack deploy --detach=true --resolve-image never -c {path} shop"
+        "stack deploy --prune --detach=true --resolve-image never -c {path} shop"
     ))
 }
 
@@ -74,4 +98,42 @@ pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
     pool.ok("stack rm shop")?;
     pool.comes_to_say("network ls -q --filter name=shop", "", SETTLED)?;
     pool.comes_to_say("ps -aq", "", SETTLED)
+}
+
+pub(crate) fn in_order(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    let label = "com.flotilla.depends-on";
+    for (option, why) in [
+        (format!("--label {label}=db:well"), "must be a list"),
+        (format!("--label {label}=db,"), "must be a list"),
+        (format!("--label {label}=it"), "the service itself"),
+        (format!("--container-label {label}=db"), "deploy.labels"),
+    ] {
+        pool.refuses(
+            &format!("service create -d --no-resolve-image --name it {option} busybox"),
+            why,
+        )?;
+    }
+    deploy(&pool, ORDERED)?;
+    says_why(&pool, "shop_web", "waits for service shop_db to be created")?;
+    deploy(&pool, &format!("{ORDERED}{NEEDED}"))?;
+    for (needed, waiting, state) in [
+        ("shop_db", "shop_migrate", "be healthy"),
+        ("shop_migrate", "shop_web", "complete"),
+    ] {
+        let container = wait::until(needed, SETTLED, || container_of(&pool, needed).map(Some))?;
+        says_why(&pool, waiting, &format!("{needed} to {state}"))?;
+        pool.says(&format!("ps -aq -f name={waiting}"), "")?;
+        pool.ok(&format!("exec -d {container} touch /go"))?;
+    }
+    runs(&pool, "shop_web", "1/1")?;
+    let web = container_of(&pool, "shop_web")?;
+    deploy(&pool, ORDERED)?;
+    pool.says("stack services --format {{.Name}} shop", "shop_web")?;
+    pool.comes_to_say("ps -aq", &web, SETTLED)?;
+    // A restart waits for nobody.
+    pool.ok(&format!("kill {web}"))?;
+    wait::until_true("another task", SETTLED, || {
+        Ok(container_of(&pool, "shop_web")? != web)
+    })
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use integration::lab::Lab;
 use integration::managers::Managers;
+use integration::pool::words;
 use integration::wait;
 
 use crate::SETTLED;
@@ -26,10 +27,16 @@ const SERVER: &str = "busybox sh -c 'echo here >/tmp/index.html; exec httpd -f -
 
 pub(crate) fn lose_no_connection(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, 3)?;
-    let docker = |line: &str| managers.run(0, line)?.ok();
+    // The CLI waits for ten tasks, one after the other.
+    let patient = managers.docker(0).clone().patience(5 * SETTLED);
+    let docker = |line: &str| {
+        patient
+            .finish(patient.command()?.args(words(line)), b"")?
+            .ok()
+    };
     docker("swarm init")?;
     docker(&format!(
-        "service create --no-resolve-image --name web --replicas 3 --stop-signal KILL -p {PORT}:80 {SERVER}"
+        "service create --no-resolve-image --name web --replicas 10 --stop-signal KILL -p {PORT}:80 {SERVER}"
     ))?;
     let addresses: Vec<_> = lab
         .hosts()
