@@ -108,6 +108,10 @@ pub async fn run(config: Config) -> Result<(), Error> {
         managers: Arc::new(Arc::clone(&managers)),
     };
     let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
+    tasks.spawn(
+        tracing::info_span!("history"),
+        Arc::clone(&manager).keep_history(),
+    );
     take_over(&config, &manager).await?;
     take_services(&config, &manager).await;
     let entry = EntryPoint::new(

@@ -11,6 +11,7 @@
 //! | [`view`] | State, inventory, settings and time together, for one decision; what a name means in them |
 //! | [`scheduler`] | Which node a container goes to, or why none will do |
 //! | [`reconcile`] | What follows for each object now: commands to commit, jobs for engines |
+//! | [`history`] | What has happened lately and why, in words |
 //! | [`overlay`] | What a node needs for a network that crosses hosts |
 //! | [`api`] | Our own API, `/flotilla/v1`, as types |
 //! | [`dashboard`] | The dashboard's screens, as functions from values to HTML |
@@ -23,6 +24,7 @@
 //! | [`engine`] | Talks to engines: requests, events, lists, probes |
 //! | [`balance`] | The entry point: published ports at the manager |
 //! | [`managers`] | How the managers of a cluster find, trust and reach each other, and how a new one joins |
+//! | [`metrics`] | Figures for Prometheus |
 //! | [`data`] | Opens the data directory with the log |
 //! | [`backup`], [`recovery`] | Writes a cluster into a file; begins anew from one, or from the one manager that is left |
 //! | [`config`], [`cli`] | Settings and commands of the program |
@@ -46,8 +48,10 @@ pub mod control;
 pub mod dashboard;
 pub mod data;
 pub mod engine;
+pub mod history;
 pub mod inventory;
 pub mod managers;
+pub mod metrics;
 pub mod model;
 pub mod overlay;
 pub mod proxy;

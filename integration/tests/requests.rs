@@ -45,6 +45,7 @@ fn cases() -> Vec<Case> {
             "a_container_made_elsewhere_costs_its_reads_only",
             behind_our_back,
         ),
+        case("metrics_cost_paced_stats_and_nothing_else", metrics),
         case("an_idle_pool_is_silent_but_for_probes", idle),
         case("the_cli_runs_a_container_in_few_requests", cli_run),
         case("a_change_of_an_image_costs_itself_and_one_read", |lab| {
@@ -378,5 +379,62 @@ fn listed_once(lab: &Lab) -> Result<()> {
     let seen = all.into_iter().chain(settled(&counter)?);
     let lists = seen.filter(|asked| asked == "GET /images/json").count();
     ensure!(lists == 0, "its images were listed {lists} times");
+    Ok(())
+}
+
+const STATS: &str = "GET /containers/ID/stats";
+
+/// The value of a series in the answer to a scrape.
+fn figure(metrics: &str, series: &str) -> Option<f64> {
+    let value = |line: &str| {
+        line.strip_prefix("flotilla_")?
+            .strip_prefix(series)?
+            .trim()
+            .parse()
+            .ok()
+    };
+    metrics.lines().find_map(value)
+}
+
+fn metrics(lab: &Lab) -> Result<()> {
+    let (pool, counter) = counted(lab)?;
+    pool.ok("run -d -m 64m --cpus 0.05 busybox sh -c 'while :; do :; done'")?;
+    pool.ok("create busybox true")?;
+    pool.refusal("create -m 900t busybox true")?;
+    settled(&counter)?;
+    let text = pool.ask("GET", "/metrics?usage=0", b"")?.text();
+    cost(&counter, &[])?;
+    for (series, value) in [
+        ("leader", 1),
+        ("placements_total", 2),
+        (r#"refusals_total{reason="memory"}"#, 1),
+        (r#"node_containers{node="host1",state="running"}"#, 1),
+        (
+            r#"node_memory_bytes{node="host1",kind="reserved"}"#,
+            64 << 20,
+        ),
+    ] {
+        ensure!(
+            figure(&text, series) == Some(value.into()),
+            "{series} is not {value}: {text}"
+        );
+    }
+    let grafana = include_str!("../../docs/grafana.json");
+    let words = grafana.split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
+    for name in words.filter(|word| word.starts_with("flotilla_") && !word.contains("service")) {
+        ensure!(text.contains(name), "the Grafana dashboard asks for {name}");
+    }
+    let began = std::time::Instant::now();
+    wait::until_true("the busy container to be measured", SOON * 3, || {
+        let text = pool.ask("GET", "/metrics", b"")?.text();
+        let cores = figure(&text, r#"node_cpu_cores{node="host1",kind="used"}"#);
+        Ok(cores.is_some_and(|cores| cores > 0.0 && cores < 1.5))
+    })?;
+    let asked = named(&counter.take());
+    let is_paced = asked.len() as u64 <= 2 + began.elapsed().as_secs() / 5;
+    ensure!(
+        is_paced && asked.iter().all(|one| one == STATS),
+        "{asked:?}"
+    );
     Ok(())
 }

@@ -494,8 +494,9 @@ impl EntryPoint {
             _ => {
                 let listener = bind_tcp(self.address, port.number)?;
                 let room = Arc::clone(&self.room);
+                let metrics = Arc::clone(&self.fleet.metrics);
                 self.tasks.spawn(span, async move {
-                    tcp::serve(port, listener, backends, room, told).await;
+                    tcp::serve(port, listener, backends, room, metrics, told).await;
                     closed.send_replace(true);
                 });
             }

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use super::backends::{Backends, Target};
 use super::book::EntryPort;
 use super::bulk::Pipe;
+use crate::metrics::Metrics;
 use crate::tasks::spawn_stream;
 
 /// Time limit for one container to accept a connection while others could be tried.
@@ -35,6 +36,7 @@ pub(super) async fn serve(
     listener: TcpListener,
     backends: Arc<Backends>,
     room: Arc<Semaphore>,
+    metrics: Arc<Metrics>,
     mut closing: watch::Receiver<bool>,
 ) {
     loop {
@@ -50,11 +52,11 @@ pub(super) async fn serve(
         match accepted {
             None => return,
             Some((Ok((client, peer)), permit)) => {
-                let backends = Arc::clone(&backends);
+                let (backends, metrics) = (Arc::clone(&backends), Arc::clone(&metrics));
                 let span = tracing::debug_span!("connection", port = port.number, %peer);
                 spawn_stream(span, async move {
                     let _permit = permit;
-                    join(client, &backends).await;
+                    join(client, &backends, &metrics).await;
                 });
             }
             Some((Err(error), _)) => {
@@ -65,13 +67,15 @@ pub(super) async fn serve(
     }
 }
 
-async fn join(client: TcpStream, backends: &Backends) {
+async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) {
     // The target is kept as long as the connection is open.
     let Some((_target, container)) = connect(&client, backends).await else {
+        metrics.not_connected();
         // Closed with a reset, as on a port where nobody listens.
         let _ = client.set_zero_linger();
         return;
     };
+    let _open = metrics.connected();
     // Bytes are passed on at once. The sender decides how they are packed.
     let _ = (client.set_nodelay(true), container.set_nodelay(true));
     let (from_client, to_client) = client.into_split();

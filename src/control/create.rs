@@ -189,9 +189,10 @@ impl Manager {
                 Err(Error::Unplaceable(why)) if !was_refused => {
                     was_refused = true;
                     if !self.flush_observations().await {
-                        return Err(why.into());
+                        return Err(self.refuse(name, why));
                     }
                 }
+                Err(Error::Unplaceable(why)) => return Err(self.refuse(name, why)),
                 Err(error) => return Err(error),
             }
         }

@@ -18,6 +18,7 @@ use raft_store::{Blob, Pending, Place, ProposeError, Store, watch};
 use super::Error;
 use super::expected::{Basis, Expected};
 use crate::clock;
+use crate::metrics::{Commit, Metrics};
 use crate::model::{Caller, RequestId};
 use crate::state::{self, Change, Cluster, Command, Envelope};
 use crate::tasks::spawn_stream;
@@ -58,13 +59,14 @@ struct Shared {
     /// Changes with each answer to a proposal.
     answers: watch::Sender<u64>,
     is_over: AtomicBool,
+    metrics: Arc<Metrics>,
 }
 
 /// A proposed command. Its caller need not wait for the outcome.
 pub(super) struct Proposed {
     log: Log,
     number: u64,
-    pending: Option<Pending<Cluster>>,
+    pending: Option<(Pending<Cluster>, Commit)>,
 }
 
 impl Proposed {
@@ -85,7 +87,11 @@ impl Drop for Proposed {
     }
 }
 
-async fn outcome(log: Log, number: u64, pending: Pending<Cluster>) -> Result<Change, Error> {
+async fn outcome(
+    log: Log,
+    number: u64,
+    (pending, commit): (Pending<Cluster>, Commit),
+) -> Result<Change, Error> {
     let mut answer = Answer {
         log,
         number,
@@ -95,6 +101,9 @@ async fn outcome(log: Log, number: u64, pending: Pending<Cluster>) -> Result<Cha
     let applied = applied.map_err(|error| answer.log.not_committed(error))?;
     let outcome = state::read_outcome(&applied.outcome).map_err(Error::Outcome)?;
     answer.is_applied = outcome.is_ok();
+    if answer.is_applied {
+        answer.log.0.metrics.applied(commit);
+    }
     outcome.map_err(Error::Refused)
 }
 
@@ -120,12 +129,13 @@ enum Decided<T> {
 }
 
 impl Log {
-    pub(super) fn new(store: Store<Cluster>) -> Self {
+    pub(super) fn new(store: Store<Cluster>, metrics: Arc<Metrics>) -> Self {
         Self(Arc::new(Shared {
             store,
             expected: Mutex::default(),
             answers: watch::Sender::new(0),
             is_over: AtomicBool::new(false),
+            metrics,
         }))
     }
 
@@ -141,6 +151,9 @@ impl Log {
     /// The error when a command was not committed. A manager whose disk is full has another one lead, if there is any, and the
     /// command is repeated there.
     fn not_committed(&self, error: ProposeError) -> Error {
+        if !matches!(error, ProposeError::NotLeader { .. }) {
+            self.0.metrics.not_committed();
+        }
         let has_others = || self.0.store.status().borrow().members.len() > 1;
         Error::Commit(match error {
             ProposeError::NoRoom { .. } if has_others() => ProposeError::NotLeader { hint: None },
@@ -222,6 +235,7 @@ impl Log {
             command,
             blobs,
         } = proposal;
+        let commit = self.0.metrics.proposed(&command);
         let envelope = Envelope::new(request, caller, clock::now(), command);
         let next = match expected.after(&envelope) {
             Ok(next) => next,
@@ -235,7 +249,7 @@ impl Log {
         let proposed = Proposed {
             log: self.clone(),
             number: expected.proposed(envelope, next),
-            pending: Some(pending),
+            pending: Some((pending, commit)),
         };
         Ok(Decided::Proposed(proposed, value))
     }

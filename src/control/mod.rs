@@ -27,6 +27,7 @@ mod file_upload;
 mod files;
 mod follow_nodes;
 mod generated_names;
+mod history;
 mod images;
 mod jobs;
 mod join_tokens;
@@ -81,6 +82,7 @@ use raft_store::{ProposeError, Store, watch};
 
 use crate::clock;
 use crate::engine::Fleet;
+use crate::history::History;
 use crate::model::{Caller, ClusterId, ManagerId, Policy, Protocol, RequestId};
 use crate::scheduler::{Random, Scheduler};
 use crate::seal::Seal;
@@ -134,6 +136,7 @@ pub struct Manager {
     settings: Settings,
     term: ArcSwap<Term>,
     tags: Mutex<TagCache>,
+    history: Mutex<History>,
     transfers: transfer::Transfers,
     networks: networks::Turns,
     volume_turns: volumes::Turns,
@@ -181,7 +184,7 @@ impl Manager {
         tasks: Tasks,
     ) -> Result<Arc<Self>, Error> {
         let manager = Self {
-            term: ArcSwap::from_pointee(Term::new(log.store.clone())),
+            term: ArcSwap::from_pointee(Term::new(log.store.clone(), &fleet.metrics)),
             store: log.store,
             fleet,
             me: log.member,
@@ -189,6 +192,7 @@ impl Manager {
             seal: log.seal,
             settings: settings.clone(),
             tags: Mutex::default(),
+            history: Mutex::default(),
             transfers: transfer::Transfers::default(),
             networks: networks::Turns::default(),
             volume_turns: volumes::Turns::default(),
@@ -230,7 +234,7 @@ impl Manager {
 
     /// Begins a term of leadership. Ends the previous one.
     pub fn begin_term(self: &Arc<Self>) {
-        let term = Arc::new(Term::new(self.store.clone()));
+        let term = Arc::new(Term::new(self.store.clone(), &self.fleet.metrics));
         self.term.swap(Arc::clone(&term)).end();
         let reconciling = Arc::clone(self).reconcile(Arc::clone(&term), self.tasks.stopping());
         let copying = Arc::clone(self).keep_second_copies();

@@ -18,6 +18,7 @@ use super::recipes_due::RecipesDue;
 use super::switches::SwitchesDue;
 use super::under_way::{Mark, UnderWay};
 use super::work_queue::WorkQueue;
+use crate::metrics::Metrics;
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId, ServiceId, TaskId};
 use crate::reconcile::{Key, StaleTag};
 use crate::scheduler::Scheduler;
@@ -62,9 +63,9 @@ pub(super) struct Term {
 }
 
 impl Term {
-    pub(super) fn new(store: Store<Cluster>) -> Self {
+    pub(super) fn new(store: Store<Cluster>, metrics: &Arc<Metrics>) -> Self {
         Self {
-            log: Log::new(store),
+            log: Log::new(store, Arc::clone(metrics)),
             scheduler: Arc::default(),
             busy: UnderWay::default(),
             starting: UnderWay::default(),

@@ -22,9 +22,11 @@ use super::host::Host;
 use super::reads::read_facts;
 use super::ring::Ring;
 use super::shared_inventory::SharedInventory;
+use super::usage::Usage;
 use super::watcher::Watcher;
 use crate::clock;
 use crate::inventory::{Container, Facts, Health, Liveness, Node, NodeInfo, Unlisted};
+use crate::metrics::Metrics;
 use crate::model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use crate::tasks::Tasks;
 
@@ -70,6 +72,9 @@ pub struct Fleet {
     pub inventory: Arc<SharedInventory>,
     /// The events of all nodes.
     pub ring: Arc<Ring>,
+    /// The counters of this manager.
+    pub metrics: Arc<Metrics>,
+    pub(super) usage: Arc<Usage>,
     /// Permits for inspects of containers.
     inspects: Arc<Semaphore>,
     /// The silence after which an engine counts as lost.
@@ -88,6 +93,8 @@ impl Fleet {
             joining: Mutex::default(),
             inventory: Arc::default(),
             ring: Arc::new(Ring::new()),
+            metrics: Arc::default(),
+            usage: Usage::new(tasks.clone()),
             inspects: Arc::new(Semaphore::new(INSPECTS_AT_ONCE)),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
             dials,
@@ -250,6 +257,7 @@ impl Fleet {
             given_up: AtomicBool::new(false),
             commands,
             hint: Notify::new(),
+            metrics: Arc::clone(&self.metrics),
             inventory: Arc::clone(&self.inventory),
         });
         self.inventory.put_node(host.observed());
@@ -376,6 +384,7 @@ async fn probe_until_stopped(
             () = tokio::time::sleep(pause) => {}
             () = host.hint.notified() => {}
         }
+        let began = clock::instant();
         // After an absence, another engine may answer at the same endpoint.
         let (mut signal, reason) =
             if monitor.liveness() == Liveness::Down || host.is_another_engine() {
@@ -383,6 +392,9 @@ async fn probe_until_stopped(
             } else {
                 ping(&probe).await
             };
+        if signal == Signal::Answered {
+            host.metrics.engine_answered("probe", began);
+        }
         // An engine that starts accepts connections long before it answers.
         if signal == Signal::Missed && monitor.has_refused() && probe.has_host().await {
             signal = Signal::Refused;

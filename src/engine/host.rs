@@ -26,6 +26,7 @@ use crate::clock;
 use crate::inventory::{
     Details, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node, NodeInfo, Volumes,
 };
+use crate::metrics::Metrics;
 use crate::model::{ContainerId, RequestId};
 
 /// Time for which requests wait for the first lists of a node, from the moment at which this manager has met it.
@@ -116,6 +117,7 @@ pub struct Host {
     pub(super) given_up: AtomicBool,
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) hint: tokio::sync::Notify,
+    pub(super) metrics: Arc<Metrics>,
     pub(super) inventory: Arc<SharedInventory>,
 }
 
@@ -389,9 +391,17 @@ impl Host {
     /// Performs a call, see `Client::call`.
     pub async fn call(&self, call: EngineCall) -> Result<EngineReply, Error> {
         self.ready()?;
+        let kind = if call.method.is_safe() {
+            "read"
+        } else {
+            "change"
+        };
+        let began = clock::instant();
         tokio::select! {
             biased;
-            reply = self.client.call(call) => self.noted(reply),
+            reply = self.client.call(call) => {
+                self.noted(reply).inspect(|_| self.metrics.engine_answered(kind, began))
+            }
             lost = self.lost() => Err(lost),
         }
     }

@@ -23,6 +23,7 @@ mod ring;
 mod say;
 mod shared_inventory;
 mod typed;
+mod usage;
 mod watcher;
 
 pub use call::{EngineCall, EngineReply};
@@ -36,3 +37,4 @@ pub use fleet::{Absence, Fleet};
 pub use host::{Change, Creation, Host, ImageChange, ListKind, another_engine};
 pub use ring::{Happened, Ring};
 pub use shared_inventory::SharedInventory;
+pub use usage::Used;

@@ -30,6 +30,7 @@ mod leader;
 mod linger;
 mod listen;
 mod looked_up;
+mod metrics;
 mod networks;
 mod node_sockets;
 mod nodes;
@@ -49,7 +50,6 @@ mod system;
 mod tls;
 mod unknown;
 mod unsupported;
-mod usage;
 mod verdict;
 mod volumes;
 mod web_pages;
@@ -203,6 +203,9 @@ impl Proxy {
         let uri = request.uri();
         if uri.path().starts_with(crate::api::DASHBOARD) {
             return dashboard::answer(self, request, peer, Role::All).await;
+        }
+        if metrics::is_scrape(&request) {
+            return metrics::answer(self, uri.query()).unwrap_or_else(|error| reply::error(&error));
         }
         if flotilla::is_ours(uri.path()) {
             let elsewhere = leader::answer_elsewhere(self, &mut request, &peer).await;

@@ -250,7 +250,8 @@ pub(crate) fn undecodable() -> Reply {
     reply
 }
 
-fn with_type(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Reply {
+/// Creates a reply with a body of this type.
+pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Reply {
     let length = body.len();
     let mut reply = Response::new(full(body));
     *reply.status_mut() = status;

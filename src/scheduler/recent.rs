@@ -54,6 +54,20 @@ impl RecentDecisions {
         self.newest(|kept| kept.decision.container == name)
     }
 
+    /// The reason for the node of a request, in one sentence.
+    pub fn summary(&self, request: RequestId) -> Option<String> {
+        let decision = &self
+            .0
+            .iter()
+            .rfind(|kept| kept.request == request)?
+            .decision;
+        let choice = match decision.fit {
+            1 => "it is the only node that fits".to_owned(),
+            fit => format!("{} chose it among {fit} nodes that fit", decision.strategy),
+        };
+        Some([&[choice], &*decision.unfit].concat().join("; "))
+    }
+
     fn newest(&self, wanted: impl Fn(&Kept) -> bool) -> Option<api::Decision> {
         let found = self.0.iter().rev().find(|kept| wanted(kept));
         found.map(|kept| kept.decision.clone())

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
+use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
@@ -131,6 +132,20 @@ impl Cluster {
             changed.extend(self.services.keys());
         }
         changed
+    }
+
+    /// The tasks that `before` has too and that differ, each as it was and as it is.
+    pub fn tasks_updated_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = (&'a Arc<Task>, &'a Arc<Task>)> {
+        before
+            .tasks
+            .diff(&self.tasks)
+            .filter_map(|item| match item {
+                DiffItem::Update { old, new } => Some((old.1, new.1)),
+                DiffItem::Add(..) | DiffItem::Remove(..) => None,
+            })
     }
 
     /// The spec of the service from which a task is made.

@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// The volume moves that differ from `before`.
-    pub(super) fn volume_moves_changed_since<'a>(
+    pub fn volume_moves_changed_since<'a>(
         &'a self,
         before: &'a Self,
     ) -> impl Iterator<Item = &'a Arc<VolumeMove>> {

@@ -19,6 +19,7 @@ mod validity;
 mod volume_moves;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_compat::ApiVersion;
 use api_compat::create::{self, check_content_type};
@@ -34,7 +35,6 @@ use super::Proxy;
 use super::exchange::read_body;
 use super::repeated::for_client;
 use super::reply::{self, Outcome, Reply, from_manager};
-use super::usage::used_memory;
 use super::web_pages::Transport;
 use crate::api::{AskRebalance, Node};
 use crate::clock;
@@ -51,6 +51,9 @@ use crate::view::View;
 use not_added::not_added;
 pub(super) use routes::is_ours;
 use routes::{Operation, lookup};
+
+/// Time limit for the usage figures in a list of nodes.
+const MEASURING: Duration = Duration::from_secs(2);
 
 /// Answers one request.
 pub(super) async fn answer(
@@ -115,9 +118,10 @@ async fn perform(
         Operation::List => {
             let mut nodes = list(proxy);
             if query.bool("usage") {
-                let mut used = used_memory(&proxy.fleet).await;
+                let used = proxy.fleet.measure(MEASURING).await;
                 for node in &mut nodes {
-                    node.used_memory_bytes = node.id.as_ref().and_then(|id| used.remove(id));
+                    let id = node.id.as_ref().and_then(|id| id.parse::<NodeId>().ok());
+                    node.used_memory_bytes = id.and_then(|id| Some(used.get(&id)?.memory_bytes));
                 }
             }
             reply::ok_json(&nodes)

@@ -1,0 +1,167 @@
+//! The usage figures of one node: which are wanted, which are known, and which container is to be read next.
+//!
+//! **Invariant**: nothing here awaits or reads a clock. No container is due unless somebody wants its figures.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::reading::Reading;
+use crate::model::ContainerId;
+
+/// The pause between two readings of a container.
+const EVERY: Duration = Duration::from_secs(5);
+/// The pause after the first reading, which says nothing about CPU.
+pub(super) const SOON: Duration = Duration::from_secs(1);
+/// The age at which a figure is forgotten. Prometheus looks once a minute by default.
+const KEPT: Duration = Duration::from_secs(120);
+
+/// The CPU and memory that a container uses, or all containers of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Used {
+    /// Billionths of a CPU between the last two readings. `None` after the first one.
+    pub cpu_nanos: Option<u64>,
+    /// Bytes of memory, as `docker stats` counts them.
+    pub memory_bytes: u64,
+    /// The time of the measurement.
+    pub at: Instant,
+}
+
+/// The usage figures of one node.
+#[derive(Debug, Default)]
+pub(super) struct Samples {
+    /// The end of the interest in each container. `None` stands for all of them.
+    wanted: BTreeMap<Option<ContainerId>, Instant>,
+    samples: BTreeMap<ContainerId, Sample>,
+    total: Option<Used>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    due: Instant,
+    /// `None` if the engine did not answer.
+    last: Option<(Reading, Used)>,
+}
+
+impl Samples {
+    /// Registers interest in a container, or in all, and returns the last figures.
+    pub(super) fn want(&mut self, container: Option<ContainerId>, until: Instant) -> Option<Used> {
+        let end = self.wanted.entry(container).or_insert(until);
+        *end = until.max(*end);
+        container.map_or(self.total, |container| self.used_by(&container))
+    }
+
+    /// Forgets interest that has ended, old figures, and containers that do not run.
+    pub(super) fn expire(&mut self, running: &BTreeSet<ContainerId>, now: Instant) {
+        self.wanted.retain(|_, until| now < *until);
+        self.samples
+            .retain(|id, sample| running.contains(id) && now < sample.due + KEPT);
+        self.total.take_if(|total| now >= total.at + KEPT);
+    }
+
+    /// Returns true if nothing is wanted or known.
+    pub(super) fn is_empty(&self) -> bool {
+        self.wanted.is_empty() && self.samples.is_empty() && self.total.is_none()
+    }
+
+    /// The containers to read now. Those that have waited longest come first.
+    pub(super) fn due(&self, running: &BTreeSet<ContainerId>, now: Instant) -> Vec<ContainerId> {
+        let due_at = |id: &ContainerId| self.samples.get(id).map(|sample| sample.due);
+        let is_wanted = |id| self.wanted.contains_key(&None) || self.wanted.contains_key(&Some(id));
+        let wanted = running.iter().copied().filter(|id| is_wanted(*id));
+        let mut due: Vec<_> = wanted.filter(|id| due_at(id) <= Some(now)).collect();
+        due.sort_by_key(due_at);
+        due
+    }
+
+    /// Records a reading, or that the engine gave none.
+    pub(super) fn record(&mut self, container: ContainerId, reading: Option<Reading>, at: Instant) {
+        let before = self.samples.get(&container);
+        let due = at + before.map_or(SOON, |_| EVERY);
+        let before = before.and_then(|sample| sample.last);
+        let used = |reading: Reading| Used {
+            cpu_nanos: before.and_then(|(before, _)| reading.cpu_nanos_since(&before)),
+            memory_bytes: reading.memory_bytes,
+            at,
+        };
+        let last = reading.map(|reading| (reading, used(reading)));
+        self.samples.insert(container, Sample { due, last });
+    }
+
+    /// Adds up the node's figures, if they are wanted and none is missing.
+    pub(super) fn add_up(&mut self, running: &BTreeSet<ContainerId>, at: Instant) {
+        if self.wanted.contains_key(&None) {
+            let all: Option<Vec<_>> = running.iter().map(|id| self.used_by(id)).collect();
+            self.total = all.map(|all| sum(&all, at)).or(self.total);
+        }
+    }
+
+    fn used_by(&self, container: &ContainerId) -> Option<Used> {
+        Some(self.samples.get(container)?.last?.1)
+    }
+}
+
+/// Adds figures. A container that has just started does not make the CPU of its node unknown.
+fn sum(all: &[Used], at: Instant) -> Used {
+    let cpu = all.iter().filter_map(|used| used.cpu_nanos);
+    let memory = all.iter().map(|used| used.memory_bytes);
+    Used {
+        cpu_nanos: cpu
+            .reduce(u64::saturating_add)
+            .or(all.is_empty().then_some(0)),
+        memory_bytes: memory.fold(0, u64::saturating_add),
+        at,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+
+    fn id(number: u8) -> ContainerId {
+        ContainerId::from_bytes([number; 32])
+    }
+
+    /// Runs containers 1 and 2 for some seconds, with interest for the first ten. Each uses 7 of CPU and 100 of memory, and
+    /// `silent` gives no answer. Returns the requests as `container@second`, and the last figures.
+    fn run(wanted: Option<u8>, silent: u8, seconds: u8) -> (String, Option<(Option<u64>, u64)>) {
+        let (began, running) = (crate::clock::instant(), BTreeSet::from([id(1), id(2)]));
+        let (mut samples, mut asked) = (Samples::default(), Vec::new());
+        samples.want(wanted.map(id), began + Duration::from_secs(10));
+        for second in 0..seconds {
+            let now = began + Duration::from_secs(second.into());
+            let reading = Reading {
+                at: Timestamp::from_second(second.into()).unwrap(),
+                cpu_time_nanos: 7 * u64::from(second),
+                memory_bytes: 100,
+            };
+            samples.expire(&running, now);
+            for due in samples.due(&running, now) {
+                asked.push(format!("{}@{second}", due.as_bytes()[0]));
+                samples.record(due, (due != id(silent)).then_some(reading), now);
+            }
+            samples.add_up(&running, now);
+        }
+        assert_eq!(samples.is_empty(), seconds > 140);
+        let used = samples.want(wanted.map(id), began);
+        (
+            asked.join(" "),
+            used.map(|used| (used.cpu_nanos, used.memory_bytes)),
+        )
+    }
+
+    #[test]
+    fn only_what_is_wanted_is_read_and_only_for_a_while() {
+        let all = "1@0 2@0 1@1 2@1 1@6 2@6";
+        assert_eq!(
+            run(Some(2), 0, 60),
+            ("2@0 2@1 2@6".into(), Some((Some(7), 100)))
+        );
+        assert_eq!(run(Some(3), 0, 5), (String::new(), None));
+        assert_eq!(run(None, 0, 1), ("1@0 2@0".into(), Some((None, 200))));
+        assert_eq!(run(None, 0, 60), (all.into(), Some((Some(14), 200))));
+        assert_eq!(run(None, 1, 60), (all.into(), None));
+        assert_eq!(run(None, 0, 200), (all.into(), None));
+    }
+}

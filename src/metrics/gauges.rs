@@ -1,0 +1,119 @@
+//! The cluster as it is now, in figures.
+//!
+//! **Invariant**: the gauges are made anew for each scrape, so a node or service that is gone leaves no series behind.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+
+use api_compat::swarm::service_spec::Mode;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use crate::engine::Used;
+use crate::model::{Node, NodeId, Service};
+use crate::view::View;
+
+/// The name of a gauge, and its description.
+type Name = (&'static str, &'static str);
+type Series = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
+
+const BUILD: Name = ("build_info", "The version of this manager");
+const LEADER: Name = ("leader", "1 if this manager leads");
+const READY: Name = ("node_ready", "1 if the node is ready");
+const ACTIVE: Name = ("node_active", "1 unless the node is paused or drained");
+const CONTAINERS: Name = ("node_containers", "The containers of the node");
+const CPU: Name = ("node_cpu_cores", "The CPUs of the node");
+const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
+const TASKS: Name = ("service_tasks", "The tasks of the service");
+
+/// The gauges of one scrape.
+#[derive(Debug)]
+pub struct Gauges(BTreeMap<Name, Series>);
+
+impl Gauges {
+    /// Describes the cluster. `used` has the usage of nodes, where it is known.
+    pub fn of(view: &View<'_>, leads: bool, used: impl Fn(NodeId) -> Option<Used>) -> Self {
+        let mut gauges = Self(BTreeMap::new());
+        gauges.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        gauges.set(LEADER, &[], leads.into());
+        for node in view.cluster.nodes() {
+            gauges.node(view, node);
+            gauges.resources(view, node, used(node.id));
+        }
+        for service in view.cluster.services() {
+            gauges.service(view, service);
+        }
+        gauges
+    }
+
+    pub(super) fn into_registry(self) -> Registry {
+        let mut registry = Registry::with_prefix(super::PREFIX);
+        for ((name, help), series) in self.0 {
+            registry.register(name, help, series);
+        }
+        registry
+    }
+
+    fn node(&mut self, view: &View<'_>, node: &Node) {
+        let name = ("node", node.name.as_str());
+        self.set(READY, &[name], node.is_ready().into());
+        self.set(ACTIVE, &[name], node.takes_new_work().into());
+        let counts = view.inventory.counts(&node.id);
+        let running = if node.is_down() { 0 } else { counts.running };
+        let others = counts.containers.saturating_sub(running);
+        for (state, count) in [("running", running), ("other", others)] {
+            self.set(CONTAINERS, &[name, ("state", state)], count as f64);
+        }
+    }
+
+    fn resources(&mut self, view: &View<'_>, node: &Node, used: Option<Used>) {
+        let unmanaged = view.inventory.counts(&node.id).unmanaged_claims;
+        let reserved = view
+            .cluster
+            .totals(node.id)
+            .claimed
+            .saturating_add(unmanaged);
+        for (kind, amount) in [("capacity", node.capacity()), ("reserved", reserved)] {
+            self.amount(node, kind, Some(amount.cpu_nanos), amount.memory_bytes);
+        }
+        if let Some(used) = used {
+            self.amount(node, "used", used.cpu_nanos, used.memory_bytes);
+        }
+    }
+
+    fn amount(&mut self, node: &Node, kind: &str, cpu_nanos: Option<u64>, memory_bytes: u64) {
+        let labels = [("node", node.name.as_str()), ("kind", kind)];
+        self.set(MEMORY, &labels, memory_bytes as f64);
+        if let Some(nanos) = cpu_nanos {
+            self.set(CPU, &labels, nanos as f64 / 1e9);
+        }
+    }
+
+    fn service(&mut self, view: &View<'_>, service: &Service) {
+        let replicas = match service.spec.read().map(|spec| spec.mode) {
+            Ok(Mode::Replicated { replicas }) => Some(replicas),
+            _ => None,
+        };
+        let status = view.service_status(service, replicas);
+        let tasks = view.cluster.tasks_of(service.id);
+        let waiting = tasks.filter(|task| task.is_waiting()).count() as u64;
+        for (kind, count) in [
+            ("desired", status.desired),
+            ("running", status.running),
+            ("waiting", waiting),
+        ] {
+            self.set(
+                TASKS,
+                &[("service", &service.name), ("kind", kind)],
+                count as f64,
+            );
+        }
+    }
+
+    fn set(&mut self, name: Name, labels: &[(&'static str, &str)], value: f64) {
+        let labels = labels.iter().map(|(key, text)| (*key, (*text).to_owned()));
+        let series = self.0.entry(name).or_default();
+        series.get_or_create(&labels.collect()).set(value);
+    }
+}

@@ -1,0 +1,29 @@
+//! `GET /metrics`: this manager's figures for Prometheus.
+//!
+//! **Invariant**: the answer comes from memory. It waits for no engine and no other manager.
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use http::{Method, Request, StatusCode};
+
+use super::Proxy;
+use super::reply::{self, Outcome};
+use crate::control::Leader;
+use crate::metrics::{CONTENT_TYPE, Gauges};
+
+/// Returns true for a request for the metrics.
+pub(super) fn is_scrape<B>(request: &Request<B>) -> bool {
+    request.method() == Method::GET && request.uri().path() == "/metrics"
+}
+
+/// Answers with the metrics. Only the leader reports usage, so that engines are not read once for each manager.
+pub(super) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
+    let query = Query::parse(query.unwrap_or_default())?;
+    let leads = proxy.manager.leader() == Leader::Me;
+    let measures = leads && query.bool_or("usage", true);
+    let used = |node| measures.then(|| proxy.fleet.used_on(node))?;
+    let gauges = proxy.manager.view(|view| Gauges::of(view, leads, used));
+    let text = proxy.fleet.metrics.text(gauges);
+    let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;
+    Ok(reply::with_type(StatusCode::OK, CONTENT_TYPE, text.into()))
+}
