@@ -14,6 +14,7 @@ use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
 use integration::wait;
+use integration::wire::Wire;
 
 const SOON: Duration = Duration::from_secs(20);
 /// Without a request for this long, nothing more is coming. The manager waits at most a tenth of it after an event
@@ -46,6 +47,7 @@ fn cases() -> Vec<Case> {
             behind_our_back,
         ),
         case("metrics_cost_paced_stats_and_nothing_else", metrics),
+        case("an_open_page_costs_the_stats_of_what_it_shows", open_pages),
         case("an_idle_pool_is_silent_but_for_probes", idle),
         case("the_cli_runs_a_container_in_few_requests", cli_run),
         case("a_change_of_an_image_costs_itself_and_one_read", |lab| {
@@ -437,4 +439,50 @@ fn metrics(lab: &Lab) -> Result<()> {
         "{asked:?}"
     );
     Ok(())
+}
+
+/// Opens a page's stream of changes, and waits until it says these words.
+fn watch(pool: &Pool, page: &str, words: &str) -> Result<Wire> {
+    let mut wire = Wire::open(&pool.manager.tcp())?;
+    wire.patience(SOON * 3)?;
+    let request =
+        format!("GET /flotilla/dashboard/live?page={page} HTTP/1.1\r\nHost: docker\r\n\r\n");
+    wire.send(request.as_bytes())?;
+    wire.until(words.as_bytes())?;
+    Ok(wire)
+}
+
+fn open_pages(lab: &Lab) -> Result<()> {
+    let (shown, hidden) = (
+        Counter::before(&lab.host(0).tcp())?,
+        Counter::before(&lab.host(1).tcp())?,
+    );
+    let pool = Pool::of(&[shown.endpoint(), hidden.endpoint()], &[])?;
+    let run = |node| {
+        pool.ok(&format!(
+            "run -d -e constraint:node=={node} busybox sleep 600"
+        ))
+    };
+    let (one, _, _) = (run("host1")?, run("host1")?, run("host2")?);
+    settled(&shown)?;
+    settled(&hidden)?;
+    let mut open = Vec::new();
+    for page in ["waiting", "history", "containers", "what-if&name=host2"] {
+        open.push(watch(&pool, page, r#""notice":"""#)?);
+    }
+    cost(&shown, &[])?;
+    let began = std::time::Instant::now();
+    open.push(watch(&pool, &format!("container&name={one}"), "It uses")?);
+    let mut asked = shown.take();
+    ensure!(asked.iter().all(|asked| asked.contains(&one)), "{asked:?}");
+    for _ in 0..20 {
+        open.push(watch(&pool, "&q=host1", " used, ")?);
+    }
+    asked.extend(shown.take());
+    let is_paced = asked.len() as u64 <= 2 * (2 + began.elapsed().as_secs() / 5);
+    ensure!(
+        is_paced && named(&asked).iter().all(|one| one == STATS),
+        "{asked:?}"
+    );
+    cost(&hidden, &[])
 }

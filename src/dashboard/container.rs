@@ -6,6 +6,8 @@ use api_compat::labels;
 use askama::Template;
 
 use super::action::Buttons;
+use super::files::Place;
+use super::logs::Source;
 use super::page::counted;
 use super::pool::Headline;
 use super::{Action, Cell, Page, Role, Table, Tone, link};
@@ -55,6 +57,12 @@ pub fn page(
         .live("buttons", &buttons(&id, role))
         .live("failure", &Failures(failure))
         .live("why", &Ranking::why_here(decision))
+}
+
+/// Adds the container's usage to its page.
+pub fn with_usage(page: Page, used: Option<Resources>) -> Page {
+    let words = used.map(|used| format!("It uses {used} now"));
+    page.live("used", &Cell::text(words.unwrap_or_default()))
 }
 
 /// Returns true if the container has ended with an error.
@@ -157,6 +165,9 @@ fn buttons(id: &str, role: Role) -> Buttons<'_> {
         Action::RemoveContainer,
     ];
     let mut buttons = Buttons::new(id, &actions, role);
+    buttons.links.push(Source::Container(id.to_owned()).link());
+    let files = Cell::text("Files").to(Place::new(id, "/").address("."));
+    buttons.links.extend((role == Role::All).then_some(files));
     buttons.links.extend(
         (role == Role::All).then(|| Cell::text("Inspect").to(link("inspect-container", id))),
     );

@@ -8,7 +8,10 @@
 pub mod assets;
 pub mod container;
 pub mod create;
+pub mod files;
+pub mod history;
 pub mod lists;
+pub mod logs;
 pub mod node;
 pub mod pool;
 pub mod project;
@@ -17,6 +20,7 @@ pub mod waiting;
 
 pub mod access;
 mod action;
+mod archive;
 mod new_workload;
 mod page;
 mod role;

@@ -9,6 +9,7 @@ use super::Role;
 const MENU: &[(&str, &str)] = &[
     ("Pool", "./"),
     ("Waiting", "waiting"),
+    ("History", "history"),
     ("Services", "services"),
     ("Projects", "projects"),
     ("Containers", "containers"),

@@ -7,6 +7,7 @@ use api_compat::labels;
 
 use super::action::Buttons;
 use super::container::{self, Failure, Failures, has_failed};
+use super::logs::Source;
 use super::pool::Headline;
 use super::service::{self, Progress};
 use super::waiting::{Trouble, Troubles};
@@ -91,10 +92,7 @@ impl Project {
                     lines: Vec::new(),
                 },
             )
-            .still(
-                "buttons",
-                &Buttons::new(name, &[Action::RestartProject], role),
-            )
+            .still("buttons", &buttons(name, role))
             .live("troubles", &Troubles(troubles))
             .live("services", &services)
             .live(
@@ -132,6 +130,12 @@ impl Project {
             .cell(),
         }
     }
+}
+
+fn buttons(name: &str, role: Role) -> Buttons<'_> {
+    let mut buttons = Buttons::new(name, &[Action::RestartProject], role);
+    buttons.links.push(Source::Project(name.to_owned()).link());
+    buttons
 }
 
 fn stack_of(service: &Service) -> Option<String> {

@@ -8,6 +8,7 @@ use askama::Template;
 
 use super::action::Buttons;
 use super::container::{Failure, Failures, address};
+use super::logs::Source;
 use super::pool::Headline;
 use super::versions::Versions;
 use super::waiting::{Trouble, Troubles};
@@ -165,6 +166,9 @@ fn buttons(service: &Service, role: Role) -> Buttons<'_> {
     actions.extend(service.previous.as_ref().map(|_| Action::RollBack));
     let mut buttons = Buttons::new(&service.name, &actions, role);
     buttons.replicas = replicas.unwrap_or(0);
+    buttons
+        .links
+        .push(Source::Service(service.name.clone()).link());
     buttons.links.extend(
         (role == Role::All)
             .then(|| Cell::text("Inspect").to(link("inspect-service", &service.name))),

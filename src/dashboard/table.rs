@@ -63,6 +63,16 @@ impl Table {
             more: items.len().saturating_sub(ROWS),
         }
     }
+
+    /// A table with all these rows. The caller limits them.
+    pub fn whole(caption: &str, columns: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Self {
+        Self {
+            caption: caption.to_owned(),
+            columns,
+            rows,
+            more: 0,
+        }
+    }
 }
 
 impl Cell {

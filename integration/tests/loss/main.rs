@@ -4,6 +4,7 @@
 mod again;
 mod kinds;
 mod planned;
+mod told;
 mod volumes;
 
 use std::net::TcpListener;
@@ -35,6 +36,7 @@ fn cases() -> Vec<Case> {
             "what_restarts_runs_elsewhere_after_a_power_loss",
             power_loss,
         ),
+        case("history_logs_and_metrics_tell_of_a_loss", told::told),
         case("a_compose_project_moves_as_a_whole", project),
         case("a_drained_node_keeps_only_what_has_data_there", drained),
         case("a_restarting_engine_is_no_lost_host", restarted_engine),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::reading::Reading;
-use crate::model::ContainerId;
+use crate::model::{ContainerId, Resources};
 
 /// The pause between two readings of a container.
 const EVERY: Duration = Duration::from_secs(5);
@@ -24,6 +24,13 @@ pub struct Used {
     pub memory_bytes: u64,
     /// The time of the measurement.
     pub at: Instant,
+}
+
+impl Used {
+    /// CPU and memory, once both are known.
+    pub fn both(self) -> Option<Resources> {
+        Some(Resources::new(self.cpu_nanos?, self.memory_bytes))
+    }
 }
 
 /// The usage figures of one node.

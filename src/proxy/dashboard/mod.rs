@@ -3,6 +3,7 @@
 //! | file | what |
 //! | --- | --- |
 //! | `screens.rs`, `troubles.rs`, `last_lines.rs` | gather what a screen shows |
+//! | `logs.rs`, `files.rs` | read logs and files from engines |
 //! | `live.rs` | sends an open page its changes |
 //! | `actions.rs` | carries out forms |
 //! | `team.rs` | lets the browsers of a team in |
@@ -11,8 +12,10 @@
 //! **Invariant**: the dashboard changes the cluster only through the API, as any other client does.
 
 mod actions;
+mod files;
 mod last_lines;
 mod live;
+mod logs;
 mod screens;
 pub(super) mod team;
 mod troubles;
@@ -45,6 +48,7 @@ const FORM_MAX_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     pages: live::Pages,
+    logs: logs::Tails,
     losses: troubles::Losses,
     last_lines: last_lines::LastLines,
 }

@@ -1,6 +1,7 @@
 //! Gathers what each screen shows.
 //!
-//! **Invariant**: a screen that follows the cluster is gathered from the managers' memory.
+//! **Invariant**: a screen that follows the cluster is gathered from the managers' memory. Usage figures and logs get
+//! there by shared readers.
 
 use std::sync::Arc;
 
@@ -9,13 +10,15 @@ use api_compat::query::Query;
 use serde_json::json;
 
 use super::last_lines::last_lines;
-use super::troubles;
 use super::visitor::{Visitor, escaped};
+use super::{files, logs, troubles};
 use crate::api::{self, Plan};
 use crate::dashboard::create::Form;
 use crate::dashboard::project::Project;
-use crate::dashboard::{self, NewWorkload, Page, Role, Search, lists};
-use crate::model::{Node, Service};
+use crate::dashboard::{self, NewWorkload, Page, Role, Search, history, lists};
+use crate::engine::Used;
+use crate::history::Subject;
+use crate::model::{Node, NodeId, Resources, Service};
 use crate::state::MoveReason;
 use crate::view::View;
 
@@ -40,6 +43,9 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
         "service" => service(visitor, name).await,
         "project" => project(visitor, name).await,
         "container" => container(visitor, name).await,
+        "history" => Ok(time_line(visitor, search)),
+        "logs" => logs::page(visitor, query).await,
+        "files" => files::page(visitor, query).await,
         "services" => list(lists::services),
         "projects" => list(lists::projects),
         "containers" => list(lists::containers),
@@ -65,9 +71,32 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
     let (troubles, losses) = (troubles::all(proxy).await, troubles::losses(proxy).await);
-    proxy
-        .manager
-        .view(|view| dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|_| None))
+    proxy.manager.view(|view| {
+        dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
+            used(visitor, node)
+        })
+    })
+}
+
+/// The usage of a node. The look has its containers measured for a while.
+fn used(visitor: &Visitor, node: NodeId) -> Option<Resources> {
+    visitor.proxy.fleet.used_on(node)?.both()
+}
+
+fn time_line(visitor: &Visitor, search: &Search) -> Page {
+    let manager = &visitor.proxy.manager;
+    history::page(
+        &manager.history(|entry| history::is_found(entry, search)),
+        search,
+    )
+}
+
+fn with_history(visitor: &Visitor, page: Page, subject: &Subject) -> Page {
+    let manager = &visitor.proxy.manager;
+    history::below(
+        page,
+        &manager.history(|entry| entry.subjects.contains(subject)),
+    )
 }
 
 pub(super) async fn create(visitor: &Visitor, fields: &Query, refusal: Option<&str>) -> Gathered {
@@ -96,10 +125,12 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
 
 fn node(visitor: &Visitor, name: &str) -> Gathered {
     let node = find_node(visitor, name)?;
-    Ok(visitor
+    let page = visitor
         .proxy
         .manager
-        .view(|view| dashboard::node::page(view, &node, None, visitor.role)))
+        .view(|view| dashboard::node::page(view, &node, used(visitor, node.id), visitor.role));
+    let subject = Subject::Node(name.to_owned());
+    Ok(with_history(visitor, page, &subject))
 }
 
 async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
@@ -122,9 +153,11 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
     });
     let lines = last_lines(visitor, failed.as_ref()).await;
     let obstacle = troubles::obstacle(&visitor.proxy, &service);
-    Ok(manager.view(|view| {
+    let page = manager.view(|view| {
         dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
-    }))
+    });
+    let subject = Subject::Service(service.name.clone());
+    Ok(with_history(visitor, page, &subject))
 }
 
 async fn project(visitor: &Visitor, name: &str) -> Gathered {
@@ -158,10 +191,16 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
         dashboard::container::has_failed(&container).then_some(&container),
     )
     .await;
-    Ok(visitor
+    let page = visitor
         .proxy
         .manager
-        .view(|view| dashboard::container::page(view, &container, &decision, lines, visitor.role)))
+        .view(|view| dashboard::container::page(view, &container, &decision, lines, visitor.role));
+    let page = dashboard::container::with_usage(
+        page,
+        visitor.proxy.fleet.used_by(&container).and_then(Used::both),
+    );
+    let subject = Subject::container(&container.name(), container.is_task());
+    Ok(with_history(visitor, page, &subject))
 }
 
 async fn inspect(visitor: &Visitor, screen: &str, name: &str) -> Gathered {

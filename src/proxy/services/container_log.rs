@@ -35,7 +35,7 @@ const LINE_BYTES: usize = 1 << 20;
 const ERROR_BYTES: usize = 64 << 10;
 
 /// The log of one container.
-pub(super) struct ContainerLog {
+pub(in crate::proxy) struct ContainerLog {
     fleet: Arc<Fleet>,
     container: ContainerId,
     /// The query for its engine.
@@ -59,7 +59,7 @@ enum State {
 }
 
 impl ContainerLog {
-    pub(super) fn new(
+    pub(in crate::proxy) fn new(
         fleet: Arc<Fleet>,
         container: ContainerId,
         query: Query,
@@ -81,7 +81,7 @@ impl ContainerLog {
     }
 
     /// Its lines. They end with the log, or with the container if the client follows.
-    pub(super) fn lines(self) -> BoxStream<'static, Line> {
+    pub(in crate::proxy) fn lines(self) -> BoxStream<'static, Line> {
         stream::unfold(self, |mut log| async move {
             let line = log.next().await?;
             Some((line, log))

@@ -31,6 +31,7 @@ use super::reply::Outcome;
 use super::{Proxy, unsupported};
 
 pub(super) use change::Rollback;
+pub(super) use container_log::ContainerLog;
 pub use events::follow_services;
 pub(super) use leaving::until_tasks_have_left;
 pub(super) use listed::Listed;

@@ -1,0 +1,111 @@
+//! Reads what is at a path of a container from the archive that its engine sends.
+//!
+//! Engines cannot list a folder: they send all that is below it. So a listing may be incomplete, and says so.
+//!
+//! **Invariant**: the result has a limit, however long the archive is.
+
+use std::io::{self, Read};
+use std::path::{Component, Path};
+
+use jiff::Timestamp;
+use tar::{Archive, Entry, EntryType};
+
+/// Most entries of a folder.
+const ITEMS: usize = 1000;
+/// Most bytes of a file.
+const FILE_BYTES: u64 = 256 << 10;
+/// Most bytes of a name, as on Linux.
+const PATH_BYTES: usize = 4096;
+
+/// The thing at a path.
+#[derive(Debug)]
+pub enum Content {
+    /// A folder.
+    Folder {
+        /// Its entries.
+        items: Vec<Item>,
+        /// None is missing.
+        is_whole: bool,
+    },
+    /// Anything else, with its first bytes.
+    One(Item, Vec<u8>),
+}
+
+/// A file, folder, link or device.
+#[derive(Debug)]
+pub struct Item {
+    pub(super) name: String,
+    pub(super) kind: EntryType,
+    /// The target of a symbolic link.
+    pub(super) target: Option<String>,
+    pub(super) size_bytes: u64,
+    pub(super) mode: u32,
+    pub(super) changed: Timestamp,
+}
+
+impl Content {
+    /// Reads the archive of `path`, which begins with the thing itself.
+    pub fn read(path: &str, archive: impl Read) -> io::Result<Self> {
+        let mut archive = Archive::new(archive);
+        let mut entries = archive.entries()?;
+        if path == "/" {
+            return Ok(Self::folder(entries, 1));
+        }
+        let first = entries.next().ok_or(io::ErrorKind::UnexpectedEof)??;
+        let (item, mut start) = (Item::of(&first), Vec::new());
+        if item.kind.is_dir() {
+            return Ok(Self::folder(entries, 2));
+        }
+        first.take(FILE_BYTES).read_to_end(&mut start)?;
+        Ok(Self::One(item, start))
+    }
+
+    /// Lists the entries whose paths have `depth` names.
+    fn folder(entries: tar::Entries<'_, impl Read>, depth: usize) -> Self {
+        let mut items = Vec::new();
+        for entry in entries {
+            match entry {
+                Ok(entry) if !entry.path().is_ok_and(|path| depth_of(&path) == depth) => {}
+                Ok(entry) if items.len() < ITEMS => items.push(Item::of(&entry)),
+                _ => {
+                    return Self::Folder {
+                        items,
+                        is_whole: false,
+                    };
+                }
+            }
+        }
+        Self::Folder {
+            items,
+            is_whole: true,
+        }
+    }
+}
+
+impl Item {
+    fn of(entry: &Entry<'_, impl Read>) -> Self {
+        let (header, path) = (entry.header(), entry.path().unwrap_or_default());
+        let target = entry
+            .link_name_bytes()
+            .filter(|_| header.entry_type().is_symlink());
+        let second = header.mtime().unwrap_or(0).try_into().unwrap_or(0);
+        Self {
+            name: text(path.file_name().unwrap_or_default().as_encoded_bytes()),
+            kind: header.entry_type(),
+            target: target.as_deref().map(text),
+            size_bytes: entry.size(),
+            mode: header.mode().unwrap_or(0) & 0o7777,
+            changed: Timestamp::from_second(second).unwrap_or_default(),
+        }
+    }
+}
+
+fn text(name: &[u8]) -> String {
+    String::from_utf8_lossy(&name[..name.len().min(PATH_BYTES)]).into_owned()
+}
+
+fn depth_of(path: &Path) -> usize {
+    path.components()
+        .filter(|part| matches!(part, Component::Normal(_)))
+        .count()
+}

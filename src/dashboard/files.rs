@@ -1,0 +1,187 @@
+//! The files of a container: a folder as a list, a file as text.
+
+use api_compat::query::Query;
+use askama::Template;
+
+pub use super::archive::Content;
+use super::archive::Item;
+use super::{Cell, Page, Table, Tone};
+use crate::model::resources::Kind;
+
+/// A path in a container. Shown as the form that leads to another one.
+#[derive(Debug, Template)]
+#[template(path = "path.html")]
+pub struct Place<'a> {
+    container: &'a str,
+    /// The absolute path, without `.` and `..`.
+    pub path: String,
+}
+
+#[derive(Default, Template)]
+#[template(path = "file.html")]
+struct Text {
+    note: Cell,
+    text: String,
+}
+
+impl<'a> Place<'a> {
+    /// The place that a visitor has typed. An empty path is the root.
+    pub fn new(container: &'a str, path: &str) -> Self {
+        Self {
+            container,
+            path: resolved("/", path),
+        }
+    }
+
+    /// The page for the container of this name, with what is here or the reason why that is not known.
+    pub fn page(&self, name: &str, content: &Result<Content, String>) -> Page {
+        let (text, items): (_, &[Item]) = match content {
+            Ok(Content::Folder { items, is_whole }) => (Text::of_folder(items, *is_whole), items),
+            Ok(Content::One(item, start)) => (self.text(item, start), &[]),
+            Err(why) => (Text::note(Cell::state(why, Tone::Bad)), &[]),
+        };
+        let rows = items.iter().map(|item| self.row(item)).collect();
+        let table = Table::whole(&self.path, &["Name", "Size", "Mode", "Changed (UTC)"], rows);
+        Page::new(format!("Files of {name}"))
+            .still("path", self)
+            .still("file", &text)
+            .still("files", &table)
+    }
+
+    /// The address of a path, which may be relative to this one.
+    pub(super) fn address(&self, path: &str) -> String {
+        let mut query = Query::default();
+        query.set("container", self.container);
+        query.set("path", &resolved(&self.path, path));
+        format!("files?{}", query.encode())
+    }
+
+    fn row(&self, item: &Item) -> Vec<Cell> {
+        let name = match &item.target {
+            Some(target) => format!("{} → {target}", item.name),
+            None if item.kind.is_dir() => format!("{}/", item.name),
+            None => item.name.clone(),
+        };
+        let bytes = item.kind.is_file().then(|| size(item.size_bytes));
+        vec![
+            Cell::text(name).to(self.address(item.target.as_ref().unwrap_or(&item.name))),
+            Cell::text(bytes.unwrap_or_default()),
+            Cell::text(format!("{:04o}", item.mode)),
+            Cell::text(item.changed.strftime("%F %T")),
+        ]
+    }
+
+    fn text(&self, item: &Item, start: &[u8]) -> Text {
+        let Some(target) = &item.target else {
+            return Text::of_file(item, start);
+        };
+        let path = resolved(&resolved(&self.path, ".."), target);
+        Text::note(Cell::text(format!("A link to {target}")).to(self.address(&path)))
+    }
+}
+
+impl Text {
+    fn note(note: Cell) -> Self {
+        Self {
+            note,
+            ..Self::default()
+        }
+    }
+
+    fn of_folder(items: &[Item], is_whole: bool) -> Self {
+        Self::note(Cell::text(match (items, is_whole) {
+            (_, false) => {
+                "This folder could not be read to its end, so entries may be missing. Type a path to open it."
+            }
+            ([], true) => "This folder is empty.",
+            (_, true) => "",
+        }))
+    }
+
+    fn of_file(item: &Item, start: &[u8]) -> Self {
+        let (all, shown) = (size(item.size_bytes), start.len() as u64);
+        if !item.kind.is_file() || start.contains(&0) {
+            return Self::note(Cell::text(format!(
+                "{all}, and not text: docker cp fetches it."
+            )));
+        }
+        let note = match shown < item.size_bytes {
+            true => format!("The first {} of {all}: docker cp fetches all.", size(shown)),
+            false => all,
+        };
+        Self {
+            note: Cell::text(note),
+            text: String::from_utf8_lossy(start).into_owned(),
+        }
+    }
+}
+
+fn size(bytes: u64) -> String {
+    Kind::Memory.amount(bytes)
+}
+
+/// The absolute path that `path` means in `folder`.
+fn resolved(folder: &str, path: &str) -> String {
+    let folder = if path.starts_with('/') { "" } else { folder };
+    let mut names = Vec::new();
+    for name in folder.split('/').chain(path.split('/')) {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tar::EntryType::{self, Directory, Regular, Symlink};
+
+    use super::super::tests::check;
+    use super::*;
+
+    fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for (kind, path, text) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(*kind);
+            header.set_mode(0o755);
+            header.set_size(if kind.is_file() { text.len() as u64 } else { 0 });
+            match kind {
+                Symlink => archive.append_link(&mut header, path, text).unwrap(),
+                _ => archive
+                    .append_data(&mut header, path, text.as_bytes())
+                    .unwrap(),
+            }
+        }
+        archive.into_inner().unwrap()
+    }
+
+    fn page(path: &str, archive: &[u8]) -> Page {
+        let place = Place::new("web", path);
+        place.page("web", &Ok(Content::read(&place.path, archive).unwrap()))
+    }
+
+    #[test]
+    fn a_folder_shows_its_own_entries_and_says_if_some_are_missing() {
+        let etc = archive(&[
+            (Directory, "etc/", ""),
+            (Regular, "etc/<a&b>", "text"),
+            (Symlink, "etc/mtab", "../proc/mounts"),
+            (Directory, "etc/ssl/", ""),
+            (Regular, "etc/ssl/deep", ""),
+        ]);
+        check("files", &page("../tmp/../etc/", &etc));
+        check("files-cut-off", &page("", &etc[..2000]));
+    }
+
+    #[test]
+    fn a_file_is_shown_as_text_up_to_a_limit() {
+        let file = |text: &str| page("/a", &archive(&[(Regular, "a", text)]));
+        check("file", &file("<script>\ntwo"));
+        assert!(file("\x7fELF\0").parts[1].html.contains("not text"));
+        let long = &file(&"x".repeat(1 << 20)).parts[1].html;
+        assert!(long.contains("The first 256KiB of 1MiB") && long.len() < 257 << 10);
+    }
+}

@@ -1,0 +1,93 @@
+//! Fetches the files of a container from its engine.
+//!
+//! **Invariant**: an archive is never collected, and is read only up to a size and a time: its engine locks the container
+//! meanwhile.
+
+use std::io::{self, Read};
+use std::time::{Duration, Instant};
+
+use api_compat::query::Query;
+use bytes::{Buf as _, Bytes};
+use http::Method;
+use http_body_util::{BodyExt as _, Limited};
+use tokio::runtime::Handle;
+use tokio::time::timeout_at;
+
+use super::screens::Gathered;
+use super::visitor::{Visitor, escaped};
+use crate::clock;
+use crate::dashboard::Role;
+use crate::dashboard::files::{Content, Place};
+use crate::engine::{Body, EngineReply, read_whole};
+use crate::model::ContainerId;
+
+/// Most bytes of an archive that are read.
+const ARCHIVE_BYTES: usize = 256 << 20;
+/// Most bytes of an engine's refusal.
+const REFUSAL_BYTES: usize = 64 << 10;
+/// Time limit for one page.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The page of the `path` in the `container`.
+pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
+    visitor.needs(Role::All)?;
+    let (_, container) = visitor.proxy.container(query.text("container"))?;
+    let place = Place::new(query.text("container"), query.text("path"));
+    let content = read(visitor, container.id, place.path.clone()).await;
+    Ok(place.page(&container.name(), &content))
+}
+
+async fn read(visitor: &Visitor, container: ContainerId, path: String) -> Result<Content, String> {
+    let until = clock::deadline(PATIENCE);
+    let body = timeout_at(until.into(), open(visitor, container, &path)).await;
+    let body = body.map_err(|_| "its node did not answer: try again")??;
+    let archive = Blocking {
+        body: Limited::new(body, ARCHIVE_BYTES),
+        piece: Bytes::new(),
+        until,
+    };
+    let content = tokio::task::spawn_blocking(move || Content::read(&path, archive)).await;
+    let content = content.unwrap_or_else(|failure| Err(failure.into()));
+    content.map_err(|error| format!("the engine's archive cannot be read: {error}"))
+}
+
+async fn open(visitor: &Visitor, container: ContainerId, path: &str) -> Result<Body, String> {
+    let target = format!("/containers/{container}/archive?path={}", escaped(path));
+    let reply = visitor.send(Method::GET, &target, None).await;
+    let (head, body) = reply.map_err(|error| error.message)?.into_parts();
+    if head.status.is_success() {
+        return Ok(body);
+    }
+    let body = read_whole(body, REFUSAL_BYTES).await.unwrap_or_default();
+    let (status, headers) = (head.status, head.headers);
+    Err(EngineReply {
+        status,
+        headers,
+        body,
+    }
+    .message())
+}
+
+/// A body for a thread that may block.
+struct Blocking {
+    body: Limited<Body>,
+    piece: Bytes,
+    until: Instant,
+}
+
+impl Read for Blocking {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.piece.is_empty() {
+            let next = timeout_at(self.until.into(), self.body.frame());
+            // An archive marks its own end, so whoever reads beyond the body misses something.
+            let frame = Handle::current()
+                .block_on(next)?
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
+            self.piece = frame
+                .map_err(io::Error::other)?
+                .into_data()
+                .unwrap_or_default();
+        }
+        (&mut self.piece).reader().read(buffer)
+    }
+}

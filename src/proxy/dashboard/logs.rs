@@ -1,0 +1,270 @@
+//! Follows the logs that somebody looks at, and keeps their newest lines.
+//!
+//! **Invariant**: all visitors of a log share one stream for each container, and the end of one stream ends no other.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api_compat::error::ApiError;
+use api_compat::query::Query;
+use api_compat::task_logs::{Form, Line, Writer};
+use futures_util::StreamExt as _;
+use futures_util::future::{AbortHandle, abortable};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+use tokio::time::{sleep, timeout, timeout_at};
+
+use super::super::Proxy;
+use super::super::services::ContainerLog;
+use super::screens::{Gathered, find_project, find_service};
+use super::visitor::Visitor;
+use crate::clock;
+use crate::dashboard::logs::{self, Lines, SHOWN, Source};
+use crate::engine::{EngineCall, Fleet};
+use crate::inventory::{Container, RunState};
+use crate::model::{ContainerId, Service};
+use crate::tasks::spawn_stream;
+
+/// Most logs that are followed at once.
+const OPEN: usize = 64;
+/// Most containers of one log.
+const CONTAINERS: usize = 50;
+/// The time for which a log is followed after the last look.
+const INTEREST: Duration = Duration::from_secs(15);
+/// The time for which a page waits for the lines that were written before it was opened.
+const FIRST_LINES: Duration = Duration::from_secs(3);
+/// The pause between two looks at a container whose log is not open.
+const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// The logs that are followed.
+pub(super) type Tails = Mutex<BTreeMap<Source, Arc<Tail>>>;
+
+/// One merged log. Its readers end with it.
+#[derive(Debug)]
+pub(super) struct Tail {
+    title: String,
+    lines: Arc<Mutex<Lines>>,
+    readers: Mutex<BTreeMap<ContainerId, Running>>,
+    /// Each reader holds this until it has the lines that were written before it began.
+    loading: Arc<RwLock<()>>,
+    opened: Instant,
+    looked_at: Mutex<Instant>,
+}
+
+/// Ends a reader when dropped.
+#[derive(Debug)]
+struct Running(AbortHandle);
+
+/// Copies the lines of one container.
+struct Reader {
+    fleet: Arc<Fleet>,
+    container: Arc<Container>,
+    lines: Arc<Mutex<Lines>>,
+    loading: Option<OwnedRwLockReadGuard<()>>,
+}
+
+/// The page of the logs that the query names. It outlives their owner, which may only be moving.
+pub(super) async fn page(visitor: &Visitor, query: &Query) -> Gathered {
+    let unnamed = || ApiError::bad_parameter("open logs from a container, a service or a project");
+    let (proxy, source) = (&visitor.proxy, Source::of(query).ok_or_else(unnamed)?);
+    let tail = match members(visitor, &source) {
+        Ok((title, members)) => {
+            let tail = open(proxy, &source, title)?;
+            tail.follow(&proxy.fleet, members);
+            tail
+        }
+        Err(error) => proxy
+            .dashboard
+            .logs
+            .lock()
+            .get(&source)
+            .cloned()
+            .ok_or(error)?,
+    };
+    *tail.looked_at.lock() = clock::instant();
+    drop(timeout_at((tail.opened + FIRST_LINES).into(), tail.loading.write()).await);
+    Ok(logs::page(&tail.title, &source, &tail.lines.lock(), query))
+}
+
+/// The name of a source, and its containers now.
+fn members(visitor: &Visitor, source: &Source) -> Result<(String, Vec<Arc<Container>>), ApiError> {
+    Ok(match source {
+        Source::Container(name) => {
+            let (_, container) = visitor.proxy.container(name)?;
+            (container.name(), vec![container])
+        }
+        Source::Service(name) => {
+            let service = find_service(visitor, name)?;
+            (
+                service.name.clone(),
+                of_services(&visitor.proxy, &[service]),
+            )
+        }
+        Source::Project(name) => {
+            let project = find_project(visitor, name)?;
+            let tasks = of_services(&visitor.proxy, &project.services);
+            (name.clone(), [project.containers, tasks].concat())
+        }
+    })
+}
+
+fn of_services(proxy: &Proxy, services: &[Arc<Service>]) -> Vec<Arc<Container>> {
+    proxy.manager.view(|view| {
+        let tasks = services
+            .iter()
+            .flat_map(|one| view.cluster.tasks_of(one.id));
+        tasks
+            .filter_map(|task| view.container_of_task(task).cloned())
+            .collect()
+    })
+}
+
+fn open(proxy: &Arc<Proxy>, source: &Source, title: String) -> Result<Arc<Tail>, ApiError> {
+    let mut tails = proxy.dashboard.logs.lock();
+    if let Some(tail) = tails.get(source) {
+        return Ok(Arc::clone(tail));
+    }
+    if tails.len() >= OPEN {
+        return Err(ApiError::unavailable(format!(
+            "{OPEN} logs are open at this manager: close one, or use docker logs"
+        )));
+    }
+    let tail = Arc::new(Tail::new(title));
+    tails.insert(source.clone(), Arc::clone(&tail));
+    let closing = close_when_unwatched(Arc::clone(proxy), source.clone(), Arc::clone(&tail));
+    spawn_stream(tracing::debug_span!("logs"), closing);
+    Ok(tail)
+}
+
+async fn close_when_unwatched(proxy: Arc<Proxy>, source: Source, tail: Arc<Tail>) {
+    let is_watched = || clock::instant() < *tail.looked_at.lock() + INTEREST;
+    let mut stopping = proxy.fleet.stopping();
+    while timeout(LOOK_AGAIN, stopping.wait()).await.is_err() && is_watched() {}
+    proxy.dashboard.logs.lock().remove(&source);
+}
+
+impl Tail {
+    fn new(title: String) -> Self {
+        Self {
+            title,
+            lines: Arc::default(),
+            readers: Mutex::default(),
+            loading: Arc::default(),
+            opened: clock::instant(),
+            looked_at: Mutex::new(clock::instant()),
+        }
+    }
+
+    /// Reads these containers from now on. If they are too many, running and new ones come first.
+    fn follow(&self, fleet: &Arc<Fleet>, mut members: Vec<Arc<Container>>) {
+        members.retain(|one| one.state != RunState::Created);
+        members.sort_by_key(|one| Reverse((one.state.is_up(), one.created_nanos)));
+        self.lines.lock().left_out = members.len().saturating_sub(CONTAINERS);
+        members.truncate(CONTAINERS);
+        let mut readers = self.readers.lock();
+        readers.retain(|id, _| members.iter().any(|one| one.id == *id));
+        for one in members {
+            readers
+                .entry(one.id)
+                .or_insert_with(|| self.start(fleet, one));
+        }
+    }
+
+    fn start(&self, fleet: &Arc<Fleet>, container: Arc<Container>) -> Running {
+        let reader = Reader {
+            fleet: Arc::clone(fleet),
+            container,
+            lines: Arc::clone(&self.lines),
+            loading: Arc::clone(&self.loading).try_read_owned().ok(),
+        };
+        let (reading, handle) = abortable(reader.run());
+        spawn_stream(tracing::debug_span!("log"), async {
+            reading.await.unwrap_or(())
+        });
+        Running(handle)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Reader {
+    /// Reads what was written, and then follows each run of the container.
+    async fn run(mut self) {
+        let has_terminal = self.until_inspected().await;
+        self.copy(false, has_terminal).await;
+        self.loading = None;
+        let mut read = (self.container.since, false);
+        while let Some(now) = self.fleet.inventory.get(&self.container.id) {
+            let run = (now.since, now.state.is_up());
+            if std::mem::replace(&mut read, run) != run {
+                self.copy(true, has_terminal).await;
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    /// Returns true if the container has a terminal. If its engine does not answer, one line says so.
+    async fn until_inspected(&mut self) -> bool {
+        let at = clock::now();
+        loop {
+            if let Some(has_terminal) = self.inspect().await {
+                return has_terminal;
+            }
+            let notice = format!(
+                "[{}] no answer, waiting for the node",
+                self.container.host.name
+            );
+            self.lines
+                .lock()
+                .add(&self.container, at, notice.as_bytes());
+            self.loading = None;
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
+    async fn inspect(&self) -> Option<bool> {
+        let host = self.fleet.host(&self.container.host.id)?;
+        let call = EngineCall::get(format!("/containers/{}/json", self.container.id));
+        let reply = timeout(INTEREST, host.call(call)).await.ok()?.ok()?;
+        let inspected: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+        Some(inspected["Config"]["Tty"] == true)
+    }
+
+    async fn copy(&self, follows: bool, has_terminal: bool) {
+        let query = Query::parse_lossy(&format!(
+            "stdout=1&stderr=1&timestamps=1&details=1&tail={SHOWN}&follow={follows}"
+        ));
+        let (fleet, id) = (Arc::clone(&self.fleet), self.container.id);
+        let mut log = ContainerLog::new(fleet, id, query, follows, has_terminal).lines();
+        while let Some(line) = log.next().await {
+            self.lines
+                .lock()
+                .add(&self.container, line.at, &text(&line));
+        }
+    }
+}
+
+/// A line as its container wrote it.
+fn text(line: &Line) -> Vec<u8> {
+    let [node, service, task] = Default::default();
+    let bare = Form {
+        timestamps: false,
+        details: false,
+        framed: false,
+    };
+    line.write(
+        &Writer {
+            node,
+            service,
+            task,
+        },
+        bare,
+    )
+}
