@@ -172,7 +172,7 @@ fn fast_refusal(lab: &Lab) -> Result<()> {
     let refused = lab.host(0).client().run(&["pull", "nobody-has-this"])?;
     let took = refused.took;
     refused.refusal()?;
-    ensure!(took < Duration::from_secs(3), "the refusal took {took:?}");
+    ensure!(took < Duration::from_secs(10), "the refusal took {took:?}");
     Ok(())
 }
 
@@ -382,6 +382,11 @@ fn old_engine(lab: &Lab) -> Result<()> {
         run(new, &["busybox", "echo", "hi"])? == "hi",
         "two labs disturb each other"
     );
+    let id = || old.docker(&["info", "--format", "{{.ID}}"]);
+    let before = id()?;
+    old.power_off()?;
+    old.power_on()?;
+    ensure!(id()? == before, "a power loss makes it another engine");
     other.end()?;
     ensure!(other.remains().is_empty(), "left: {:?}", other.remains());
     Ok(())

@@ -25,7 +25,7 @@ mount --rbind /run/lab/cgroup /sys/fs/cgroup
 umount -l /run/lab/cgroup
 mount -t tmpfs -o mode=1777 tmpfs /dev/shm
 
-mkdir -p etc etc.work lib lib.work data home root srv
+mkdir -p etc etc.work engine-keys lib lib.work data home root srv
 rm -rf tmp
 mkdir -m 1777 tmp
 mount -t overlay overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work /etc
@@ -36,8 +36,9 @@ printf '127.0.0.1 localhost\n%s %s\n' "$address" "$name" > /etc/hosts
 # Nobody answers at this host's own port 53, and says so at once: a look-up fails without waiting.
 rm -f /etc/resolv.conf
 printf 'nameserver %s\noptions timeout:1 attempts:1\n' "$address" > /etc/resolv.conf
-rm -rf /etc/docker
 mkdir -p /etc/docker /var/lib/docker
+# Nothing that this machine tells an engine of its own. Old engines keep the key of their id there, also while the power is off.
+mount --bind engine-keys /etc/docker
 mount --bind data /var/lib/docker
 if [ -n "$LAB_SSH" ]; then
     mkdir -m 755 /run/sshd
