@@ -69,6 +69,7 @@ impl Pool {
             Ok(details["ReadyNodes"] == wanted && details["Joining"] == "0")
         };
         wait::until_true(&format!("{nodes} ready nodes"), START, probe)
+            .with_context(|| self.ok("info").unwrap_or_else(|error| error.to_string()))
     }
 
     /// Number of engines that the manager was given.

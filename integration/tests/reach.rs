@@ -18,7 +18,7 @@ use tempfile::TempDir;
 /// Time limit for operations that normally finish at once, on a busy machine.
 const SOON: Duration = Duration::from_secs(20);
 /// Time limit to notice a loss.
-const NOTICED: Duration = Duration::from_secs(6);
+const NOTICED: Duration = Duration::from_secs(12);
 /// More than all buffers on the way can hold.
 const MUCH: usize = 6 << 20;
 

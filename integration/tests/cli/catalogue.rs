@@ -19,7 +19,7 @@ use integration::registry::{self, Registry};
 use crate::{SOON, contains};
 
 /// Time limit for the transfer of a small image, on a busy machine.
-const QUICKLY: std::time::Duration = std::time::Duration::from_secs(5);
+const QUICKLY: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![

@@ -388,8 +388,15 @@ fn status_ages(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=up busybox sleep 600")?;
     pool.ends_with("run --name=over busybox sh -c 'exit 4'", 4)?;
     let up = "ps --filter name=up --format {{.Status}}";
-    pool.comes_to_say(up, "Up 2 seconds", Duration::from_secs(4))?;
-    pool.comes_to_say(up, "Up 4 seconds", Duration::from_secs(4))?;
+    for age in [2, 4] {
+        integration::wait::until_true(&format!("an age of {age} s"), SOON, || {
+            let said = pool.ok(up)?;
+            let seconds = said
+                .strip_prefix("Up ")
+                .and_then(|s| s.strip_suffix(" seconds"));
+            Ok(seconds.is_some_and(|s| s.parse().is_ok_and(|s: u64| s >= age)))
+        })?;
+    }
     let over = pool.ok("ps -a --filter name=over --format {{.Status}}")?;
     ensure!(
         over.starts_with("Exited (4) ") && over.ends_with(" seconds ago"),

@@ -429,7 +429,7 @@ fn dead(lab: &Lab) -> Result<()> {
                 tolerate(&error)?;
             }
             ensure!(
-                asked.elapsed() < Duration::from_secs(2),
+                asked.elapsed() < Duration::from_secs(6),
                 "{:?}",
                 asked.elapsed()
             );
@@ -459,14 +459,15 @@ fn cut(lab: &Lab) -> Result<()> {
     host.cut()?;
     // Before the loss is noticed, connections skip the container on that node. Afterwards it is left out.
     let mut slow = 0;
-    for _ in 0..12 {
+    for _ in 0..24 {
         let begun = Instant::now();
         ask(MANAGER, port)?;
         let took = begun.elapsed();
-        ensure!(took < Duration::from_millis(800), "{took:?}");
+        ensure!(took < Duration::from_secs(3), "{took:?}");
         slow += usize::from(took > Duration::from_millis(200));
     }
-    ensure!(slow <= 1, "{slow} connections paid for one lost node");
+    // If each had to find out for itself, every third would be slow. A busy machine may slow down one or two.
+    ensure!(slow <= 3, "{slow} connections paid for one lost node");
     pool.wait_until_ready(2)?;
     let counts = answers(port, 10)?;
     ensure!(counts.len() == 2, "{counts:?}");

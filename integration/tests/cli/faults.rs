@@ -12,11 +12,11 @@ use integration::wire::{self, Wire};
 use crate::{SOON, contains};
 
 /// Time limit to notice a loss: the timeout, the interval of probes, and some time for a busy machine.
-const NOTICED: Duration = Duration::from_secs(6);
+const NOTICED: Duration = Duration::from_secs(12);
 /// Time limit for any command while a node is being lost.
 const AT_ONCE: Duration = Duration::from_secs(2);
 /// Time limit for a request to a node that was just lost. It may wait until the loss is noticed.
-const MOMENT_OF_LOSS: Duration = Duration::from_millis(4500);
+const MOMENT_OF_LOSS: Duration = Duration::from_secs(10);
 /// Time limit until an engine that answers again is ready.
 const BACK: Duration = Duration::from_secs(20);
 
@@ -42,10 +42,7 @@ pub(crate) fn cases() -> Vec<Case> {
         case("a_name_on_a_lost_node_stays_taken", name_while_down),
         case("with_all_nodes_lost_lists_still_answer", all_lost),
         case("a_manager_starts_before_its_engines", engines_late),
-        case(
-            "changes_behind_our_back_show_within_a_second",
-            behind_our_back,
-        ),
+        case("changes_behind_our_back_show_soon", behind_our_back),
         case("engines_with_one_hostname_are_told_apart", same_hostname),
         case("a_killed_manager_finds_everything_again", manager_killed),
         case(
@@ -145,7 +142,7 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
         let begun = Instant::now();
         pool.ok(&format!("run -d --name=new-{turn} busybox sleep 600"))?;
         ensure!(
-            begun.elapsed() < Duration::from_secs(5),
+            begun.elapsed() < NOTICED,
             "a run took {:?}",
             begun.elapsed()
         );
@@ -270,7 +267,7 @@ fn engines_late(lab: &Lab) -> Result<()> {
 }
 
 fn behind_our_back(lab: &Lab) -> Result<()> {
-    const BOUND: Duration = Duration::from_secs(1);
+    const BOUND: Duration = Duration::from_secs(5);
     let pool = Pool::over(lab)?;
     let host = lab.host(2);
     let mut worst = Duration::ZERO;

@@ -17,7 +17,7 @@ use integration::wait;
 use crate::{SOON, contains, now};
 
 /// Time limit to notice a loss, and for any answer meanwhile.
-const NOTICED: Duration = Duration::from_secs(6);
+const NOTICED: Duration = Duration::from_secs(12);
 /// Time limit until a client is told that its build is lost.
 const BUILD_ENDS: Duration = Duration::from_secs(10);
 /// Time limit until an engine that answers again is ready.

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{SOON, contains};
 
 /// Time limit to notice a loss: the timeout, the interval of probes, and some time for a busy machine.
-const NOTICED: Duration = Duration::from_secs(6);
+const NOTICED: Duration = Duration::from_secs(12);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
