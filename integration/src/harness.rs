@@ -7,6 +7,8 @@
 //! **Invariant**: listing cases starts nothing.
 
 use std::cmp::Reverse;
+use std::fs::File;
+use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -94,8 +96,8 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
         Trial::ignorable_test(name.clone(), move || {
             let begun = Instant::now();
             let outcome = shared.run(work);
-            shared.note(name, begun.elapsed());
-            outcome
+            shared.note(name.clone(), begun.elapsed());
+            outcome.or_else(|failure| leave_for_later(&name, failure))
         })
         .with_ignored_flag(is_long)
     });
@@ -103,6 +105,23 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
     shared.end();
     shared.tell_slowest();
     conclusion.exit_code()
+}
+
+/// Adds a failed case to the file that `FLOTILLA_AGAIN` names, whose owner runs it again and judges it. Without one, it fails now.
+fn leave_for_later(name: &str, failure: Failed) -> Result<Completion, Failed> {
+    let Some(list) = std::env::var_os("FLOTILLA_AGAIN") else {
+        return Err(failure);
+    };
+    println!(
+        "---- {name} FAILED ----\n{}",
+        failure.message().unwrap_or_default()
+    );
+    let line = format!("{name} {}\n", std::env::current_exe()?.display());
+    File::options()
+        .append(true)
+        .open(list)?
+        .write_all(line.as_bytes())?;
+    Ok(Completion::ignored_with("failed, and runs again alone"))
 }
 
 /// The reason why no case can run.
