@@ -31,6 +31,15 @@ pub fn below(page: Page, entries: &[Arc<Entry>]) -> Page {
     )
 }
 
+/// Says why a container has moved, unless one of its name was placed since. The newest entry comes first.
+pub fn last_move(entries: &[Arc<Entry>]) -> Option<String> {
+    let last = entries
+        .iter()
+        .find(|entry| matches!(entry.kind, Kind::Move | Kind::Container))?;
+    (last.kind == Kind::Move && !last.why.is_empty())
+        .then(|| format!("{} because {}", last.what, last.why))
+}
+
 fn table(caption: &str, entries: &[Arc<Entry>]) -> Table {
     Table::of(
         caption,

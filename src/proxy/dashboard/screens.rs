@@ -18,6 +18,7 @@ use crate::dashboard::project::Project;
 use crate::dashboard::{self, NewWorkload, Page, Role, Search, history, lists};
 use crate::engine::Used;
 use crate::history::Subject;
+use crate::inventory::Container;
 use crate::model::{Node, NodeId, Resources, Service};
 use crate::state::MoveReason;
 use crate::view::View;
@@ -182,9 +183,11 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
         .get(&format!("{}/{}", api::DECISIONS, container.id))
         .await;
     let decision = decision.map_err(|error| {
-        error
-            .message
-            .replace(&container.id.to_string(), &container.name())
+        last_move(visitor, &container).unwrap_or_else(|| {
+            error
+                .message
+                .replace(&container.id.to_string(), &container.name())
+        })
     });
     let lines = last_lines(
         visitor,
@@ -201,6 +204,14 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
     );
     let subject = Subject::container(&container.name(), container.is_task());
     Ok(with_history(visitor, page, &subject))
+}
+
+/// The move that brought a container to its node. `None` if that is down: then it matters why the container waits.
+fn last_move(visitor: &Visitor, container: &Container) -> Option<String> {
+    let manager = &visitor.proxy.manager;
+    let subject = Subject::container(&container.name(), container.is_task());
+    let entries = manager.history(|entry| entry.subjects.contains(&subject));
+    history::last_move(&entries).filter(|_| manager.view(|view| view.is_up(container.host.id)))
 }
 
 async fn inspect(visitor: &Visitor, screen: &str, name: &str) -> Gathered {
