@@ -49,12 +49,16 @@ pub(in crate::proxy) struct ContainerLog {
     ready: VecDeque<Line>,
     /// The time of the last line.
     last: Option<Timestamp>,
+    /// A line has said that the stream is lost, and it has not been open since.
+    is_loss_told: bool,
 }
 
 enum State {
     /// Its engine is to be asked.
     Closed,
     Open(Arc<Host>, Box<Incoming>),
+    /// Its stream is over, and the container may still run.
+    Interrupted,
     Ended,
 }
 
@@ -77,6 +81,7 @@ impl ContainerLog {
             partial: Vec::new(),
             ready: VecDeque::new(),
             last: None,
+            is_loss_told: false,
         }
     }
 
@@ -100,6 +105,7 @@ impl ContainerLog {
                     return None;
                 }
                 State::Closed => self.open().await,
+                State::Interrupted => self.resume_if_running().await,
                 State::Open(host, body) => self.read(host, body).await,
             }
         }
@@ -117,6 +123,7 @@ impl ContainerLog {
         let reply = host.send(ApiVersion::MAX, &target, Request::new(empty()));
         match reply.await {
             Ok(reply) if reply.status().is_success() => {
+                self.is_loss_told = false;
                 self.state = State::Open(host, Box::new(reply.into_body()));
             }
             Ok(reply) => {
@@ -127,6 +134,7 @@ impl ContainerLog {
                 self.notice(&host, &format!("no log: {}", why.unwrap_or_default()));
                 self.state = State::Ended;
             }
+            Err(_) if self.follows && !self.is_loss_told => self.tell_loss(&host),
             Err(error) if self.follows => {
                 tracing::debug!(%error, "a log is asked for again");
                 tokio::time::sleep(RESUME).await;
@@ -156,18 +164,23 @@ impl ContainerLog {
             None => !host.is_up(),
         };
         if is_broken {
-            let goes_on = if self.follows { ", resuming" } else { "" };
-            self.notice(&host, &format!("log stream lost{goes_on}"));
+            self.tell_loss(&host);
         }
+        self.state = if self.follows {
+            State::Interrupted
+        } else {
+            State::Ended
+        };
+    }
+
+    async fn resume_if_running(&mut self) {
         self.state = State::Ended;
-        if self.follows {
-            // An engine ends the log before it says that the container has ended.
-            tokio::time::sleep(RESUME).await;
-            let container = self.fleet.inventory.get(&self.container);
-            if container.is_some_and(|container| container.state.is_up()) {
-                self.resume_after_last();
-                self.state = State::Closed;
-            }
+        // An engine ends the log before it says that the container has ended.
+        tokio::time::sleep(RESUME).await;
+        let container = self.fleet.inventory.get(&self.container);
+        if container.is_some_and(|container| container.state.is_up()) {
+            self.resume_after_last();
+            self.state = State::Closed;
         }
     }
 
@@ -182,6 +195,12 @@ impl ContainerLog {
             self.query.set("since", &since);
             self.query.remove("tail");
         }
+    }
+
+    fn tell_loss(&mut self, host: &Host) {
+        let goes_on = if self.follows { ", resuming" } else { "" };
+        self.notice(host, &format!("log stream lost{goes_on}"));
+        self.is_loss_told = true;
     }
 
     /// Says something about the log in the log.
