@@ -60,6 +60,8 @@ pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
 pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
 /// Members of `HostConfig` for a service's containers that swarm mode has no option for, as JSON.
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
+/// The times at which a job runs, as in a crontab: `0 3 * * *`. A time zone may follow.
+pub const SCHEDULE: &str = "com.flotilla.schedule";
 /// The time that open connections have before a task of the service stops, such as `30s`.
 pub const DRAIN: &str = "com.flotilla.drain";
 /// The services that a service waits for, such as `db:healthy,migrate:completed`.
@@ -136,7 +138,7 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 3] = [HOST_CONFIG, DRAIN, DEPENDS_ON];
+const OF_SERVICES: [&str; 4] = [HOST_CONFIG, SCHEDULE, DRAIN, DEPENDS_ON];
 /// Our labels that belong on other objects.
 const OF_OTHERS: [(&str, &str); 3] = [
     ("com.flotilla.slots", "nodes"),
@@ -282,7 +284,7 @@ mod tests {
         }
         let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
         let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
-                        com.flotilla.hostconfig, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.resource.NAME";
+                        com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
     }
 

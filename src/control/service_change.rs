@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use api_compat::labels::SCHEDULE;
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
@@ -160,12 +161,26 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
 
 /// What a new spec means for the tasks of a service.
 fn changed(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
-    if new.mode.is_job() {
+    if new.labels.contains_key(SCHEDULE) {
+        rescheduled(service, new, wanted)
+    } else if new.mode.is_job() {
         ServiceChange::JobRun(wanted)
     } else if replaces_tasks(&service.spec.text, &wanted.spec) {
         ServiceChange::Tasks(wanted)
     } else {
         ServiceChange::Settings(wanted)
+    }
+}
+
+/// A change of a job with a schedule. Only `--force` runs it now.
+fn rescheduled(service: &Service, new: &ServiceSpec, wanted: WantedService) -> ServiceChange {
+    let is_same = |old: &ServiceSpec| {
+        old.labels.get(SCHEDULE) == new.labels.get(SCHEDULE) && !old.is_replaced_by(new)
+    };
+    match service.spec.read() {
+        Ok(old) if new.task.force_update > old.task.force_update => ServiceChange::JobRun(wanted),
+        Ok(old) if is_same(&old) => ServiceChange::Settings(wanted),
+        _ => ServiceChange::NextJobRun(wanted),
     }
 }
 

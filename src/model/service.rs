@@ -72,6 +72,12 @@ pub struct Service {
     /// The time at which the latest run of a job began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_began: Option<Timestamp>,
+    /// The latest time of a job's schedule whose run has begun or was skipped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job_planned: Option<Timestamp>,
+    /// A run has begun and is not over. A job with a schedule gets tasks only then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_run: bool,
     /// The number of tasks that it has had. Their ids follow from it.
     #[serde(default)]
     pub tasks_made: u64,

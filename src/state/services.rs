@@ -49,6 +49,8 @@ pub enum ServiceChange {
     Tasks(WantedService),
     /// The service is a job and runs again.
     JobRun(WantedService),
+    /// The service is a job that has this spec from its next scheduled run on.
+    NextJobRun(WantedService),
     /// The service goes back to its previous spec.
     Rollback {
         /// The reason, in words.
@@ -231,6 +233,8 @@ impl Cluster {
             update: None,
             job_iteration: 0,
             job_began: Some(self.now),
+            job_planned: None,
+            is_in_run: false,
             tasks_made: 0,
         });
         Ok(Change::Service(id))
@@ -250,10 +254,11 @@ impl Cluster {
         let mut service = before.clone();
         let mut rollback = None;
         let mut is_kept = true;
+        let runs_now = matches!(change, ServiceChange::JobRun(_));
         service.spec = match change {
             ServiceChange::Settings(wanted) => versioned(wanted, before.spec.version),
             ServiceChange::Tasks(wanted) => versioned(wanted, next),
-            ServiceChange::JobRun(wanted) => {
+            ServiceChange::JobRun(wanted) | ServiceChange::NextJobRun(wanted) => {
                 service.job_iteration = before.job_iteration.saturating_add(1);
                 service.job_began = Some(self.now);
                 versioned(wanted, next)
@@ -272,6 +277,9 @@ impl Cluster {
             self.check_files(&service.spec.files)?;
         }
         self.changes = next;
+        if service.spec.version != before.spec.version {
+            service.is_in_run = runs_now;
+        }
         service.previous = Some(before.spec).filter(|_| is_kept);
         service.update = match service.job_iteration == before.job_iteration {
             true => self.begun_update(&service, rollback),
@@ -334,6 +342,14 @@ impl Cluster {
         let id = service.id;
         self.services.insert(id, Arc::new(service));
         self.forget_old_specs(id);
+    }
+
+    /// Changes a service, if it still exists.
+    pub(super) fn edit_service(&mut self, id: ServiceId, edit: impl FnOnce(&mut Service)) {
+        if let Some(mut service) = self.service(id).map(|known| Service::clone(known)) {
+            edit(&mut service);
+            self.put_service(service);
+        }
     }
 
     fn keep_old_spec(&mut self, service: &Service) {

@@ -78,6 +78,18 @@ pub enum TaskStep {
         /// The address.
         address: Option<Ipv4Addr>,
     },
+    /// A scheduled run of the job begins. Its first tasks follow in the same command.
+    BeginRun {
+        /// Its time in the schedule.
+        planned: Timestamp,
+    },
+    /// A scheduled run is left out, because the one before it still goes on.
+    SkipRun {
+        /// Its time in the schedule.
+        planned: Timestamp,
+    },
+    /// The run of a job with a schedule is over.
+    EndRun,
     /// The update goes on or ends.
     Update {
         /// Its new state.
@@ -143,8 +155,25 @@ impl Cluster {
             }
             TaskStep::Forget { task } => drop(self.tasks.remove(&(id, task))),
             TaskStep::Address { network, address } => self.set_address(id, network, address),
+            TaskStep::BeginRun { planned } => self.begin_run(id, planned),
+            TaskStep::SkipRun { planned } => {
+                self.edit_service(id, |job| job.job_planned = Some(planned))
+            }
+            TaskStep::EndRun => self.edit_service(id, |job| job.is_in_run = false),
             TaskStep::Update { state, message } => self.step_update(id, state, message),
         }
+    }
+
+    fn begin_run(&mut self, id: ServiceId, planned: Timestamp) {
+        let (version, now) = (self.next_change(), self.now);
+        self.edit_service(id, |job| {
+            job.version = version;
+            job.updated_at = now;
+            job.job_iteration = job.job_iteration.saturating_add(1);
+            job.job_began = Some(now);
+            job.job_planned = Some(planned);
+            job.is_in_run = true;
+        });
     }
 
     fn add_task(

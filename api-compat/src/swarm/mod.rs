@@ -16,6 +16,7 @@ pub mod filter;
 pub mod kept;
 pub mod names;
 pub mod requests;
+pub mod schedule;
 pub mod service_spec;
 pub mod show;
 pub mod task_archive;

@@ -203,6 +203,7 @@ impl ServiceSpec {
         read.check_ports()?;
         read.check_labels()?;
         container_body::check(&read)?;
+        super::schedule::check(&read)?;
         Ok(read)
     }
 

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | Which tasks have ended, and how? | `ends.rs` |
 //! | In which networks does the service have an address of its own? | `addresses.rs` |
+//! | Is it time for a job with a schedule? | `runs.rs` |
 //! | Which slots does the service have? | `slots.rs` |
 //! | Does a slot get another task, and when? | `restarts.rs` |
 //! | Which tasks take the places of others that run? | `update.rs` |
@@ -19,6 +20,7 @@ mod addresses;
 mod ends;
 mod history;
 mod restarts;
+mod runs;
 mod slots;
 mod starts;
 #[cfg(test)]
@@ -121,7 +123,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
         }
         let stages = [
             addresses::given,
-            slots::changed,
+            runs::slots_in_time,
             update::replaced,
             starts::due,
             history::over,

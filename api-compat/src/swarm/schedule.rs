@@ -1,0 +1,110 @@
+//! The times at which a job runs: the five fields of a crontab, and a time zone unless it is UTC.
+//!
+//! **Invariant**: no question looks at more than an hour of a zone's clock, however that clock jumps.
+
+use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions};
+use jiff::Timestamp;
+
+use super::service_spec::ServiceSpec;
+use crate::error::ApiError;
+use crate::labels::SCHEDULE;
+
+/// The number of minutes for which a missed run is made up.
+const MADE_UP_MINUTES: i64 = 60;
+/// The number of fields before the time zone.
+const FIELDS: usize = 5;
+
+/// The times at which a job runs.
+#[derive(Debug, Clone)]
+pub struct Schedule(Crontab);
+
+impl Schedule {
+    /// The schedule of a job that has one.
+    pub fn of(spec: &ServiceSpec) -> Option<Self> {
+        crontab(spec.labels.get(SCHEDULE)?).ok().map(Self)
+    }
+
+    /// The latest planned time after `since` that has come, unless it is over an hour old.
+    pub fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let minute = now.as_second().div_euclid(60);
+        (0..MADE_UP_MINUTES)
+            .filter_map(|ago| Timestamp::from_second((minute - ago) * 60).ok())
+            .take_while(|at| *at > since)
+            .find(|at| self.0.matches(*at).unwrap_or(false))
+    }
+}
+
+/// Refuses a schedule that would start nothing.
+pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
+    let checked = match spec.labels.get(SCHEDULE) {
+        _ if spec.task.container.labels.contains_key(SCHEDULE) => Err(
+            "belongs on the service, not on its containers: use --label, or deploy.labels in a stack file".to_owned(),
+        ),
+        None => Ok(()),
+        Some(text) if spec.mode.is_job() => check_text(text),
+        Some(_) => Err("is for jobs: use the mode replicated-job or global-job".to_owned()),
+    };
+    checked.map_err(|why| ApiError::bad_parameter(format!("the label {SCHEDULE} {why}")))
+}
+
+fn check_text(text: &str) -> Result<(), String> {
+    crontab(text)?;
+    let in_utc: Vec<_> = text.split_ascii_whitespace().take(FIELDS).collect();
+    let first = crontab(&in_utc.join(" "))?.find_next(Timestamp::UNIX_EPOCH);
+    first
+        .map(drop)
+        .map_err(|_| format!("names a day that does not come in four years: {text}"))
+}
+
+fn crontab(text: &str) -> Result<Crontab, String> {
+    let form = "must be like `0 3 * * *` or `0 3 * * MON Europe/Berlin`";
+    if !text.is_ascii() {
+        return Err(form.to_owned());
+    }
+    let mut options = ParseOptions::default();
+    options.fallback_timezone_option = FallbackTimezoneOption::UTC;
+    cronexpr::parse_crontab_with(text, options).map_err(|why| format!("{form}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_missed_time_is_due_for_an_hour() {
+        let at = |time: &str| {
+            format!("2026-07-01T{time}Z")
+                .parse::<Timestamp>()
+                .expect(time)
+        };
+        for (text, since, now, expected) in [
+            ("0 3 * * *", "00:00", "02:59:59", None),
+            ("0 3 * * *", "00:00", "03:00", Some("03:00")),
+            ("0 3 * * *", "00:00", "03:59:59", Some("03:00")),
+            ("0 3 * * *", "00:00", "04:00", None),
+            ("0 3 * * *", "03:00", "03:00:30", None),
+            ("* * * * *", "03:10", "03:05", None),
+            ("*/10 * * * *", "00:00", "03:35", Some("03:30")),
+            ("0 3 * * * Europe/Berlin", "00:00", "01:00", Some("01:00")),
+            ("0 3 * * * Europe/Berlin", "00:00", "03:00", None),
+        ] {
+            let due = Schedule(crontab(text).expect(text)).due(at(since), at(now));
+            assert_eq!(due, expected.map(at), "{text} at {now}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_that_starts_nothing_is_refused() {
+        assert_eq!(check_text("0 0 29 2 * Asia/Tokyo"), Ok(()));
+        for text in [
+            "",
+            "0 3",
+            "é",
+            "*/0 * * * *",
+            "0 0 30 2 *",
+            "0 3 * * * Mars",
+        ] {
+            assert!(check_text(text).is_err(), "{text}");
+        }
+    }
+}
