@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::settings::Sources;
 use super::values::{
     duration, missing_bind, network_driver, node_timeout, on_node_loss, overcommit, overlay_pool,
-    random_ports, read_cpus, read_size, rebalance, slots, strategy, survive,
+    random_ports, read_cpus, read_size, rebalance, service_hostconfig, slots, strategy, survive,
 };
 use super::{Error, Settings};
 use crate::model::{MissingBind, NetworkDriver, OnNodeLoss, Policy, Rebalance, SurviveNodeLoss};
@@ -18,7 +18,7 @@ const NONE: &str = "none";
 /// A setting's name, and where flags have it.
 type Key = (&'static str, fn(&Settings) -> &Option<String>);
 
-const KEYS: [Key; 16] = [
+const KEYS: [Key; 17] = [
     ("strategy", |from| &from.strategy),
     ("slots", |from| &from.slots),
     ("reserve-cpu", |from| &from.reserve_cpu),
@@ -37,6 +37,7 @@ const KEYS: [Key; 16] = [
     }),
     ("rebalance", |from| &from.rebalance),
     ("missing-bind", |from| &from.missing_bind),
+    ("service-hostconfig", |from| &from.service_hostconfig),
 ];
 
 /// Reads the settings that are given, by name. Others stay as the cluster has them.
@@ -74,6 +75,7 @@ pub fn set(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
         "rebalance" => policy.rebalance = rebalance(text)?,
         "missing-bind" => policy.missing_bind = missing_bind(text)?,
+        "service-hostconfig" => policy.service_hostconfig = service_hostconfig(text)?,
         _ => {
             let all = KEYS.map(|(key, _)| key).join(", ");
             return Err(format!(
@@ -125,6 +127,7 @@ pub fn shown(policy: &Policy) -> BTreeMap<String, String> {
             Rebalance::Auto => "auto",
         }
         .to_owned(),
+        "service-hostconfig" => policy.service_hostconfig.name().to_owned(),
         "missing-bind" => match policy.missing_bind {
             MissingBind::Refuse => "refuse",
             MissingBind::Create => "create",
@@ -175,6 +178,7 @@ mod tests {
             ("engine-grace", "1m 30s"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
+            ("service-hostconfig", "resources"),
             ("default-network-driver", "overlay"),
         ] {
             set(&mut policy, key, text).expect(key);

@@ -168,6 +168,10 @@ pub struct Settings {
     /// `create` an empty folder, as it does by itself; a cluster of one node always creates it [default: refuse]
     #[arg(long, value_name = "DEED")]
     pub missing_bind: Option<String>,
+    /// What services may set by the label com.flotilla.hostconfig: `all`, only `resources` such as shared memory and
+    /// GPUs, or `none` [default: all]
+    #[arg(long, value_name = "WORD")]
+    pub service_hostconfig: Option<String>,
     /// Strategy to choose among the nodes that have room: `spread`, `binpack` or `random` [default: spread]
     ///
     /// spread takes the node with the most free CPU or memory, whichever is scarcer there; binpack takes the node
@@ -312,6 +316,7 @@ impl Settings {
             default_network_driver: one("default-network-driver"),
             switch_image: many("switch-image"),
             missing_bind: one("missing-bind"),
+            service_hostconfig: one("service-hostconfig"),
             services: one("services"),
             strategy: one("strategy"),
             slots: one("slots"),

@@ -141,6 +141,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "entry-point-address" => "127.0.0.1",
             "random-ports" => "4000-5000",
             "missing-bind" => "create",
+            "service-hostconfig" => "none",
             "overlay-pool" => "10.64.0.0/12",
             "default-network-driver" => "overlay",
             "pull-to" | "slots" => "2",

@@ -13,8 +13,8 @@ use super::{LogFormat, Names};
 use crate::balance::Scope;
 use crate::managers::{BadToken, Token, is_address};
 use crate::model::{
-    MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, RandomPorts, Rebalance, Strategy,
-    SurviveNodeLoss,
+    HostOptions, MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, RandomPorts, Rebalance,
+    Strategy, SurviveNodeLoss,
 };
 use crate::overlay::SMALLEST_SUBNET;
 use crate::scheduler::PullTo;
@@ -86,6 +86,15 @@ pub(super) fn network_driver(text: &str) -> Result<NetworkDriver, String> {
         "bridge" => Ok(NetworkDriver::Bridge),
         "overlay" => Ok(NetworkDriver::Overlay),
         _ => Err(format!("`{text}` must be `bridge` or `overlay`")),
+    }
+}
+
+pub(super) fn service_hostconfig(text: &str) -> Result<HostOptions, String> {
+    match text {
+        "all" => Ok(HostOptions::All),
+        "resources" => Ok(HostOptions::Resources),
+        "none" => Ok(HostOptions::None),
+        _ => Err(format!("`{text}` must be `all`, `resources` or `none`")),
     }
 }
 

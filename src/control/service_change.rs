@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::labels::SCHEDULE;
+use api_compat::labels::{HOST_CONFIG, SCHEDULE};
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
@@ -61,6 +61,9 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         name: &str,
         before: Option<&VersionedSpec>,
     ) -> Result<WantedService, Error> {
+        if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
+            self.check_host_options(read)?;
+        }
         Ok(WantedService {
             spec: completed(text, read, name)?,
             ports: self.service_ports(read, before)?,
@@ -85,6 +88,10 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             ..
         } = order
         else {
+            let previous = service.previous.as_ref();
+            if let Some(other) = previous.filter(|spec| spec.version != service.spec.version) {
+                self.check_host_options(&read(&other.text)?)?;
+            }
             return Ok(ServiceChange::Rollback {
                 why: "manually requested rollback".to_owned(),
                 is_automatic: false,
@@ -99,6 +106,21 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         let mut wanted = self.wanted(text, &read, &service.name, Some(&service.spec))?;
         wanted.registry_auth = given.or(known);
         Ok(changed(service, &read, wanted))
+    }
+
+    /// Refuses options of containers that the cluster's settings do not allow.
+    fn check_host_options(&self, spec: &ServiceSpec) -> Result<(), Error> {
+        let allowed = self.cluster.policy().service_hostconfig;
+        let label = spec.labels.get(HOST_CONFIG);
+        let forbidden = label.map_or_else(Vec::new, |label| allowed.forbidden(label));
+        if forbidden.is_empty() {
+            return Ok(());
+        }
+        let (members, allowed) = (forbidden.join(", "), allowed.name());
+        Err(Error::Conflict(format!(
+            "the label {HOST_CONFIG} sets {members}, which service-hostconfig={allowed} does not allow: leave that out, or run \
+             `flotilla settings service-hostconfig=all`"
+        )))
     }
 
     /// The ports of a service, with numbers for those that leave it to the cluster. A number of before stays.

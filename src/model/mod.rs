@@ -10,6 +10,7 @@ pub mod resources;
 mod caller;
 mod certificate;
 mod endpoint;
+mod host_options;
 mod ids;
 mod name;
 mod network;
@@ -29,6 +30,7 @@ mod volume_move;
 pub use caller::{Caller, Realm};
 pub use certificate::{BadClientName, ClientCertificate, ClientName};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
+pub use host_options::HostOptions;
 pub use ids::{
     BadId, BlobId, ClusterId, ContainerId, FileId, ManagerId, NetworkId, NodeId, NodeName,
     RequestId, Serial, ServiceId, TaskId,

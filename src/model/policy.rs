@@ -8,7 +8,7 @@ use std::time::Duration;
 use flotilla_switch::Subnet;
 use serde::{Deserialize, Serialize};
 
-use super::Resources;
+use super::{HostOptions, Resources};
 
 /// The settings by which the cluster decides. A container's own settings win.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub struct Policy {
     pub rebalance: Rebalance,
     /// What is done in a cluster of several nodes with a bind whose path does not exist on the node.
     pub missing_bind: MissingBind,
+    /// The options that services may set by the label `com.flotilla.hostconfig`.
+    pub service_hostconfig: HostOptions,
 }
 
 impl Default for Policy {
@@ -61,6 +63,7 @@ impl Default for Policy {
             default_network_driver: NetworkDriver::default(),
             rebalance: Rebalance::default(),
             missing_bind: MissingBind::default(),
+            service_hostconfig: HostOptions::default(),
         }
     }
 }
@@ -193,6 +196,7 @@ impl Policy {
             default_network_driver,
             rebalance,
             missing_bind,
+            service_hostconfig,
             ..
         } = Self::default();
         (
@@ -203,6 +207,7 @@ impl Policy {
             default_network_driver,
             rebalance,
             missing_bind,
+            service_hostconfig,
         ) != (
             self.on_node_loss,
             self.engine_grace,
@@ -211,6 +216,7 @@ impl Policy {
             self.default_network_driver,
             self.rebalance,
             self.missing_bind,
+            self.service_hostconfig,
         )
     }
 
