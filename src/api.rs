@@ -13,6 +13,7 @@ mod networks;
 mod nodes;
 mod plans;
 mod rebalancing;
+mod rotation;
 mod volumes;
 
 pub use certificates::{AskCertificate, Certificate, SignedCertificate};
@@ -29,6 +30,7 @@ pub use nodes::{
 };
 pub use plans::{AskPlan, Loss, Moved, Plan, Stranded};
 pub use rebalancing::{AskRebalance, Balance, GroupMove, Rebalance, Usage};
+pub use rotation::{AskRotation, CONFIGS, RotatedBy, RotatedService, Rotation, SECRETS};
 pub use volumes::{AskVolumeMove, VolumeMove, VolumeMoveState};
 
 /// Path of the decisions about containers: `/flotilla/v1/decisions/{container}`.

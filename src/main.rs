@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use flotilla::api::{CONFIGS, SECRETS};
 use flotilla::cli::{Cli, Command, version};
 use flotilla::config::{Config, Log, LogFormat};
 use tracing_subscriber::EnvFilter;
@@ -20,6 +21,8 @@ fn main() -> ExitCode {
         Command::Settings(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Volume(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Network(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Secret(asked) => asked.run(SECRETS, &mut io::stdout()).map_err(Into::into),
+        Command::Config(asked) => asked.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
         Command::ClientCert(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),

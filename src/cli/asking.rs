@@ -63,6 +63,9 @@ pub enum Error {
         /// The containers' names.
         containers: String,
     },
+    /// A rotation by signal has missed tasks.
+    #[error("these tasks may still use the old data; run the same command again:\n{0}")]
+    NotReloaded(String),
     /// The command would replace a file.
     #[error("{} exists: give --out another folder, or --force to replace it", .0.display())]
     FileExists(PathBuf),

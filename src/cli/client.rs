@@ -74,6 +74,8 @@ pub(super) struct Client {
     address: Address,
     /// Kept, so that all connections share one ssh login.
     dialler: Arc<OnceLock<Arc<dyn Dial>>>,
+    /// Time limit for an answer.
+    patience: Duration,
 }
 
 impl Client {
@@ -82,6 +84,15 @@ impl Client {
         Self {
             address,
             dialler: Arc::default(),
+            patience: ANSWER_PATIENCE,
+        }
+    }
+
+    /// The same client for requests that may take minutes.
+    pub(super) fn patient(&self) -> Self {
+        Self {
+            patience: PAGE_PATIENCE,
+            ..self.clone()
         }
     }
 
@@ -141,7 +152,7 @@ impl Client {
             Ok((parts.status, Bytes::new()))
         };
         let answer = match self.connect().await {
-            Ok(stream) => exchange(stream, request, read).await,
+            Ok(stream) => exchange(stream, request, self.patience, read).await,
             Err(error) => Err(error),
         };
         self.successful(answer)?;
@@ -182,7 +193,13 @@ impl Client {
             Ok((status, whole(reply.into_body()).await?))
         };
         let answer = match self.connect().await {
-            Ok(stream) => in_time(ANSWER_PATIENCE, exchange(stream, request, read)).await,
+            Ok(stream) => {
+                in_time(
+                    self.patience,
+                    exchange(stream, request, self.patience, read),
+                )
+                .await
+            }
             Err(error) => Err(error),
         };
         self.successful(answer)
@@ -290,6 +307,7 @@ async fn next_frame(body: &mut Incoming) -> io::Result<Option<Bytes>> {
 async fn exchange<T>(
     stream: Connection,
     request: Request<Full<Bytes>>,
+    patience: Duration,
     read: impl AsyncFnOnce(Response<Incoming>) -> io::Result<T>,
 ) -> io::Result<T> {
     let stream = TokioIo::new(stream);
@@ -297,7 +315,7 @@ async fn exchange<T>(
         .await
         .map_err(|error| io_cause(&error))?;
     let asking = pin!(async move {
-        let reply = in_time(ANSWER_PATIENCE, async {
+        let reply = in_time(patience, async {
             let reply = sender.send_request(request).await;
             reply.map_err(|error| io_cause(&error))
         });

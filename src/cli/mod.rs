@@ -27,6 +27,7 @@ mod rebalance;
 mod rebalance_text;
 mod recover;
 mod restore;
+mod rotate;
 mod serve;
 mod settings;
 mod superseded;
@@ -50,6 +51,7 @@ pub use plan::Plan;
 pub use rebalance::Rebalance;
 pub use recover::Recover;
 pub use restore::Restore;
+pub use rotate::Files;
 pub use serve::Serve;
 pub use settings::Settings;
 pub use volume::Volume;
@@ -84,6 +86,10 @@ pub enum Command {
     Volume(Volume),
     /// Check the networks that cross hosts
     Network(Network),
+    /// Give a secret new data under the same name
+    Secret(Files),
+    /// Give a config new data under the same name
+    Config(Files),
     /// List, add and remove the managers of the cluster
     Manager(Manager),
     /// Show or change the settings by which the cluster places containers

@@ -100,15 +100,29 @@ impl Upload {
                 let _ = tokio::time::timeout(PATIENCE, sending).await;
             }
             for helper in [written, read] {
-                if let Err(error) = remove(&node, container_path(helper)).await {
-                    tracing::debug!(%helper, %error, "a helper stays until its task is removed");
-                }
+                remove_helper(&node, helper).await;
             }
         });
         match started {
             Ok(reply) if lacks_files(&reply) => Err(broken_off(host)),
             started => started,
         }
+    }
+
+    /// Replaces files of a container that runs, and so keeps the volume.
+    pub(super) async fn replace(
+        self,
+        host: &Arc<Host>,
+        container: ContainerId,
+        cluster: &str,
+    ) -> Result<(), Error> {
+        let body = self.helper(host, container, cluster).await?;
+        let helper = make(host, &body).await?;
+        let (hold, sending) = send(host, helper, self.archive);
+        drop(hold);
+        let sent = sending.await;
+        remove_helper(host, helper).await;
+        sent
     }
 
     /// The body of a helper's create. It has the image of the task's container, which is there.
@@ -237,6 +251,12 @@ pub(super) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error>
     }
     let volume = task_files::volume_of(&task.to_string());
     remove(host, format!("/volumes/{volume}")).await
+}
+
+async fn remove_helper(host: &Host, helper: ContainerId) {
+    if let Err(error) = remove(host, container_path(helper)).await {
+        tracing::debug!(%helper, %error, "a helper stays until its task is removed");
+    }
 }
 
 fn container_path(id: impl std::fmt::Display) -> String {

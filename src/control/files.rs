@@ -24,6 +24,18 @@ impl Manager {
         caller: &Caller,
     ) -> Result<FileId, Error> {
         let id = FileId::from_number(u128::from_be_bytes(*request.as_bytes()));
+        let (new, blob) = self.sealed_file(id, kind, spec);
+        let command = Command::AddFile(new);
+        let proposal = Proposal {
+            blobs: vec![blob],
+            ..Proposal::new(request, caller.clone(), command)
+        };
+        self.term().log.commit(proposal).await?;
+        Ok(id)
+    }
+
+    /// The record of a secret or a config, and its encrypted data.
+    pub(super) fn sealed_file(&self, id: FileId, kind: Kind, spec: FileSpec) -> (NewFile, Blob) {
         let sealed = self
             .seal
             .seal(&context(id), clock::random_bytes(), &spec.data);
@@ -31,20 +43,15 @@ impl Manager {
             id: raft_store::BlobId(clock::random_bytes()),
             bytes: Bytes::from(sealed),
         };
-        let command = Command::AddFile(NewFile {
+        let new = NewFile {
             id,
             kind,
             name: spec.name,
             labels: spec.labels,
             is_template: spec.is_template,
             data: BlobId::from_bytes(blob.id.0),
-        });
-        let proposal = Proposal {
-            blobs: vec![blob],
-            ..Proposal::new(request, caller.clone(), command)
         };
-        self.term().log.commit(proposal).await?;
-        Ok(id)
+        (new, blob)
     }
 
     /// Replaces the labels of a secret or a config that is as the client has seen it.

@@ -55,6 +55,8 @@ mod recipes_due;
 mod reconciler;
 mod restarts;
 mod room;
+mod rotation;
+mod rotation_plan;
 mod second_copies;
 mod service_change;
 mod service_images;

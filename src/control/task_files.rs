@@ -113,12 +113,18 @@ impl Manager {
         let Some(known) = WithFiles::find(cluster, placement) else {
             return Ok(starting.await?);
         };
-        let upload = self.upload(&known, placement.node).await?;
+        let upload = self.upload(&known, placement.node, |_| true).await?;
         let cluster = self.cluster_id().to_string();
         Ok(upload.start(host, id, starting, &cluster).await?)
     }
 
-    async fn upload(&self, known: &WithFiles, node: NodeId) -> Result<Upload, Error> {
+    /// The upload of the chosen files of a task.
+    pub(super) async fn upload(
+        &self,
+        known: &WithFiles,
+        node: NodeId,
+        is_chosen: impl Fn(&TaskFile<'_>) -> bool,
+    ) -> Result<Upload, Error> {
         let files = known.files();
         let mut data = Vec::new();
         for file in &files {
@@ -126,7 +132,11 @@ impl Manager {
         }
         let contents =
             self.view(|view| with_node_facts(view, node, |facts| known.contents(facts, &data)))?;
-        let entries = files.iter().zip(&contents).map(|(file, data)| Entry {
+        let chosen = files
+            .iter()
+            .zip(&contents)
+            .filter(|(file, _)| is_chosen(file));
+        let entries = chosen.map(|(file, data)| Entry {
             path: &file.in_volume,
             // Numbers, since the spec was accepted.
             uid: file.reference.uid.parse().unwrap_or_default(),

@@ -33,4 +33,7 @@ pub struct ServiceFile {
     pub is_template: bool,
     /// The encrypted data, which is stored beside the log. It never changes.
     pub data: BlobId,
+    /// A rotation has given its name to another object. No list shows it, and it stays while a service has it or can go back to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retired: bool,
 }

@@ -221,6 +221,9 @@ impl Cluster {
             } => self.update_service(service, version, change),
             Command::RemoveService { service } => Ok(self.remove_service(service)),
             Command::AddFile(new) => self.add_file(new),
+            Command::RotateFile { from, new, rolling } => {
+                self.with_new_data(new, |cluster, new| cluster.rotate_file(from, new, &rolling))
+            }
             Command::LabelFile {
                 file,
                 version,

@@ -470,6 +470,15 @@ pub enum Command {
     },
     /// Creates a secret or a config.
     AddFile(NewFile),
+    /// Gives a secret or a config new data, and all services that have it.
+    RotateFile {
+        /// The object that has the name now.
+        from: FileId,
+        /// The object that takes the name. With the same id, only services that have former data change.
+        new: NewFile,
+        /// The services whose tasks are replaced. Others keep theirs.
+        rolling: BTreeSet<ServiceId>,
+    },
     /// Changes the labels of a secret or a config.
     LabelFile {
         /// The secret or config.
@@ -526,6 +535,7 @@ impl Command {
             | Self::UpdateService { .. }
             | Self::RemoveService { .. }
             | Self::AddFile(_)
+            | Self::RotateFile { .. }
             | Self::LabelFile { .. }
             | Self::RemoveFile { .. }
             | Self::StepTasks { .. }

@@ -38,6 +38,12 @@ impl Cluster {
         self.files.values()
     }
 
+    /// The secrets or the configs that clients see.
+    pub fn files_of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<ServiceFile>> {
+        self.files()
+            .filter(move |file| file.kind == kind && !file.is_retired)
+    }
+
     /// The secret or config with this id.
     pub fn file(&self, id: FileId) -> Option<&Arc<ServiceFile>> {
         self.files.get(&id)
@@ -53,15 +59,24 @@ impl Cluster {
 /// Changes.
 impl Cluster {
     pub(super) fn add_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
+        self.with_new_data(new, Self::add_new_file)
+    }
+
+    /// Makes a change that brings data, and releases the data unless the change has kept it.
+    pub(super) fn with_new_data(
+        &mut self,
+        new: NewFile,
+        change: impl FnOnce(&mut Self, NewFile) -> Result<Change, Refusal>,
+    ) -> Result<Change, Refusal> {
         let (id, data) = (new.id, new.data);
-        let outcome = self.add_new_file(new);
+        let outcome = change(self, new);
         if self.files.get(&id).is_none_or(|kept| kept.data != data) {
             self.released.push(data);
         }
         outcome
     }
 
-    fn add_new_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
+    pub(super) fn add_new_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
         let id = new.id;
         if self.swarm.is_none() {
             return Err(Refusal::NoSwarm);
@@ -84,6 +99,7 @@ impl Cluster {
             labels: new.labels,
             is_template: new.is_template,
             data: new.data,
+            is_retired: false,
         });
         Ok(Change::File(id))
     }
@@ -113,7 +129,7 @@ impl Cluster {
         let Some(known) = self.files.get(&id) else {
             return Ok(Change::File(id));
         };
-        let users = self.services().filter(|one| one.spec.files.contains(&id));
+        let users = self.users_of_file(known.kind, &known.name);
         let mut services: Vec<_> = users.map(|service| service.name.clone()).collect();
         if !services.is_empty() {
             services.sort();
@@ -123,7 +139,9 @@ impl Cluster {
                 services,
             });
         }
-        self.take_file(id);
+        for id in self.file_generations(known.kind, &known.name) {
+            self.take_file(id);
+        }
         Ok(Change::File(id))
     }
 
@@ -143,12 +161,12 @@ impl Cluster {
         }
     }
 
-    fn put_file(&mut self, file: ServiceFile) {
+    pub(super) fn put_file(&mut self, file: ServiceFile) {
         self.index.add_file(&file);
         self.files.insert(file.id, Arc::new(file));
     }
 
-    fn take_file(&mut self, id: FileId) {
+    pub(super) fn take_file(&mut self, id: FileId) {
         if let Some(file) = self.files.remove(&id) {
             self.index.remove_file(&file);
             self.released.push(file.data);

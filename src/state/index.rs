@@ -241,12 +241,16 @@ impl Index {
     }
 
     pub(super) fn add_file(&mut self, file: &ServiceFile) {
-        self.file_names
-            .insert((file.kind, file.name.clone()), file.id);
+        if !file.is_retired {
+            self.file_names
+                .insert((file.kind, file.name.clone()), file.id);
+        }
     }
 
     pub(super) fn remove_file(&mut self, file: &ServiceFile) {
-        self.file_names.remove(&(file.kind, file.name.clone()));
+        if !file.is_retired {
+            self.file_names.remove(&(file.kind, file.name.clone()));
+        }
     }
 
     /// The generic resources that the placements on a node hold.

@@ -28,6 +28,7 @@ mod placements;
 mod ports;
 mod refusal;
 mod restarts;
+mod rotation;
 mod service_addresses;
 mod services;
 mod serving;

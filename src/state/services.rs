@@ -288,6 +288,7 @@ impl Cluster {
         service.version = next;
         service.updated_at = self.now;
         self.put_service(service);
+        self.forget_retired_files();
         Ok(Change::Service(id))
     }
 
@@ -326,6 +327,7 @@ impl Cluster {
                 self.want(&task, TaskState::Remove);
             }
             self.forget_old_specs(id);
+            self.forget_retired_files();
         }
         Change::Service(id)
     }

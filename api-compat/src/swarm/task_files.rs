@@ -37,6 +37,13 @@ pub struct TaskFile<'a> {
     pub in_volume: String,
 }
 
+impl TaskFile<'_> {
+    /// Returns true if a running container sees a new file at this path. A mount of a single file keeps the old one.
+    pub fn is_replaceable(&self) -> bool {
+        self.target.starts_with(SECRETS)
+    }
+}
+
 /// The files of a task, secrets first.
 pub fn files(container: &ContainerSpec) -> Vec<TaskFile<'_>> {
     let secrets = container.secrets.iter().map(|file| (file, true));

@@ -12,6 +12,7 @@ mod certificates;
 mod managers;
 mod networks;
 mod not_added;
+mod rotation;
 mod routes;
 mod shown;
 mod shown_move;
@@ -159,6 +160,9 @@ async fn perform(
         }
         Operation::VolumeMove(volume) => volume_moves::show(proxy, &volume),
         Operation::StopVolumeMove(volume) => volume_moves::stop(proxy, &volume, caller).await,
+        Operation::Rotate(kind, name) => {
+            rotation::rotate(proxy, kind, &name, asked::read_json(body)?, &caller).await
+        }
         Operation::Certificates => certificates::list(proxy),
         Operation::Sign => certificates::sign(proxy, asked::read_json(body)?, caller).await,
         Operation::Revoke(client) => certificates::revoke(proxy, &client, caller).await,

@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: a path and a method mean one operation, or none.
 
+use api_compat::swarm::file_spec::Kind;
 use http::Method;
 use percent_encoding::percent_decode_str;
 
@@ -30,6 +31,7 @@ pub(super) enum Operation {
     MoveVolume(String),
     VolumeMove(String),
     StopVolumeMove(String),
+    Rotate(Kind, String),
     Certificates,
     Sign,
     Revoke(String),
@@ -81,6 +83,12 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             "DELETE" => Some(Operation::StopVolumeMove(volume)),
             _ => None,
         };
+    }
+    for (kind, files) in [(Kind::Secret, api::SECRETS), (Kind::Config, api::CONFIGS)] {
+        if let Some(rest) = path.strip_prefix(files) {
+            let file = name(rest.strip_prefix('/')?.strip_suffix("/rotate")?)?;
+            return (method == Method::POST).then_some(Operation::Rotate(kind, file));
+        }
     }
     if let Some(rest) = path.strip_prefix(api::CERTIFICATES) {
         return match (method.as_str(), rest.strip_prefix('/')) {

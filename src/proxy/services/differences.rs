@@ -48,7 +48,10 @@ pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
             Some(_) => {}
         }
     }
-    let gone = before.files().filter(|one| now.file(one.id).is_none());
+    // For clients an object is gone once it is retired.
+    let gone = before
+        .files()
+        .filter(|one| !one.is_retired && now.file(one.id).is_none_or(|file| file.is_retired));
     events.extend(gone.map(|file| of_file(file, "remove", now.now())));
     for node in now.nodes() {
         match before.node(node.id) {

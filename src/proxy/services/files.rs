@@ -61,7 +61,7 @@ async fn list(proxy: &Proxy, exchange: Exchange, kind: Kind) -> Outcome {
     let wanted = Objects::parse(&filters, accepted)?;
     let cluster = proxy.manager.cluster();
     let mut items = Vec::new();
-    for known in cluster.files().filter(|known| known.kind == kind) {
+    for known in cluster.files_of_kind(kind) {
         let is_wanted = wanted.matches(&Object {
             id: &known.id.to_string(),
             name: &known.name,
@@ -133,7 +133,7 @@ pub(super) fn named(
     kind: Kind,
     reference: &str,
 ) -> Result<Arc<ServiceFile>, ApiError> {
-    let all: Vec<_> = cluster.files().filter(|known| known.kind == kind).collect();
+    let all: Vec<_> = cluster.files_of_kind(kind).collect();
     find(&kind.to_string(), reference, all.into_iter()).cloned()
 }
 

@@ -1,0 +1,141 @@
+//! Gives a secret or a config new data under the same name.
+//!
+//! The data of an object never changes. A new object takes the name, and the specs of services get its id. The retired one stays
+//! for as long as a rollback could need it.
+//!
+//! **Invariant**: one command changes the name and all services, so no crash leaves a service out.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::swarm::file_spec::Kind;
+
+use super::refusal::{Change, Refusal};
+use super::{Cluster, NewFile, ServiceChange, WantedService};
+use crate::model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
+
+impl Cluster {
+    /// The services that have a secret or a config, with its present data or with former data.
+    pub fn users_of_file(&self, kind: Kind, name: &str) -> impl Iterator<Item = &Arc<Service>> {
+        let ids = self.file_generations(kind, name);
+        self.services()
+            .filter(move |one| !one.spec.files.is_disjoint(&ids))
+    }
+
+    /// The objects that have or had a name.
+    pub(super) fn file_generations(&self, kind: Kind, name: &str) -> BTreeSet<FileId> {
+        let named = self
+            .files()
+            .filter(|one| one.kind == kind && one.name == name);
+        named.map(|one| one.id).collect()
+    }
+
+    pub(super) fn rotate_file(
+        &mut self,
+        from: FileId,
+        new: NewFile,
+        rolling: &BTreeSet<ServiceId>,
+    ) -> Result<Change, Refusal> {
+        let known = self.file(from).filter(|known| !known.is_retired).cloned();
+        let known = known.ok_or(Refusal::OutOfSequence)?;
+        let mut old = self.file_generations(known.kind, &known.name);
+        old.remove(&new.id);
+        let swap = Swap { old, new: new.id };
+        let users = self.services().filter(|one| swap.changes(&one.spec));
+        let (updated, others): (Vec<_>, Vec<_>) =
+            users.cloned().partition(|one| rolling.contains(&one.id));
+        // Nothing below is refused after this.
+        updated
+            .iter()
+            .try_for_each(|one| self.check_files(&one.spec.files))?;
+        if new.id != from {
+            self.retire_file(&known);
+            self.add_new_file(new)?;
+        }
+        for service in updated {
+            self.update_service(service.id, service.version, swap.update(&service))?;
+        }
+        for service in others {
+            self.swap_in_place(service.id, &swap);
+        }
+        self.forget_retired_files();
+        Ok(Change::File(swap.new))
+    }
+
+    fn retire_file(&mut self, file: &ServiceFile) {
+        self.index.remove_file(file);
+        self.put_file(ServiceFile {
+            is_retired: true,
+            ..file.clone()
+        });
+    }
+
+    /// Changes all specs of a service, and keeps its tasks.
+    fn swap_in_place(&mut self, id: ServiceId, swap: &Swap) {
+        let (version, now) = (self.next_change(), self.now);
+        self.edit_service(id, |service| {
+            service.version = version;
+            service.updated_at = now;
+            service.spec = swap.spec(&service.spec);
+            service.previous = service.previous.as_ref().map(|spec| swap.spec(spec));
+        });
+        let old = self.old_specs.range((id, 0)..=(id, u64::MAX));
+        let old: Vec<_> = old.map(|(key, text)| (*key, swap.text(text))).collect();
+        for (key, text) in old {
+            self.old_specs.insert(key, Arc::new(text));
+        }
+    }
+
+    /// Removes the former data that no service has or can go back to.
+    pub(super) fn forget_retired_files(&mut self) {
+        let is_needed = |id: &FileId| {
+            let mut specs = self
+                .services()
+                .flat_map(|one| one.previous.iter().chain([&one.spec]));
+            specs.any(|spec| spec.files.contains(id))
+        };
+        let retired = self.files().filter(|one| one.is_retired).map(|one| one.id);
+        let unused: Vec<_> = retired.filter(|id| !is_needed(id)).collect();
+        unused.into_iter().for_each(|id| self.take_file(id));
+    }
+}
+
+/// The replacement of ids in specs.
+struct Swap {
+    old: BTreeSet<FileId>,
+    new: FileId,
+}
+
+impl Swap {
+    fn changes(&self, spec: &VersionedSpec) -> bool {
+        !spec.files.is_disjoint(&self.old)
+    }
+
+    /// Ids are long and random, so they are found without reading the spec, and alike by managers of any version.
+    fn text(&self, text: &str) -> String {
+        let new = format!("\"{}\"", self.new);
+        let swapped = |text: String, old: &FileId| text.replace(&format!("\"{old}\""), &new);
+        self.old.iter().fold(text.to_owned(), swapped)
+    }
+
+    fn spec(&self, spec: &VersionedSpec) -> VersionedSpec {
+        let mut files = &spec.files - &self.old;
+        files.extend(self.changes(spec).then_some(self.new));
+        VersionedSpec {
+            text: self.text(&spec.text),
+            files,
+            ..spec.clone()
+        }
+    }
+
+    fn update(&self, service: &Service) -> ServiceChange {
+        let spec = self.spec(&service.spec);
+        ServiceChange::Tasks(WantedService {
+            spec: spec.text,
+            ports: spec.ports,
+            registry_auth: spec.registry_auth,
+            files: spec.files,
+            networks: spec.networks,
+        })
+    }
+}
