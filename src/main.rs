@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         Command::Network(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Secret(asked) => asked.run(SECRETS, &mut io::stdout()).map_err(Into::into),
         Command::Config(asked) => asked.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
+        Command::ImportSwarm(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::ClientCert(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),

@@ -66,6 +66,17 @@ pub enum Error {
     /// A rotation by signal has missed tasks.
     #[error("these tasks may still use the old data; run the same command again:\n{0}")]
     NotReloaded(String),
+    /// An engine of a swarm does not say what an import needs.
+    #[error("cannot read the swarm at {address}: {why}")]
+    Swarm {
+        /// The engine's address.
+        address: String,
+        /// The reason.
+        why: String,
+    },
+    /// An import has left out so many objects, which were printed.
+    #[error("{0} not imported: see above, then run the same command again")]
+    NotImported(usize),
     /// The command would replace a file.
     #[error("{} exists: give --out another folder, or --force to replace it", .0.display())]
     FileExists(PathBuf),

@@ -186,7 +186,12 @@ impl Client {
     }
 
     /// Sends a request and returns the body of a successful answer.
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, Error> {
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, Error> {
         let request = self.request(method, path, body)?;
         let read = async |reply: Response<Incoming>| {
             let status = reply.status();

@@ -16,6 +16,7 @@ mod decision_text;
 mod docker_contexts;
 mod drain;
 mod explain;
+mod import_swarm;
 mod manager;
 mod network;
 mod network_text;
@@ -44,6 +45,7 @@ pub use client_cert::ClientCert;
 pub use completions::Completions;
 pub use dashboard::Dashboard;
 pub use explain::Explain;
+pub use import_swarm::ImportSwarm;
 pub use manager::Manager;
 pub use network::Network;
 pub use node::Node;
@@ -90,6 +92,8 @@ pub enum Command {
     Secret(Files),
     /// Give a config new data under the same name
     Config(Files),
+    /// Copy the services of a swarm with their networks, configs and secrets, and start none of them
+    ImportSwarm(ImportSwarm),
     /// List, add and remove the managers of the cluster
     Manager(Manager),
     /// Show or change the settings by which the cluster places containers

@@ -1,0 +1,61 @@
+//! Says what an imported service does differently in the cluster.
+
+use serde_json::Value;
+
+use super::translate::{items, name_of, text};
+
+/// The differences of each import.
+pub(super) const ALWAYS: [&str; 2] = [
+    "Networks have new subnets and no driver options, and do not reach those of the swarm: switch services over together that talk to each other",
+    "Passwords of registries cannot be read: give them with `docker service update --with-registry-auth`",
+];
+
+/// A sentence for each port, mount and constraint that needs a look.
+pub(super) fn of_service(service: &Value) -> Vec<String> {
+    let task = &service["Spec"]["TaskTemplate"];
+    let ports = items(&service["Endpoint"]["Ports"]).iter().filter_map(port);
+    let mounts = items(&task["ContainerSpec"]["Mounts"])
+        .iter()
+        .filter_map(mount);
+    let constraints = items(&task["Placement"]["Constraints"])
+        .iter()
+        .filter_map(constraint);
+    let all = ports.chain(mounts).chain(constraints);
+    all.map(|note| format!("{}: {note}", name_of(service)))
+        .collect()
+}
+
+fn port(port: &Value) -> Option<String> {
+    let number = &port["PublishedPort"];
+    (port["PublishMode"] != "host").then(|| {
+        format!("port {number} answers on the managers only. The swarm keeps it on its own hosts until the service is removed there")
+    })
+}
+
+fn mount(mount: &Value) -> Option<String> {
+    let source = mount["Source"].as_str()?;
+    match text(&mount["Type"]) {
+        "volume" => Some(format!(
+            "the data of volume {source} is not copied. Replicas share one volume here, and run on its node"
+        )),
+        "bind" => Some(format!("{source} has to exist on the nodes")),
+        _ => None,
+    }
+}
+
+fn constraint(constraint: &Value) -> Option<String> {
+    let constraint = text(constraint);
+    let why = match constraint
+        .split(['.', '=', '!', ' '])
+        .take(2)
+        .collect::<Vec<_>>()[..]
+    {
+        ["node", "id"] => "nodes have other ids here",
+        ["node", "role"] => "a manager is a host on which `flotilla serve` runs",
+        ["node", "labels"] => {
+            "labels of nodes are not copied; use `docker node update --label-add`"
+        }
+        _ => return None,
+    };
+    Some(format!("{constraint}: {why}"))
+}

@@ -1,0 +1,189 @@
+//! `flotilla import-swarm`: copies what a swarm has into the cluster.
+//!
+//! **Invariant**: the swarm is not changed, no task starts, and what the cluster has already stays as it is. So the command may be
+//! repeated.
+
+mod differences;
+mod source;
+mod translate;
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use clap::Args;
+use serde_json::Value;
+
+use super::address::Target;
+use super::asking::{Error, ask};
+use super::client::Client;
+use crate::model::Endpoint;
+use source::Swarm;
+use translate::{Ids, id_of, items, name_of, text};
+
+/// The arguments of `flotilla import-swarm`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ImportSwarm {
+    /// The engine of a manager of the swarm: ssh://USER@HOST, tcp://HOST:PORT[?tls=DIR] or unix:///PATH
+    manager: Endpoint,
+
+    /// More engines of the swarm. A secret is read with `cat` in a task that runs on one of the given engines
+    #[arg(value_name = "ENGINE")]
+    others: Vec<Endpoint>,
+
+    #[command(flatten)]
+    target: Target,
+}
+
+const EXAMPLES: &str = "\
+The swarm is not changed. The command prints what differs here, and the commands that switch each service over.
+
+Examples:
+  flotilla import-swarm ssh://root@manager1 ssh://root@worker1 ssh://root@worker2";
+
+impl ImportSwarm {
+    /// Runs the command and prints to `out`.
+    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+        ask(&self.target, async |client| {
+            // A cluster that takes no services says so before anything is made.
+            client.get::<Value>("/swarm").await?;
+            let swarm = Swarm::read(&self.manager, &self.others).await?;
+            let mut import = Import {
+                client,
+                swarm: &swarm,
+                ids: Ids::new(),
+                notes: Vec::new(),
+                failures: 0,
+            };
+            for kind in [Kind::Network, Kind::Config, Kind::Secret, Kind::Service] {
+                import.copy_all(kind, out).await?;
+            }
+            import.finish(&self.manager, out)
+        })
+    }
+}
+
+/// The kinds of objects that are copied.
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Network,
+    Config,
+    Secret,
+    Service,
+}
+
+impl Kind {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Network => "network",
+            Self::Config => "config",
+            Self::Secret => "secret",
+            Self::Service => "service",
+        }
+    }
+}
+
+struct Import<'a> {
+    client: &'a Client,
+    swarm: &'a Swarm,
+    ids: Ids,
+    /// The differences that the user should know of.
+    notes: Vec<String>,
+    failures: usize,
+}
+
+impl Import<'_> {
+    async fn copy_all(&mut self, kind: Kind, out: &mut impl Write) -> Result<(), Error> {
+        let here: Vec<Value> = self.client.get(&format!("/{}s", kind.name())).await?;
+        let mut here: BTreeMap<_, _> = here.iter().map(|one| (name_of(one), id_of(one))).collect();
+        if matches!(kind, Kind::Network) {
+            // Each node has these.
+            here.extend(["host", "bridge"].map(|name| (name, name)));
+        }
+        for object in self.swarm.all(kind) {
+            let object = &self.with_free_name(object, &here);
+            let copied = match here.get(name_of(object)) {
+                Some(id) => Ok(((*id).to_owned(), "exists, and stays as it is")),
+                None => self.create(kind, object).await.map(|id| (id, "created")),
+            };
+            let outcome = self.record(object, copied);
+            writeln!(out, "{} {}: {outcome}", kind.name(), name_of(object))?;
+        }
+        Ok(())
+    }
+
+    /// Renames a network whose name the original has in the cluster too, because a node is a host of the swarm.
+    fn with_free_name(&mut self, object: &Value, here: &BTreeMap<&str, &str>) -> Value {
+        let (name, mut copy) = (name_of(object), object.clone());
+        if object["Scope"] == "swarm" && here.get(name) == Some(&id_of(object)) {
+            copy["Name"] = format!("{name}-imported").into();
+            self.notes.push(format!(
+                "Network {name} is called {name}-imported, since a node has that of the swarm"
+            ));
+        }
+        copy
+    }
+
+    /// Returns the outcome in words.
+    fn record(&mut self, object: &Value, copied: Result<(String, &str), String>) -> String {
+        match copied {
+            Ok((id, words)) => {
+                self.ids.insert(id_of(object).to_owned(), id);
+                words.to_owned()
+            }
+            Err(why) => {
+                self.failures += 1;
+                format!("NOT imported: {why}")
+            }
+        }
+    }
+
+    /// Returns the id of the copy.
+    async fn create(&mut self, kind: Kind, object: &Value) -> Result<String, String> {
+        let body = match kind {
+            Kind::Network => translate::network(object)?,
+            Kind::Config => object["Spec"].clone(),
+            Kind::Secret => translate::secret(object, self.swarm.secret_data(object).await)?,
+            Kind::Service => translate::service(object, &self.ids)?,
+        };
+        let path = format!("/{}s/create", kind.name());
+        let created: Value = self
+            .client
+            .post(&path, &body)
+            .await
+            .map_err(|why| why.to_string())?;
+        for warning in items(&created["Warnings"]) {
+            self.notes
+                .push(format!("{}: {}", name_of(object), text(warning)));
+        }
+        Ok(id_of(&created).to_owned())
+    }
+
+    fn finish(mut self, from: &Endpoint, out: &mut impl Write) -> Result<(), Error> {
+        let mut commands = Vec::new();
+        for service in self.swarm.all(Kind::Service) {
+            self.notes.extend(differences::of_service(service));
+            if self.ids.contains_key(id_of(service)) {
+                commands.extend(translate::switch_over(service, &translate::docker_at(from)));
+            }
+        }
+        self.notes.extend(differences::ALWAYS.map(str::to_owned));
+        section(out, "What differs:", &self.notes)?;
+        section(
+            out,
+            "To switch over, with `docker` pointed at the cluster:",
+            &commands,
+        )?;
+        match self.failures {
+            0 => Ok(()),
+            some => Err(Error::NotImported(some)),
+        }
+    }
+}
+
+fn section(out: &mut impl Write, title: &str, lines: &[String]) -> io::Result<()> {
+    if !lines.is_empty() {
+        writeln!(out, "\n{title}")?;
+    }
+    lines.iter().try_for_each(|line| writeln!(out, "  {line}"))
+}

@@ -1,0 +1,155 @@
+//! Reads a swarm through its engines.
+//!
+//! **Invariant**: nothing is written there. No API shows the data of a secret, so `cat` reads it in a task that has it.
+
+use std::collections::BTreeMap;
+
+use api_compat::stream::{Decoder, Stream};
+use http::Method;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::Kind;
+use super::translate::{id_of, items, name_of, secret_path, text};
+use crate::cli::address::{Address, Origin};
+use crate::cli::asking::Error;
+use crate::cli::client::{self, Client};
+use crate::model::Endpoint;
+
+/// The objects of a swarm, as its API shows them.
+pub(super) struct Swarm {
+    networks: Vec<Value>,
+    configs: Vec<Value>,
+    secrets: Vec<Value>,
+    services: Vec<Value>,
+    tasks: Vec<Value>,
+    /// The engines that the user has named, by the ids of their nodes.
+    engines: BTreeMap<String, Engine>,
+}
+
+impl Swarm {
+    pub(super) async fn read(manager: &Endpoint, others: &[Endpoint]) -> Result<Self, Error> {
+        let mut engines = BTreeMap::new();
+        let manager = Engine::at(manager);
+        for engine in others.iter().map(Engine::at).chain([manager.clone()]) {
+            let info: Value = engine.get("/info").await?;
+            engines.insert(text(&info["Swarm"]["NodeID"]).to_owned(), engine);
+        }
+        let services = manager.list("/services").await?;
+        Ok(Self {
+            networks: manager.networks(&services).await?,
+            configs: manager.list("/configs").await?,
+            secrets: manager.list("/secrets").await?,
+            tasks: manager.get("/tasks").await?,
+            services,
+            engines,
+        })
+    }
+
+    pub(super) fn all(&self, kind: Kind) -> &[Value] {
+        match kind {
+            Kind::Network => &self.networks,
+            Kind::Config => &self.configs,
+            Kind::Secret => &self.secrets,
+            Kind::Service => &self.services,
+        }
+    }
+
+    /// The data of a secret, from the first task that shows it.
+    pub(super) async fn secret_data(&self, secret: &Value) -> Result<Vec<u8>, &'static str> {
+        let mut why = "no running task has it";
+        for task in &self.tasks {
+            let Some(path) = secret_path(task, id_of(secret)) else {
+                continue;
+            };
+            let container = text(&task["Status"]["ContainerStatus"]["ContainerID"]);
+            why = match self.engines.get(text(&task["NodeID"])) {
+                None => "its tasks run on engines that the command does not name",
+                Some(engine) => match engine.cat(container, &path).await {
+                    Some(data) => return Ok(data),
+                    None => "`cat` does not work in its tasks",
+                },
+            };
+        }
+        Err(why)
+    }
+}
+
+#[derive(Clone)]
+struct Engine {
+    client: Client,
+    address: String,
+}
+
+impl Engine {
+    fn at(endpoint: &Endpoint) -> Self {
+        Self {
+            client: Client::new(Address {
+                endpoint: endpoint.clone(),
+                origin: Origin::Flag,
+            }),
+            address: endpoint.shown(),
+        }
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.client.get(path).await.map_err(|error| Error::Swarm {
+            address: self.address.clone(),
+            why: match error {
+                client::Error::Unreachable { source, .. } => source.to_string(),
+                client::Error::NotAManager { .. } => "no Docker Engine answers there".to_owned(),
+                other => other.to_string(),
+            },
+        })
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<Value>, Error> {
+        let mut all: Vec<Value> = self.get(path).await?;
+        all.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+        Ok(all)
+    }
+
+    /// The swarm's networks. Its own records of `host` and `bridge` are in no list.
+    async fn networks(&self, services: &[Value]) -> Result<Vec<Value>, Error> {
+        let mut all = self.list("/networks").await?;
+        all.retain(|one| one["Scope"] == "swarm" && one["Ingress"] != true);
+        for joined in services
+            .iter()
+            .flat_map(|one| items(&one["Spec"]["TaskTemplate"]["Networks"]))
+        {
+            let id = text(&joined["Target"]);
+            if all.iter().all(|one| id_of(one) != id) {
+                all.push(self.get(&format!("/networks/{id}?scope=swarm")).await?);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Reads a file of a container. `None` unless `cat` ends with 0: an engine prints its own errors as output.
+    async fn cat(&self, container: &str, path: &str) -> Option<Vec<u8>> {
+        let body = json!({"Cmd": ["cat", path], "User": "0", "AttachStdout": true});
+        let create = format!("/containers/{container}/exec");
+        let exec: Value = self.client.post(&create, &body).await.ok()?;
+        let start = format!("/exec/{}/start", id_of(&exec));
+        let frames = self
+            .client
+            .send(Method::POST, &start, "{}".into())
+            .await
+            .ok()?;
+        let ended: Value = self
+            .get(&format!("/exec/{}/json", id_of(&exec)))
+            .await
+            .ok()?;
+        output(&frames).filter(|_| ended["ExitCode"] == 0)
+    }
+}
+
+fn output(mut frames: &[u8]) -> Option<Vec<u8>> {
+    let (mut decoder, mut data) = (Decoder::default(), Vec::new());
+    while let Some(chunk) = decoder.next(&mut frames).ok()? {
+        if chunk.stream == Stream::Stdout {
+            data.extend_from_slice(chunk.bytes);
+        }
+    }
+    decoder.is_between_frames().then_some(data)
+}

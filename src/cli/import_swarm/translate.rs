@@ -1,0 +1,214 @@
+//! Turns the objects of a swarm into bodies of creates, and into the commands that switch over.
+//!
+//! **Invariant**: a service that is made from such a body has no task. Fields of its spec that nobody here knows stay.
+
+use std::collections::BTreeMap;
+
+use api_compat::swarm::service_spec::{Mode, ServiceSpec};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use crate::model::Endpoint;
+
+/// A constraint that no node meets. Global services have no number of replicas that could be 0.
+const NOWHERE: &str = "node.id==nowhere";
+
+/// The places where a spec has ids: the list, the member with the id, and the one that people know.
+const REFERENCES: [(&str, &str, &str); 4] = [
+    (
+        "/TaskTemplate/ContainerSpec/Secrets",
+        "SecretID",
+        "SecretName",
+    ),
+    (
+        "/TaskTemplate/ContainerSpec/Configs",
+        "ConfigID",
+        "ConfigName",
+    ),
+    ("/TaskTemplate/Networks", "Target", "Target"),
+    ("/Networks", "Target", "Target"),
+];
+
+/// The ids in the cluster, by those in the swarm.
+pub(super) type Ids = BTreeMap<String, String>;
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn id_of(object: &Value) -> &str {
+    text(object.get("ID").unwrap_or(&object["Id"]))
+}
+
+pub(super) fn name_of(object: &Value) -> &str {
+    text(&object.get("Spec").unwrap_or(object)["Name"])
+}
+
+/// A network without its subnet, which the swarm still uses, perhaps on the same hosts.
+pub(super) fn network(network: &Value) -> Result<Value, String> {
+    let why = if network["Driver"] != "overlay" {
+        "it is no overlay network"
+    } else if network["Options"].get("encrypted").is_some() {
+        "it is encrypted, and would not be here"
+    } else {
+        let kept = [
+            "Name",
+            "Driver",
+            "Labels",
+            "Internal",
+            "Attachable",
+            "EnableIPv6",
+        ];
+        return Ok(kept
+            .into_iter()
+            .map(|key| (key, network[key].clone()))
+            .collect());
+    };
+    Err(format!(
+        "{why}; `docker network create` makes one of this name by hand"
+    ))
+}
+
+pub(super) fn secret(secret: &Value, data: Result<Vec<u8>, &str>) -> Result<Value, String> {
+    let spec = &secret["Spec"];
+    let data = match spec["Templating"].is_null() && spec["Driver"].is_null() {
+        true => data,
+        false => Err("a template or a driver makes its data for each task"),
+    };
+    let name = name_of(secret);
+    let data =
+        data.map_err(|why| format!("{why}; `docker secret create {name} FILE` makes it by hand"))?;
+    Ok(json!({"Name": name, "Labels": spec["Labels"], "Data": STANDARD.encode(data)}))
+}
+
+/// The path of a secret in a task, if that runs and has it.
+pub(super) fn secret_path(task: &Value, secret: &str) -> Option<String> {
+    let mut secrets = items(&task["Spec"]["ContainerSpec"]["Secrets"]).iter();
+    let file = text(&secrets.find(|one| one["SecretID"] == secret)?["File"]["Name"]);
+    let folder = if file.starts_with('/') {
+        ""
+    } else {
+        "/run/secrets/"
+    };
+    (task["Status"]["State"] == "running").then(|| format!("{folder}{file}"))
+}
+
+pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, String> {
+    // From here on the members have the types of a spec.
+    let mode = mode_of(service)?;
+    let mut spec = service["Spec"].clone();
+    replace_ids(&mut spec, ids)?;
+    hold(&mut spec, mode);
+    // These have the numbers that the swarm has chosen, which clients know by now.
+    if let Some(ports) = service["Endpoint"].get("Ports") {
+        spec["EndpointSpec"]["Ports"] = ports.clone();
+    }
+    Ok(spec)
+}
+
+fn mode_of(service: &Value) -> Result<Mode, String> {
+    let spec = ServiceSpec::parse(&service["Spec"].to_string());
+    spec.map(|spec| spec.mode).map_err(|error| error.message)
+}
+
+fn replace_ids(spec: &mut Value, ids: &Ids) -> Result<(), String> {
+    for (list, id, name) in REFERENCES {
+        let list = spec.pointer_mut(list).and_then(Value::as_array_mut);
+        for reference in list.into_iter().flatten().filter(|one| one.is_object()) {
+            let missing = || {
+                format!(
+                    "it needs {}, which was not imported",
+                    text(&reference[name])
+                )
+            };
+            let here = ids.get(text(&reference[id])).ok_or_else(missing)?;
+            reference[id] = json!(here);
+        }
+    }
+    Ok(())
+}
+
+/// Changes a spec so that it has no tasks.
+fn hold(spec: &mut Value, mode: Mode) {
+    match mode {
+        Mode::Replicated { .. } => spec["Mode"] = json!({"Replicated": {"Replicas": 0}}),
+        Mode::ReplicatedJob { max_concurrent, .. } => {
+            spec["Mode"] =
+                json!({"ReplicatedJob": {"MaxConcurrent": max_concurrent, "TotalCompletions": 0}});
+        }
+        Mode::Global | Mode::GlobalJob => {
+            let constraints = &mut spec["TaskTemplate"]["Placement"]["Constraints"];
+            let all: Value = items(constraints)
+                .iter()
+                .cloned()
+                .chain([json!(NOWHERE)])
+                .collect();
+            *constraints = all;
+        }
+    }
+}
+
+/// The line that stops a service in the swarm and starts it here. That of a job is a comment, since it would run the job again.
+pub(super) fn switch_over(service: &Value, there: &str) -> Option<String> {
+    let name = name_of(service);
+    let release = format!("docker service update -d --constraint-rm {NOWHERE} {name}");
+    Some(match mode_of(service).ok()? {
+        Mode::Replicated { replicas } => {
+            format!("{there} service scale {name}=0 && docker service scale -d {name}={replicas}")
+        }
+        Mode::Global => {
+            format!("{there} service update -d --constraint-add {NOWHERE} {name} && {release}")
+        }
+        Mode::GlobalJob => format!("# runs the job: {release}"),
+        Mode::ReplicatedJob { total, .. } => {
+            format!("# runs the job: docker service scale -d {name}={total}")
+        }
+    })
+}
+
+/// The beginning of a command for an engine.
+pub(super) fn docker_at(engine: &Endpoint) -> String {
+    let shown = engine.shown();
+    let address = shown.split('?').next().unwrap_or_default();
+    match engine {
+        Endpoint::Tcp {
+            tls: Some(folder), ..
+        } => format!(
+            "DOCKER_CERT_PATH='{}' docker --tlsverify -H {address}",
+            folder.display()
+        ),
+        _ => format!("docker -H {address}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_keeps_its_port_and_needs_its_networks() {
+        let task = json!({"ContainerSpec": {"Image": "a"}, "Networks": [{"Target": "old"}]});
+        let ports = json!([{"TargetPort": 80, "PublishedPort": 30007}]);
+        let web =
+            json!({"Spec": {"Name": "web", "TaskTemplate": task}, "Endpoint": {"Ports": ports}});
+        assert!(service(&web, &Ids::new()).is_err_and(|why| why.contains("needs old")));
+        let spec = service(&web, &Ids::from([("old".into(), "new".into())])).expect("a spec");
+        assert_eq!(spec["TaskTemplate"]["Networks"][0]["Target"], "new");
+        assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 0);
+        assert_eq!(spec["EndpointSpec"]["Ports"], ports);
+    }
+
+    #[test]
+    fn nothing_loses_its_meaning_in_silence() {
+        assert!(network(&json!({"Driver": "overlay"})).is_ok());
+        assert!(network(&json!({"Driver": "macvlan"})).is_err());
+        assert!(network(&json!({"Driver": "overlay", "Options": {"encrypted": ""}})).is_err());
+        let template = json!({"Spec": {"Templating": {"Name": "golang"}}});
+        assert!(secret(&template, Ok(b"expanded".to_vec())).is_err());
+    }
+}
