@@ -7,9 +7,12 @@ mod as_swarm_mode;
 mod clients;
 mod files;
 mod images;
+mod import;
+mod labels;
 mod lost_node;
 mod many;
 mod reached;
+mod rotation;
 mod shop;
 mod sockets;
 mod stacks;
@@ -61,6 +64,10 @@ fn cases() -> Vec<Case> {
         ),
         case("secrets_and_configs_are_files_of_tasks", files::whole_life),
         case("a_secret_is_replaced_by_another", files::rotation),
+        case("files_rotate_by_update_or_by_signal", rotation::both_ways),
+        case("host_options_follow_the_policy", labels::host_options),
+        case("jobs_run_on_their_schedule", labels::schedules).long(),
+        case("a_real_swarm_is_imported", import::switches_over).long(),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
         case("the_stock_cli_sees_no_other_swarm", as_swarm_mode::agrees),
         case("a_swarm_for_good_tells_of_its_nodes_and_files", for_good),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api_compat::labels::SCHEDULE;
 use api_compat::swarm::service_spec::ServiceSpec;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
@@ -42,6 +43,8 @@ pub(in crate::sim) struct ServiceWanted {
     pub(in crate::sim) delay: Duration,
     /// `pause`, `continue` or `rollback`.
     pub(in crate::sim) on_failure: String,
+    /// A job runs every so many minutes.
+    pub(in crate::sim) every: Option<u8>,
 }
 
 /// The number of tasks of a service.
@@ -73,6 +76,7 @@ impl ServiceWanted {
             parallelism: 1,
             delay: Duration::ZERO,
             on_failure: "pause".to_owned(),
+            every: None,
         }
     }
 
@@ -122,6 +126,9 @@ impl ServiceWanted {
             },
             "EndpointSpec": {"Ports": ports.collect::<Vec<_>>()},
         });
+        if let Some(minutes) = self.every {
+            body["Labels"][SCHEDULE] = json!(format!("*/{minutes} * * * *"));
+        }
         if let Some(healthy) = self.healthy {
             body["TaskTemplate"]["ContainerSpec"]["Healthcheck"] = json!({
                 "Test": ["CMD", healthy.to_string()],

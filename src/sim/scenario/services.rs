@@ -84,6 +84,7 @@ fn read_option(wanted: &mut ServiceWanted, option: &str) -> Option<()> {
         None if option == "sick" => wanted.healthy = Some(false),
         None if option == "global" => wanted.kind = Kind::Global,
         None if option == "global-job" => wanted.kind = Kind::GlobalJob,
+        Some(("every", text)) => wanted.every = Some(text.parse().ok()?),
         Some(("image", text)) => text.clone_into(&mut wanted.image),
         Some((ends @ ("sleep" | "fail"), text)) => {
             wanted.seconds = text.parse().ok()?;

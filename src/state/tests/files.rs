@@ -109,6 +109,50 @@ fn what_a_service_uses_stays() {
 }
 
 #[test]
+fn former_data_stays_while_a_service_can_go_back_to_it() {
+    let mut world = World::with_swarm();
+    let rotate = |from, to, rolls: bool| {
+        let Command::AddFile(new) = add(to, Kind::Secret, "key") else {
+            unreachable!("made above");
+        };
+        let rolling = rolls.then(|| service(1)).into_iter().collect();
+        Command::RotateFile {
+            from: file(from),
+            new,
+            rolling,
+        }
+    };
+    world.ok(add(1, Kind::Secret, "key"));
+    world.ok(Command::AddService {
+        service: service(1),
+        name: "web".to_owned(),
+        wanted: uses(1),
+    });
+    for (from, rolls, released) in [
+        (1, true, vec![]),
+        (2, true, vec![blob(1)]),
+        (3, false, vec![blob(2), blob(3)]),
+        (4, true, vec![]),
+    ] {
+        world
+            .apply(rotate(from, from + 1, rolls))
+            .expect("accepted");
+        assert_eq!(world.released_blobs(), released, "from {from}");
+    }
+    assert_eq!(world.refused(rotate(4, 6, true)), "update out of sequence");
+    assert_eq!(world.released_blobs(), [blob(6)]);
+    let mut restored = Cluster::new();
+    restored
+        .restore(&Cluster::snapshot(&world.cluster))
+        .expect("restored");
+    assert!(restored == world.cluster);
+    world.ok(Command::RemoveService {
+        service: service(1),
+    });
+    assert_eq!(world.released_blobs(), [blob(4)]);
+}
+
+#[test]
 fn a_snapshot_has_them_and_a_swarm_takes_them_along() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Config, "conf"));
