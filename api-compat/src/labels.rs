@@ -62,6 +62,16 @@ pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
 /// The times at which a job runs, as in a crontab: `0 3 * * *`. A time zone may follow.
 pub const SCHEDULE: &str = "com.flotilla.schedule";
+/// Puts ports of a service into HTTP mode: `true`, or their published numbers.
+pub const HTTP: &str = "com.flotilla.http";
+/// The requests that are for a service, such as `example.org/api`.
+pub const ROUTE: &str = "com.flotilla.route";
+/// The source of a service's certificates: `secret:NAME`, `acme` or `acme:URL`.
+pub const TLS: &str = "com.flotilla.tls";
+/// The version of the PROXY protocol that the tasks of a service expect: `v1` or `v2`.
+pub const PROXY_PROTOCOL: &str = "com.flotilla.proxy-protocol";
+/// The only address of the managers on which the ports of a service are open.
+pub const LISTEN: &str = "com.flotilla.listen";
 /// The time that open connections have before a task of the service stops, such as `30s`.
 pub const DRAIN: &str = "com.flotilla.drain";
 /// The services that a service waits for, such as `db:healthy,migrate:completed`.
@@ -138,7 +148,17 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 4] = [HOST_CONFIG, SCHEDULE, DRAIN, DEPENDS_ON];
+const OF_SERVICES: [&str; 9] = [
+    HTTP,
+    ROUTE,
+    TLS,
+    PROXY_PROTOCOL,
+    LISTEN,
+    HOST_CONFIG,
+    SCHEDULE,
+    DRAIN,
+    DEPENDS_ON,
+];
 /// Our labels that belong on other objects.
 const OF_OTHERS: [(&str, &str); 3] = [
     ("com.flotilla.slots", "nodes"),
@@ -284,6 +304,7 @@ mod tests {
         }
         let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
         let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
+                        com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
     }

@@ -4,15 +4,20 @@
 //!
 //! **Invariant**: a limited number of clients waits, each for a limited time.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use api_compat::swarm::entry_spec::ProxyProtocol;
+use arc_swap::ArcSwap;
 use jiff::Timestamp;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::book::Backend;
 use super::lock;
+use super::traffic::{Counted, Counters};
 use super::turns::Turns;
+use super::web::Idle;
 use crate::clock;
 use crate::control::Mark;
 use crate::engine::Host;
@@ -34,6 +39,10 @@ pub(super) struct Target {
     pub(super) host: Arc<Host>,
     /// A name or an address of its node.
     pub(super) address: Arc<str>,
+    /// The header that it expects before the bytes of a client.
+    pub(super) proxy_protocol: Option<ProxyProtocol>,
+    /// The connections to it that wait for the next request, in HTTP mode.
+    pub(super) idle: Arc<Idle>,
     /// Exists as long as a port of this manager leads to the container, or a connection is open.
     pub(super) _open: Arc<Mark<ContainerId>>,
 }
@@ -45,6 +54,7 @@ pub(super) struct Backends {
     /// The time until which a task may begin to answer. `None` if none will.
     first_answer_by: Mutex<Option<Timestamp>>,
     waiting: Semaphore,
+    counters: ArcSwap<Counters>,
 }
 
 impl Default for Backends {
@@ -53,6 +63,7 @@ impl Default for Backends {
             turns: Mutex::default(),
             first_answer_by: Mutex::default(),
             waiting: Semaphore::new(WAITING),
+            counters: ArcSwap::default(),
         }
     }
 }
@@ -68,8 +79,15 @@ pub(super) struct Waiting<'a> {
 impl Backends {
     /// Replaces the containers behind the port. `first_answer_by` is for those that are not among them yet.
     pub(super) fn set(&self, targets: Vec<Target>, first_answer_by: Option<Timestamp>) {
-        let targets = targets.into_iter();
-        lock(&self.turns).set(targets.map(|one| (one.backend, one)));
+        let mut turns = lock(&self.turns);
+        let mut kept: BTreeMap<_, _> = turns
+            .ways()
+            .map(|one| (one.backend, Arc::clone(&one.idle)))
+            .collect();
+        turns.set(targets.into_iter().map(|mut one| {
+            one.idle = kept.remove(&one.backend).unwrap_or(one.idle);
+            (one.backend, one)
+        }));
         *lock(&self.first_answer_by) = first_answer_by;
     }
 
@@ -77,6 +95,28 @@ impl Backends {
     pub(super) fn turn(&self) -> Vec<Target> {
         let now = clock::instant();
         lock(&self.turns).next(now, |target| target.host.is_up())
+    }
+
+    /// Returns the container whose turn it is, of those with which nothing is wrong.
+    pub(super) fn first(&self, now: Instant) -> Option<Target> {
+        lock(&self.turns).first(now, |target| target.host.is_up())
+    }
+
+    /// Sets the counters for the clients that come from now on.
+    pub(super) fn count_with(&self, counters: Arc<Counters>) {
+        self.counters.store(counters);
+    }
+
+    /// Counts a connection or a request.
+    pub(super) fn count(&self) -> Counted {
+        self.counters.load_full().count()
+    }
+
+    /// Closes the connections that were idle for long.
+    pub(super) fn close_idle(&self) {
+        lock(&self.turns)
+            .ways()
+            .for_each(|one| one.idle.close_old());
     }
 
     /// Waits until it makes sense to try again for a client whom no container has answered. Returns false if none will.

@@ -12,6 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api_compat::labels::is_service_group;
+
 use crate::inventory::{Container, Ingress, RunState};
 use crate::model::{ContainerId, NodeId, Protocol, PublishedPort};
 
@@ -185,12 +187,31 @@ impl Book {
 
     /// The containers that answer on a port, oldest first. If there are none, nobody listens on the port.
     pub(crate) fn backends(&self, port: EntryPort) -> Vec<Backend> {
+        self.members(port, None)
+    }
+
+    /// The containers of a group that publish a port, whoever owns it. The state decides which services have a port.
+    pub(crate) fn backends_in(&self, port: EntryPort, group: &str) -> Vec<Backend> {
+        self.members(port, Some(&Group::Named(group.into())))
+    }
+
+    /// Returns true if containers that are no tasks own a port.
+    pub(crate) fn is_of_containers(&self, port: EntryPort) -> bool {
+        let is_service =
+            |owner: &Group| matches!(owner, Group::Named(name) if is_service_group(name));
+        self.ports
+            .get(&port)
+            .is_some_and(|port| !is_service(&port.owner))
+    }
+
+    /// The publishers of a port that are in this group, or else in that of its owner.
+    fn members(&self, port: EntryPort, group: Option<&Group>) -> Vec<Backend> {
         let Some(entry) = self.ports.get(&port) else {
             return Vec::new();
         };
         let behind = entry.publishers.iter().filter_map(|(_, container)| {
             let serving = self.serving.get(container)?;
-            (serving.group == entry.owner).then_some(Backend {
+            (serving.group == *group.unwrap_or(&entry.owner)).then_some(Backend {
                 container: *container,
                 node: serving.node,
                 port: *serving.ports.get(&port)?,

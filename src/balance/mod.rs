@@ -12,6 +12,10 @@
 //! | `taken` | ports that other programs use on the managers' machines |
 //! | `backends` | the containers behind a port, shared by its connections |
 //! | `tcp`, `udp` | passing data on |
+//! | `services` | the services behind a port, and what their labels ask for |
+//! | `web` | HTTP mode: routes, certificates, connections to tasks |
+//! | `proxy_protocol` | the header with a client's address; pure |
+//! | `traffic` | the counts of each service's clients |
 //!
 //! **Invariant**: the manager never listens on a port that a container of this machine's own engine publishes, running or
 //! not: the engine listens there.
@@ -19,11 +23,15 @@
 mod backends;
 mod book;
 mod bulk;
+mod proxy_protocol;
+mod services;
 mod taken;
 mod tcp;
+mod traffic;
 mod turns;
 mod udp;
 mod warnings;
+mod web;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,8 +39,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api_compat::labels;
-use jiff::Timestamp;
+use arc_swap::ArcSwapOption;
 use raft_store::watch;
 use rustix::process::Resource;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
@@ -40,8 +47,11 @@ use tokio::sync::Semaphore;
 
 use self::backends::{Backends, Target};
 use self::book::{Backend, Book, EntryPort, Serving};
+use self::services::{Publisher, proxy_protocol_of};
 use self::taken::TakenElsewhere;
+use self::traffic::Counters;
 use self::warnings::{is_closed, is_closed_to_service, leads_to, leads_to_container, why_closed};
+use self::web::{Sites, Web};
 use crate::clock;
 use crate::control::{Created, Manager, UnderWay};
 use crate::engine::Fleet;
@@ -55,6 +65,7 @@ use crate::state::Cluster;
 use crate::tasks::{Stopping, Tasks};
 
 pub use self::taken::TAKEN_PORTS_PATH;
+pub use self::traffic::Traffic;
 
 /// Most open connections through the entry point, with two sockets each. The process's limit may lower it.
 const CONNECTIONS: u64 = 32_768;
@@ -100,6 +111,8 @@ pub struct EntryPoint {
     here: Mutex<BTreeMap<NodeId, bool>>,
     taken_elsewhere: TakenElsewhere,
     room: Arc<Semaphore>,
+    web: Arc<Web>,
+    counters: Mutex<BTreeMap<ServiceId, Arc<Counters>>>,
     /// The containers to which ports lead, and those with open connections.
     open: UnderWay<ContainerId>,
     /// The part of [`SharedInventory::published_news`](crate::engine::SharedInventory::published_news) that has been
@@ -110,9 +123,20 @@ pub struct EntryPoint {
 /// A port on which the manager listens.
 #[derive(Debug)]
 struct PortListener {
-    backends: Arc<Backends>,
+    address: Option<IpAddr>,
+    behind: Arc<Behind>,
     closing: watch::Sender<bool>,
     closed: watch::Receiver<bool>,
+}
+
+/// The place to which a port leads. Its connections share it.
+#[derive(Debug)]
+struct Behind {
+    /// The containers that get whole connections. There are none in HTTP mode.
+    backends: Arc<Backends>,
+    /// The services that get requests, in HTTP mode.
+    sites: ArcSwapOption<Sites>,
+    web: Arc<Web>,
 }
 
 impl PortListener {
@@ -120,6 +144,7 @@ impl PortListener {
     async fn close(mut self) {
         self.closing.send_replace(true);
         let _ = self.closed.wait_for(|closed| *closed).await;
+        self.behind.sites.store(None);
     }
 }
 
@@ -145,6 +170,11 @@ impl EntryPoint {
             (scope == Scope::All && is_taken(address, protocol, number)) || is_taken_elsewhere()
         });
         let entry = Arc::new(Self {
+            web: Arc::new(Web {
+                manager: Arc::clone(&manager),
+                room: Arc::new(Semaphore::new(connections())),
+            }),
+            counters: Mutex::default(),
             scope,
             address,
             manager,
@@ -185,6 +215,8 @@ impl EntryPoint {
             return stopping.wait().await;
         }
         self.until_all_are_listed().await;
+        let upkeep = Arc::clone(&self).upkeep(self.tasks.stopping());
+        self.tasks.spawn(tracing::info_span!("upkeep"), upkeep);
         let mut news = self.fleet.inventory.follow_published();
         let mut commits = self.manager.watch();
         let mut seen = Arc::default();
@@ -224,6 +256,16 @@ impl EntryPoint {
             listener.close().await;
         }
         self.arranged.send_replace(u64::MAX);
+    }
+
+    /// Does what is due from time to time, until the manager stops.
+    async fn upkeep(self: Arc<Self>, mut stopping: Stopping) {
+        tokio::select! {
+            biased;
+            () = stopping.wait() => {}
+            () = self.sweep() => {}
+            () = web::keep_certificates(&self.manager) => {}
+        }
     }
 
     /// Returns once the manager listens on exactly the ports that the container publishes now. So a client that is told
@@ -301,19 +343,19 @@ impl EntryPoint {
 
     /// The warnings for a service about its ports: those that lead elsewhere, and those that are not open at this manager.
     pub async fn service_warnings(&self, service: &Service) -> Vec<String> {
-        let group = labels::service_group(&service.id.to_string());
-        let mut warnings = Vec::new();
+        let listen = service.spec.entry().listen;
+        let mut warnings = Vec::from_iter(web::certificate_warning(&self.manager, service).await);
         for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
             let port = EntryPort {
                 protocol: port.protocol,
                 number: port.published,
             };
-            let others = lock(&self.book).others(port, Some(&group));
-            let other = others.first();
+            let others = lock(&self.book).backends(port);
+            let other = others.first().filter(|other| !other.is_task);
             let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
             if let Some(other) = other {
                 warnings.push(leads_to_container(port, &other));
-            } else if let Err(why) = self.check_can_open(port).await {
+            } else if let Err(why) = self.check_can_open(port, listen).await {
                 warnings.push(is_closed_to_service(port, &why));
             }
         }
@@ -330,21 +372,22 @@ impl EntryPoint {
         if self.scope != Scope::All || !is_passed_on || self.is_here(&host.info).await {
             return Ok(());
         }
-        self.check_can_open(port).await
+        self.check_can_open(port, None).await
     }
 
     /// Fails with the reason if this manager cannot listen on a port.
-    async fn check_can_open(&self, port: EntryPort) -> Result<(), String> {
+    async fn check_can_open(&self, port: EntryPort, wanted: Option<IpAddr>) -> Result<(), String> {
+        let address = self.address_for(wanted)?;
         let listeners = self.listeners.lock().await;
         if listeners.contains_key(&port) {
             return Ok(());
         }
         self.check_port_free(port).await?;
         let bound = match port.protocol {
-            Protocol::Udp => bind_udp(self.address, port.number).map(drop),
-            _ => bind_tcp(self.address, port.number).map(drop),
+            Protocol::Udp => bind_udp(address, port.number).map(drop),
+            _ => bind_tcp(address, port.number).map(drop),
         };
-        bound.map_err(|error| why_closed(&error, self.address))
+        bound.map_err(|error| why_closed(&error, address))
     }
 
     /// Applies the latest changes of published ports. Returns the affected ports.
@@ -374,36 +417,44 @@ impl EntryPoint {
     /// older data.
     async fn arrange(&self, port: EntryPort) {
         let mut listeners = self.listeners.lock().await;
-        let service = self.service_of(port);
-        let targets = self.targets(&lock(&self.book).backends(port));
-        let may = match targets.is_empty() && service.is_none() {
-            true => Ok(false),
-            false => self.check_port_free(port).await.map(|()| true),
-        };
-        let answers = service.and_then(|id| self.manager.cluster().first_answer_by(id));
-        match may {
-            Ok(true) => {
-                if let Some(listener) = listeners.get(&port) {
-                    return listener.backends.set(targets, answers);
-                }
-                match self.open(port, targets, answers).await {
-                    Ok(listener) => {
-                        listeners.insert(port, listener);
-                        lock(&self.blocked).remove(&port);
-                    }
-                    Err(error) => self.note_blocked(port, &why_closed(&error, self.address)),
-                }
-            }
-            refused => {
-                if let Some(listener) = listeners.remove(&port) {
-                    listener.close().await;
-                }
-                match refused {
-                    Err(holder) => self.note_blocked(port, &holder),
-                    Ok(_) => drop(lock(&self.blocked).remove(&port)),
-                }
-            }
+        let outcome = self.listen(&mut listeners, port).await;
+        if outcome != Ok(true)
+            && let Some(listener) = listeners.remove(&port)
+        {
+            listener.close().await;
         }
+        match outcome {
+            Ok(_) => drop(lock(&self.blocked).remove(&port)),
+            Err(why) => self.note_blocked(port, &why),
+        }
+    }
+
+    /// Opens or updates the listener of a port. Returns false if nobody needs it, and fails with the reason if it cannot be open.
+    async fn listen(
+        &self,
+        listeners: &mut BTreeMap<EntryPort, PortListener>,
+        port: EntryPort,
+    ) -> Result<bool, String> {
+        let publishers = self.publishers(port);
+        // Tasks alone keep no port open: without their service, nobody would know its address and its routes.
+        if publishers.is_empty() && !lock(&self.book).is_of_containers(port) {
+            return Ok(false);
+        }
+        self.check_port_free(port).await?;
+        let address = match publishers.first() {
+            Some(first) => self.address_for(first.spec.listen)?,
+            None => self.address,
+        };
+        if let Some(listener) = listeners.get(&port).filter(|one| one.address == address) {
+            self.lead(port, &listener.behind, publishers);
+            return Ok(true);
+        }
+        if let Some(elsewhere) = listeners.remove(&port) {
+            elsewhere.close().await;
+        }
+        let opened = self.open(port, address, publishers);
+        listeners.insert(port, opened.map_err(|error| why_closed(&error, address))?);
+        Ok(true)
     }
 
     fn note_blocked(&self, port: EntryPort, why: &str) {
@@ -439,15 +490,6 @@ impl EntryPoint {
         Ok(())
     }
 
-    /// The service to which a port leads. `None` if a container that is no task has had it for longer.
-    fn service_of(&self, port: EntryPort) -> Option<ServiceId> {
-        let cluster = self.manager.cluster();
-        let service = cluster.service_at(port.protocol, port.number)?;
-        let group = labels::service_group(&service.id.to_string());
-        let others = lock(&self.book).others(port, Some(&group));
-        others.is_empty().then_some(service.id)
-    }
-
     fn targets(&self, backends: &[Backend]) -> Vec<Target> {
         let found = backends.iter().filter_map(|backend| {
             let host = self.fleet.host(&backend.node)?;
@@ -461,23 +503,30 @@ impl EntryPoint {
                 backend: *backend,
                 host,
                 address,
+                proxy_protocol: proxy_protocol_of(&cluster, backend.container),
+                idle: Arc::default(),
                 _open: open,
             })
         });
         found.collect()
     }
 
-    async fn open(
+    fn open(
         &self,
         port: EntryPort,
-        targets: Vec<Target>,
-        first_answer_by: Option<Timestamp>,
+        address: Option<IpAddr>,
+        publishers: Vec<Publisher>,
     ) -> io::Result<PortListener> {
-        let backends = Arc::new(Backends::default());
-        backends.set(targets, first_answer_by);
+        let behind = Arc::new(Behind {
+            backends: Arc::default(),
+            sites: ArcSwapOption::empty(),
+            web: Arc::clone(&self.web),
+        });
+        self.lead(port, &behind, publishers);
         let (closing, closed) = (watch::Sender::new(false), watch::Sender::new(false));
         let listener = PortListener {
-            backends: Arc::clone(&backends),
+            address,
+            behind: Arc::clone(&behind),
             closed: closed.subscribe(),
             closing,
         };
@@ -485,18 +534,18 @@ impl EntryPoint {
         let span = tracing::info_span!("entry", port = port.number, protocol = %port.protocol);
         match port.protocol {
             Protocol::Udp => {
-                let socket = bind_udp(self.address, port.number)?;
+                let socket = bind_udp(address, port.number)?;
                 self.tasks.spawn(span, async move {
-                    udp::serve(port, socket, backends, told).await;
+                    udp::serve(port, socket, Arc::clone(&behind.backends), told).await;
                     closed.send_replace(true);
                 });
             }
             _ => {
-                let listener = bind_tcp(self.address, port.number)?;
+                let listener = bind_tcp(address, port.number)?;
                 let room = Arc::clone(&self.room);
                 let metrics = Arc::clone(&self.fleet.metrics);
                 self.tasks.spawn(span, async move {
-                    tcp::serve(port, listener, backends, room, metrics, told).await;
+                    tcp::serve(port, listener, behind, room, metrics, told).await;
                     closed.send_replace(true);
                 });
             }
@@ -547,7 +596,10 @@ pub struct Unresolved;
 fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<EntryPort> {
     let changed = now.services_changed_since(before).into_iter();
     let services = changed.flat_map(|id| [before.service(id), now.service(id)]);
-    let ports = services.flatten().flat_map(|service| &service.spec.ports);
+    let specs = services
+        .flatten()
+        .flat_map(|service| service.previous.iter().chain([&service.spec]));
+    let ports = specs.flat_map(|spec| &spec.ports);
     let ports = ports.filter(|port| port.is_ingress && port.protocol != Protocol::Sctp);
     let ports = ports.map(|port| EntryPort {
         protocol: port.protocol,

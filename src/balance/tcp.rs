@@ -11,16 +11,17 @@ use raft_store::watch;
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::backends::{Backends, Target};
 use super::book::EntryPort;
 use super::bulk::Pipe;
+use super::{Behind, proxy_protocol, web};
 use crate::metrics::Metrics;
 use crate::tasks::spawn_stream;
 
 /// Time limit for one container to accept a connection while others could be tried.
-const ATTEMPT: Duration = Duration::from_millis(250);
+pub(super) const ATTEMPT: Duration = Duration::from_millis(250);
 /// Time limit for the last container.
 const LAST_ATTEMPT: Duration = Duration::from_secs(3);
 /// Bytes per read.
@@ -34,7 +35,7 @@ const BREATHER: Duration = Duration::from_millis(50);
 pub(super) async fn serve(
     port: EntryPort,
     listener: TcpListener,
-    backends: Arc<Backends>,
+    behind: Arc<Behind>,
     room: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     mut closing: watch::Receiver<bool>,
@@ -52,12 +53,9 @@ pub(super) async fn serve(
         match accepted {
             None => return,
             Some((Ok((client, peer)), permit)) => {
-                let (backends, metrics) = (Arc::clone(&backends), Arc::clone(&metrics));
+                let (behind, metrics) = (Arc::clone(&behind), Arc::clone(&metrics));
                 let span = tracing::debug_span!("connection", port = port.number, %peer);
-                spawn_stream(span, async move {
-                    let _permit = permit;
-                    join(client, &backends, &metrics).await;
-                });
+                spawn_stream(span, answer(client, behind, metrics, permit));
             }
             Some((Err(error), _)) => {
                 tracing::warn!(port = port.number, %error, "a connection was not accepted");
@@ -67,24 +65,44 @@ pub(super) async fn serve(
     }
 }
 
-async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) {
+async fn answer(
+    client: TcpStream,
+    behind: Arc<Behind>,
+    metrics: Arc<Metrics>,
+    permit: OwnedSemaphorePermit,
+) {
+    let is_http = behind.sites.load().is_some();
+    let ended = if is_http {
+        let _open = metrics.connected();
+        Box::pin(web::serve(client, behind, permit)).await
+    } else {
+        join(client, &behind.backends, &metrics).await
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "the connection broke off");
+    }
+}
+
+async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) -> io::Result<()> {
+    let _counted = backends.count();
     // The target is kept as long as the connection is open.
-    let Some((_target, container)) = connect(&client, backends).await else {
+    let Some((target, mut container)) = connect(&client, backends).await else {
         metrics.not_connected();
         // Closed with a reset, as on a port where nobody listens.
-        let _ = client.set_zero_linger();
-        return;
+        return client.set_zero_linger();
     };
     let _open = metrics.connected();
     // Bytes are passed on at once. The sender decides how they are packed.
     let _ = (client.set_nodelay(true), container.set_nodelay(true));
+    if let Some(version) = target.proxy_protocol {
+        let header = proxy_protocol::header(version, client.peer_addr()?, client.local_addr()?);
+        container.write_all(&header).await?;
+    }
     let (from_client, to_client) = client.into_split();
     let (from_container, to_container) = container.into_split();
     let up = copy(&from_client, to_container);
     let down = copy(&from_container, to_client);
-    if let Err(error) = tokio::try_join!(up, down) {
-        tracing::debug!(%error, "the connection broke off");
-    }
+    tokio::try_join!(up, down).map(drop)
 }
 
 /// Connects to a container behind the port. Waits for one that may soon accept, for as long as the client does.
@@ -105,7 +123,7 @@ fn has_closed(client: &TcpStream) -> bool {
 }
 
 /// Connects to the first container behind the port that accepts.
-async fn connect_now(backends: &Backends) -> Option<(Target, TcpStream)> {
+pub(super) async fn connect_now(backends: &Backends) -> Option<(Target, TcpStream)> {
     let targets = backends.turn();
     let last = targets.len().saturating_sub(1);
     for (turn, target) in targets.into_iter().enumerate() {
@@ -124,7 +142,7 @@ async fn connect_now(backends: &Backends) -> Option<(Target, TcpStream)> {
     None
 }
 
-async fn attempt(target: &Target, patience: Duration) -> io::Result<TcpStream> {
+pub(super) async fn attempt(target: &Target, patience: Duration) -> io::Result<TcpStream> {
     let connecting = TcpStream::connect((&*target.address, target.backend.port));
     let connected = tokio::time::timeout(patience, connecting).await;
     connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))

@@ -81,6 +81,24 @@ impl<T: Clone> Turns<T> {
         order.map(|at| self.all[at].way.clone()).collect()
     }
 
+    /// Returns the next container with which nothing is wrong. Unlike [`Self::next`], it does not look at the others.
+    pub(super) fn first(&mut self, now: Instant, is_up: impl Fn(&T) -> bool) -> Option<T> {
+        let from = self.next.checked_rem(self.all.len())?;
+        let is_good = |one: &Member<T>| {
+            one.backend.is_healthy && one.out.is_none_or(|until| until <= now) && is_up(&one.way)
+        };
+        let at = (from..self.all.len())
+            .chain(0..from)
+            .find(|at| is_good(&self.all[*at]))?;
+        self.next = at + 1;
+        Some(self.all[at].way.clone())
+    }
+
+    /// The ways to all containers.
+    pub(super) fn ways(&self) -> impl Iterator<Item = &T> {
+        self.all.iter().map(|member| &member.way)
+    }
+
     /// Sets a failed container aside for a while.
     pub(super) fn eject(&mut self, backend: Backend, now: Instant) {
         self.note(backend, Some(now + EJECTED));

@@ -56,7 +56,7 @@ pub(super) fn why_closed(error: &io::Error, address: Option<IpAddr>) -> String {
             "it may not open ports below 1024 (run it as root, or give it CAP_NET_BIND_SERVICE)".to_owned()
         }
         (io::ErrorKind::AddrNotAvailable, Some(address)) => {
-            format!("its machine does not have the address {address} (--entry-point-address)")
+            format!("its machine does not have the address {address} (--entry-point-address, com.flotilla.listen)")
         }
         _ => error.to_string(),
     }

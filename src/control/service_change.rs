@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::labels::{HOST_CONFIG, SCHEDULE};
+use api_compat::labels::{HOST_CONFIG, LISTEN, SCHEDULE};
 use api_compat::swarm::container_spec::ContainerSpec;
+use api_compat::swarm::entry_spec::EntrySpec;
 use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
 use api_compat::swarm::task_spec::TaskSpec;
@@ -64,9 +65,10 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
             self.check_host_options(read)?;
         }
+        let ports = self.with_routes(self.service_ports(read, before)?, name, &read.entry())?;
         Ok(WantedService {
             spec: completed(text, read, name)?,
-            ports: self.service_ports(read, before)?,
+            ports,
             registry_auth: None,
             files: files_of(&read.task.container),
             networks: networks_of(&read.task),
@@ -136,14 +138,19 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                 target: port.target,
                 published: port.published,
                 is_ingress: port.mode == PublishMode::Ingress,
+                is_routed: false,
             };
             if chosen.is_ingress && chosen.published == 0 {
                 let is_its = |known: &&ServicePort| {
+                    let known = ServicePort {
+                        is_routed: false,
+                        ..**known
+                    };
                     ServicePort {
                         published: 0,
-                        ..**known
+                        ..known
                     } == chosen
-                        && !ports.contains(known)
+                        && !ports.contains(&known)
                 };
                 let known = before.and_then(|before| before.ports.iter().find(is_its));
                 chosen.published = match known {
@@ -152,6 +159,29 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
                 };
             }
             ports.push(chosen);
+        }
+        Ok(ports)
+    }
+
+    /// Marks the ports on which a service has routes. Fails if they do not go together with those of another service there.
+    fn with_routes(
+        &self,
+        mut ports: Vec<ServicePort>,
+        name: &str,
+        entry: &EntrySpec,
+    ) -> Result<Vec<ServicePort>, Error> {
+        let may = |port: &ServicePort| {
+            port.is_ingress && port.protocol == Protocol::Tcp && entry.is_http(port.published)
+        };
+        for port in ports
+            .iter_mut()
+            .filter(|port| !entry.routes.is_empty() && may(port))
+        {
+            port.is_routed = true;
+            let all = self.cluster.services_at(port.protocol, port.published);
+            for other in all.filter(|other| other.name != name) {
+                check_shared(port.published, entry, other)?;
+            }
         }
         Ok(ports)
     }
@@ -179,6 +209,20 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             ))
         })
     }
+}
+
+fn check_shared(port: u16, entry: &EntrySpec, other: &Service) -> Result<(), Error> {
+    let (its, name) = (other.spec.entry(), &other.name);
+    let why = match entry.routes.iter().find(|route| its.routes.contains(route)) {
+        Some(route) => {
+            format!("the route {route} on port {port} is already in use by service {name}")
+        }
+        None if its.listen == entry.listen || its.routes.is_empty() => return Ok(()),
+        None => {
+            format!("port {port} is shared with service {name}, so both need the same {LISTEN}")
+        }
+    };
+    Err(Error::Conflict(why))
 }
 
 /// What a new spec means for the tasks of a service.

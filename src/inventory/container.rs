@@ -676,7 +676,7 @@ fn ingress(label: &str, head: &Head<'_>, node: Option<&str>) -> Box<[Ingress]> {
         let mut ports = head.ports.iter();
         let port = ports.find(|port| {
             let is_same = port.private == asked.target && port.protocol == *asked.protocol;
-            is_same && port.public != 0 && is_reached_at(node, &port.ip)
+            is_same && port.public != 0 && (is_reached_at(node, &port.ip) || port.ip == node)
         })?;
         Some(Ingress {
             protocol: Protocol::read(&asked.protocol)?,

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 
 use api_compat::swarm::service_spec::Mode;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -26,15 +27,29 @@ const CONTAINERS: Name = ("node_containers", "The containers of the node");
 const CPU: Name = ("node_cpu_cores", "The CPUs of the node");
 const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
 const TASKS: Name = ("service_tasks", "The tasks of the service");
+const OPEN: Name = (
+    "service_open_requests",
+    "Requests and connections under way",
+);
+const REQUESTS: Name = (
+    "service_requests",
+    "HTTP requests and other TCP connections",
+);
 
 /// The gauges of one scrape.
 #[derive(Debug)]
-pub struct Gauges(BTreeMap<Name, Series>);
+pub struct Gauges {
+    series: BTreeMap<Name, Series>,
+    requests: Option<Family<[(&'static str, String); 1], Counter>>,
+}
 
 impl Gauges {
     /// Describes the cluster. `used` has the usage of nodes, where it is known.
     pub fn of(view: &View<'_>, leads: bool, used: impl Fn(NodeId) -> Option<Used>) -> Self {
-        let mut gauges = Self(BTreeMap::new());
+        let mut gauges = Self {
+            series: BTreeMap::new(),
+            requests: None,
+        };
         gauges.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
         gauges.set(LEADER, &[], leads.into());
         for node in view.cluster.nodes() {
@@ -47,10 +62,21 @@ impl Gauges {
         gauges
     }
 
+    /// Adds what the entry point has counted for a service.
+    pub fn traffic(&mut self, service: &str, requests: u64, open: u64) {
+        self.set(OPEN, &[("service", service)], open as f64);
+        let all = self.requests.get_or_insert_default();
+        all.get_or_create(&[("service", service.to_owned())])
+            .inc_by(requests);
+    }
+
     pub(super) fn into_registry(self) -> Registry {
         let mut registry = Registry::with_prefix(super::PREFIX);
-        for ((name, help), series) in self.0 {
+        for ((name, help), series) in self.series {
             registry.register(name, help, series);
+        }
+        if let Some(requests) = self.requests {
+            registry.register(REQUESTS.0, REQUESTS.1, requests);
         }
         registry
     }
@@ -113,7 +139,7 @@ impl Gauges {
 
     fn set(&mut self, name: Name, labels: &[(&'static str, &str)], value: f64) {
         let labels = labels.iter().map(|(key, text)| (*key, (*text).to_owned()));
-        let series = self.0.entry(name).or_default();
+        let series = self.series.entry(name).or_default();
         series.get_or_create(&labels.collect()).set(value);
     }
 }

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 
 use api_compat::error::ApiError;
 use api_compat::json_view::View;
+use api_compat::swarm::entry_spec::EntrySpec;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
@@ -84,6 +85,16 @@ pub struct Service {
 }
 
 impl Service {
+    /// A port of the entry point, with the latest spec that has it. During an update that may be the previous one.
+    pub fn ingress(
+        &self,
+        protocol: Protocol,
+        number: u16,
+    ) -> Option<(&VersionedSpec, ServicePort)> {
+        let mut specs = std::iter::once(&self.spec).chain(&self.previous);
+        specs.find_map(|spec| Some((spec, spec.ingress(protocol, number)?)))
+    }
+
     /// Returns true if the task was made from the current spec, and in the latest run of a job.
     pub fn is_current(&self, task: &Task) -> bool {
         task.spec_version == self.spec.version && task.job_iteration == self.job_iteration
@@ -126,6 +137,17 @@ impl VersionedSpec {
     pub fn read(&self) -> Result<ServiceSpec, ApiError> {
         ServiceSpec::parse(&self.text)
     }
+
+    /// Reads its wishes for the entry point.
+    pub fn entry(&self) -> EntrySpec {
+        self.read().map(|spec| spec.entry()).unwrap_or_default()
+    }
+
+    /// Its port of the entry point with this number.
+    pub fn ingress(&self, protocol: Protocol, number: u16) -> Option<ServicePort> {
+        let mut ports = self.ports.iter().copied();
+        ports.find(|port| port.is_ingress && (port.protocol, port.published) == (protocol, number))
+    }
 }
 
 /// A published port of a service.
@@ -139,6 +161,9 @@ pub struct ServicePort {
     pub published: u16,
     /// The port is published on the entry point. Otherwise on the node of each task.
     pub is_ingress: bool,
+    /// The service takes only the requests of its routes there, so it can share the port with others that do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_routed: bool,
 }
 
 /// The replacement of a service's tasks after a change of its spec.

@@ -22,7 +22,13 @@ pub(super) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
     let leads = proxy.manager.leader() == Leader::Me;
     let measures = leads && query.bool_or("usage", true);
     let used = |node| measures.then(|| proxy.fleet.used_on(node))?;
-    let gauges = proxy.manager.view(|view| Gauges::of(view, leads, used));
+    let mut gauges = proxy.manager.view(|view| Gauges::of(view, leads, used));
+    let cluster = proxy.manager.cluster();
+    for (id, traffic) in proxy.entry.traffic() {
+        if let Some(service) = cluster.service(id) {
+            gauges.traffic(&service.name, traffic.requests, traffic.open);
+        }
+    }
     let text = proxy.fleet.metrics.text(gauges);
     let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;
     Ok(reply::with_type(StatusCode::OK, CONTENT_TYPE, text.into()))

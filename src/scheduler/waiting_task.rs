@@ -281,6 +281,7 @@ pub fn with_node_facts<T>(
         hostname: seen.map_or("", |seen| &seen.facts.hostname),
         architecture: known.as_ref().map_or("", |known| &known.platform.arch),
         os: known.as_ref().map_or("", |known| &known.platform.os),
+        address: seen.and_then(|seen| seen.info.address.as_deref()?.parse().ok()),
     })
 }
 

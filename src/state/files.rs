@@ -44,6 +44,15 @@ impl Cluster {
             .filter(move |file| file.kind == kind && !file.is_retired)
     }
 
+    /// The secrets or configs whose names begin with `prefix`.
+    pub fn files_beginning(&self, kind: Kind, prefix: &str) -> Vec<Arc<ServiceFile>> {
+        let from = self.index.file_names.range((kind, prefix.to_owned())..);
+        let found = from.take_while(|((of, name), _)| *of == kind && name.starts_with(prefix));
+        found
+            .filter_map(|(_, id)| self.files.get(id).cloned())
+            .collect()
+    }
+
     /// The secret or config with this id.
     pub fn file(&self, id: FileId) -> Option<&Arc<ServiceFile>> {
         self.files.get(&id)

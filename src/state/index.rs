@@ -39,7 +39,7 @@ pub(super) struct Index {
     /// Secrets and configs by kind and name.
     pub(super) file_names: OrdMap<(Kind, String), FileId>,
     /// The services with the published ports of the entry point.
-    pub(super) ingress: OrdMap<(Protocol, u16), ServiceId>,
+    pub(super) ingress: OrdSet<((Protocol, u16), ServiceId)>,
     /// The services with the ports that they publish on their tasks' own nodes.
     host_ports: OrdSet<((Protocol, u16), ServiceId)>,
     /// The services with an address of their own in a network.
@@ -210,7 +210,7 @@ impl Index {
         self.service_names.insert(service.name.clone(), id());
         for (port, is_ingress) in published(service) {
             match is_ingress {
-                true => drop(self.ingress.insert(port, id())),
+                true => drop(self.ingress.insert((port, id()))),
                 false => drop(self.host_ports.insert((port, id()))),
             }
         }
@@ -223,7 +223,7 @@ impl Index {
         self.service_names.remove(&service.name);
         for (port, is_ingress) in published(service) {
             match is_ingress {
-                true => drop(self.ingress.remove(&port)),
+                true => drop(self.ingress.remove(&(port, service.id))),
                 false => drop(self.host_ports.remove(&(port, service.id))),
             }
         }

@@ -94,10 +94,21 @@ impl Cluster {
         self.services.get(self.index.service_names.get(name)?)
     }
 
-    /// The service to which a port of the entry point leads.
+    /// One of the services to which a port of the entry point leads.
     pub fn service_at(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
-        self.services
-            .get(self.index.ingress.get(&(protocol, port))?)
+        self.services_at(protocol, port).next()
+    }
+
+    /// The services to which a port of the entry point leads. If there are several, all have routes.
+    pub fn services_at(
+        &self,
+        protocol: Protocol,
+        port: u16,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        let key = (protocol, port);
+        let from = self.index.ingress.range((key, ServiceId::from_number(0))..);
+        from.take_while(move |(one, _)| *one == key)
+            .filter_map(move |(_, id)| self.services.get(id))
     }
 
     /// All tasks, by service.
@@ -386,7 +397,7 @@ impl Cluster {
     }
 
     /// Returns an error if another service is in the way of one of these ports. Several may publish one port on their tasks' own
-    /// nodes, if none has it at the entry point.
+    /// nodes, if none has it at the entry point. There, only services with routes share one.
     pub fn check_published_free(
         &self,
         id: ServiceId,
@@ -395,7 +406,14 @@ impl Cluster {
         let other = |holder: &&Arc<Service>| holder.id != id;
         for port in ports.iter().filter(|port| port.published != 0) {
             let key = (port.protocol, port.published);
-            if let Some(holder) = self.service_at(key.0, key.1).filter(other) {
+            let shares = |holder: &Service| {
+                port.is_routed
+                    && holder
+                        .ingress(key.0, key.1)
+                        .is_some_and(|(_, its)| its.is_routed)
+            };
+            let mut holders = self.services_at(key.0, key.1).filter(other);
+            if let Some(holder) = holders.find(|holder| !shares(holder)) {
                 return Err(Refusal::IngressTaken {
                     port: port.published,
                     name: holder.name.clone(),

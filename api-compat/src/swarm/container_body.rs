@@ -11,6 +11,7 @@
 mod tests;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
 
@@ -58,6 +59,8 @@ pub struct NodeFacts<'a> {
     pub architecture: &'a str,
     /// `linux` or `windows`.
     pub os: &'a str,
+    /// The address at which managers reach its published ports. `None` if they use a name.
+    pub address: Option<IpAddr>,
 }
 
 /// Stands for the facts of a node that is not known yet.
@@ -66,6 +69,7 @@ const ANY_NODE: NodeFacts<'_> = NodeFacts {
     hostname: "node",
     architecture: "x86_64",
     os: "linux",
+    address: None,
 };
 
 /// The task can never start. It becomes [`super::task_state::TaskState::Rejected`] with this sentence as its error.
@@ -136,7 +140,12 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
         host.insert("LogConfig".to_owned(), config);
     }
     host.insert("NetworkMode".to_owned(), json!(networks.mode));
-    host.insert("PortBindings".to_owned(), json!(bindings(task.ports)));
+    // Whoever reaches such a port can forge the header.
+    let only_at = spec.entry().proxy_protocol.and(task.node.address);
+    host.insert(
+        "PortBindings".to_owned(),
+        json!(bindings(task.ports, only_at)),
+    );
     host.insert("RestartPolicy".to_owned(), json!({"Name": "no"}));
     merge(
         &mut host,
@@ -370,7 +379,7 @@ fn key(port: &PortConfig) -> String {
 }
 
 /// Ports of the service lead from the managers to the task, which has any free port of its node for them.
-fn bindings(ports: &[PortConfig]) -> BTreeMap<String, Vec<Value>> {
+fn bindings(ports: &[PortConfig], only_at: Option<IpAddr>) -> BTreeMap<String, Vec<Value>> {
     let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports {
         let number = match port.mode {
@@ -378,7 +387,10 @@ fn bindings(ports: &[PortConfig]) -> BTreeMap<String, Vec<Value>> {
             PublishMode::Host | PublishMode::Ingress => String::new(),
         };
         let all = bindings.entry(key(port)).or_default();
-        let binding = json!({"HostPort": number});
+        let binding = match only_at.filter(|_| port.mode == PublishMode::Ingress) {
+            Some(address) => json!({"HostIp": address.to_string(), "HostPort": number}),
+            None => json!({"HostPort": number}),
+        };
         if !all.contains(&binding) {
             all.push(binding);
         }

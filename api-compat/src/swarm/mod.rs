@@ -10,6 +10,7 @@
 pub mod container_body;
 pub mod container_spec;
 pub mod depends_on;
+pub mod entry_spec;
 mod fields;
 pub mod file_spec;
 pub mod filter;

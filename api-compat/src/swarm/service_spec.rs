@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::container_spec::unknown;
 use super::depends_on::{self, Dependency};
+use super::entry_spec::{self, EntrySpec};
 use super::fields::Fields;
 use super::task_spec::{NetworkAttachment, TaskSpec};
 use super::{container_body, names};
@@ -201,6 +202,7 @@ impl ServiceSpec {
             task,
         };
         read.check_ports()?;
+        EntrySpec::read(&read.labels, &read.ports)?;
         read.check_labels()?;
         container_body::check(&read)?;
         super::schedule::check(&read)?;
@@ -217,6 +219,7 @@ impl ServiceSpec {
         };
         self.task.is_replaced_by(&new.task)
             || self.endpoint_mode != new.endpoint_mode
+            || self.entry().proxy_protocol != new.entry().proxy_protocol
             || sorted(&self.ports) != sorted(&new.ports)
             || container_body::labels_for_us(self).ne(container_body::labels_for_us(new))
     }
@@ -257,10 +260,10 @@ impl ServiceSpec {
         let mut all = self.labels.keys().chain(of_container.keys());
         all.try_for_each(|label| labels::check_of_service(label))?;
         depends_on::read(&self.name, &self.labels)?;
-        if of_container.contains_key(labels::DEPENDS_ON) {
+        let mut of_service = entry_spec::LABELS.into_iter().chain([labels::DEPENDS_ON]);
+        if let Some(label) = of_service.find(|label| of_container.contains_key(*label)) {
             return Err(ApiError::bad_parameter(format!(
-                "the label {} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file",
-                labels::DEPENDS_ON
+                "the label {label} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
             )));
         }
         match self.labels.get(labels::DRAIN) {
@@ -275,6 +278,11 @@ impl ServiceSpec {
     /// The services that it waits for.
     pub fn dependencies(&self) -> Vec<Dependency> {
         depends_on::read(&self.name, &self.labels).unwrap_or_default()
+    }
+
+    /// Its wishes for the entry point.
+    pub fn entry(&self) -> EntrySpec {
+        EntrySpec::read(&self.labels, &self.ports).unwrap_or_default()
     }
 
     /// The time that the open connections of a task have before it stops.

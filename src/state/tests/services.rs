@@ -17,6 +17,7 @@ pub(super) fn wanted(spec: &str, port: u16) -> WantedService {
             target: 80,
             published: port,
             is_ingress: true,
+            is_routed: false,
         }],
         registry_auth: None,
         files: Default::default(),

@@ -17,6 +17,7 @@ fn body_of(
         task_id: "t1",
         slot: Some(3),
         node: NodeFacts {
+            address: None,
             id: "n1",
             hostname: "host1",
             architecture: "x86_64",

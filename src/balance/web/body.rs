@@ -1,0 +1,66 @@
+//! The bodies that pass the entry point.
+//!
+//! **Invariant**: no body is collected. A frame is read when the other side can take it.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+
+use super::upstream::Lease;
+
+/// The body of a request or a response.
+#[derive(Debug)]
+pub(super) enum Body {
+    /// Our own words, or nothing.
+    Own(Option<Bytes>),
+    /// The body of a client, or that of a task with its connection, which is free again at the end.
+    Passed(Incoming, Option<Lease>),
+}
+
+impl Body {
+    pub(super) fn of_task(body: Incoming, lease: Lease) -> Self {
+        if http_body::Body::is_end_stream(&body) {
+            lease.give_back();
+            return Self::Own(None);
+        }
+        Self::Passed(body, Some(lease))
+    }
+}
+
+impl http_body::Body for Body {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            Self::Own(bytes) => Poll::Ready(bytes.take().map(Frame::data).map(Ok)),
+            Self::Passed(body, lease) => {
+                let frame = ready!(Pin::new(&mut *body).poll_frame(context));
+                if let Some(lease) = lease.take_if(|_| frame.is_none() || body.is_end_stream()) {
+                    lease.give_back();
+                }
+                Poll::Ready(frame)
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Own(bytes) => bytes.is_none(),
+            Self::Passed(body, _) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Own(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Passed(body, _) => body.size_hint(),
+        }
+    }
+}

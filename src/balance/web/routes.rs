@@ -1,0 +1,67 @@
+//! Decides which service a request is for: by the most exact host that has a route for it, then by the longest path.
+//!
+//! **Invariant**: a path matches in whole segments. `/api` does not take `/apiary`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use api_compat::swarm::entry_spec::Route;
+
+/// The routes of one port by host, longest path first. `*.example.org` is kept as `.example.org`.
+#[derive(Debug)]
+pub(super) struct Routes<T>(BTreeMap<String, Vec<(String, T)>>);
+
+impl<T> Routes<T> {
+    pub(super) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Adds a route. Of equal ones the first counts.
+    pub(super) fn add(&mut self, route: &Route, to: T) {
+        let host = route.host.trim_start_matches('*').to_owned();
+        let paths = self.0.entry(host).or_default();
+        paths.push((route.path.clone(), to));
+        paths.sort_by_key(|(path, _)| Reverse(path.len()));
+    }
+
+    /// The place to which a request leads. `host` is in lower case and has no port.
+    pub(super) fn find(&self, host: &str, path: &str) -> Option<&T> {
+        self.first(host, |prefix, _| {
+            let rest = path.strip_prefix(prefix);
+            rest.is_some_and(|rest| prefix.is_empty() || rest.is_empty() || rest.starts_with('/'))
+        })
+    }
+
+    /// The best route of a host that fits, given its path and its place.
+    pub(super) fn first(&self, host: &str, fits: impl Fn(&str, &T) -> bool) -> Option<&T> {
+        let parent = host.find('.').and_then(|dot| host.get(dot..));
+        let hosts = [Some(host), parent, Some("")].into_iter().flatten();
+        let mut routes = hosts.filter_map(|host| self.0.get(host)).flatten();
+        routes.find(|(path, to)| fits(path, to)).map(|(_, to)| to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_counts_first_and_then_the_longest_path() {
+        let mut routes = Routes::new();
+        for text in ["A.org", "a.org/api/", "*.a.org", "x.a.org/x", "/static"] {
+            routes.add(&Route::read(text).expect("a route"), text);
+        }
+        for (host, path, expected) in [
+            ("a.org", "/api", Some("a.org/api/")),
+            ("a.org", "/api/1", Some("a.org/api/")),
+            ("a.org", "/apiary", Some("A.org")),
+            ("a.org", "/static", Some("A.org")),
+            ("x.a.org", "/x", Some("x.a.org/x")),
+            ("x.a.org", "/", Some("*.a.org")),
+            ("y.x.a.org", "/", None),
+            ("", "/static/1", Some("/static")),
+        ] {
+            assert_eq!(routes.find(host, path).copied(), expected, "{host}{path}");
+        }
+    }
+}
