@@ -85,6 +85,8 @@ pub struct Flotilla {
     network_of: Option<i32>,
     /// The clock that it follows; `None` uses the machine's.
     clock: Option<Clock>,
+    /// The file with the authorities that it trusts; `None` uses the machine's.
+    authorities: Option<PathBuf>,
     port: u16,
     data: PathBuf,
     folder: TempDir,
@@ -151,6 +153,11 @@ impl Flotilla {
         self.clock = Some(clock);
     }
 
+    /// Has it trust the authorities of this file from its next start on.
+    pub fn trust(&mut self, authorities: PathBuf) {
+        self.authorities = Some(authorities);
+    }
+
     fn folder() -> Result<TempDir> {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("flotilla").tempdir();
@@ -199,6 +206,7 @@ impl Flotilla {
             programs: None,
             network_of: None,
             clock: None,
+            authorities: None,
             port,
             data,
             folder,
@@ -227,6 +235,9 @@ impl Flotilla {
         };
         if let Some(programs) = &self.programs {
             command.env("PATH", programs);
+        }
+        if let Some(authorities) = &self.authorities {
+            command.env("SSL_CERT_FILE", authorities);
         }
         if let Some(clock) = &self.clock {
             clock.govern(&mut command);

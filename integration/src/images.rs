@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 
+use crate::install;
 use crate::lab::Host;
 
 /// Number of zero bytes at the end of a tar archive.
@@ -14,6 +15,13 @@ pub fn make(host: &Host, name: &str, bytes: usize) -> Result<()> {
     let file = folder.path().join("it.tar");
     std::fs::write(&file, archive("file", &noise(bytes))).context("cannot write an archive")?;
     host.docker(&["import", &file.display().to_string(), name])
+        .map(drop)
+}
+
+/// Creates the image `nginx` on this host. `install/nginx.sh` has what it answers.
+pub fn nginx(host: &Host) -> Result<()> {
+    let files = install::nginx()?.join("nginx.tar").display().to_string();
+    host.docker(&["import", "--change", r#"CMD ["/nginx"]"#, &files, "nginx"])
         .map(drop)
 }
 

@@ -213,6 +213,49 @@ pub fn ssh() -> Result<Engine, Unavailable> {
         .map_err(|error| Unavailable(format!("OpenSSH cannot be installed: {error:#}")))
 }
 
+/// The folder with nginx as `usr/sbin/nginx`, and with `nginx.tar`, the files of an image of it.
+pub fn nginx() -> Result<PathBuf, Unavailable> {
+    client("nginx", |root| {
+        say("fetching nginx (about 1 MB)");
+        fs::create_dir_all(root)?;
+        Archive::open(OLD_SUITE)?.unpack(&["nginx"], root)?;
+        let mut make = Command::new("sh");
+        make.args(["-c", include_str!("install/nginx.sh"), "image"]);
+        process::succeed(make.arg(root), PATIENT).map(drop)
+    })
+}
+
+/// The folder with `pebble`, an ACME authority for tests, and its name server `pebble-challtestsrv`.
+pub fn pebble() -> Result<PathBuf, Unavailable> {
+    let root = client("pebble", |root| {
+        say("fetching pebble (about 5 MB)");
+        fs::create_dir_all(root)?;
+        Archive::open(OLD_SUITE)?.unpack(&["pebble"], root)
+    })?;
+    Ok(root.join("usr/bin"))
+}
+
+/// The path of curl.
+pub fn curl() -> Result<PathBuf, Unavailable> {
+    packaged("curl")
+}
+
+/// The path of wrk, which puts HTTP servers under load.
+pub fn wrk() -> Result<PathBuf, Unavailable> {
+    packaged("wrk")
+}
+
+/// The program of the package with the same name, which is installed if it is missing.
+fn packaged(name: &str) -> Result<PathBuf, Unavailable> {
+    let program = Path::new("/usr/bin").join(name);
+    if !program.is_file() {
+        say(&format!("installing {name} with apt-get"));
+        let made = locked(|| install_packages(&[name]));
+        made.map_err(|error| Unavailable(format!("{name} cannot be installed: {error:#}")))?;
+    }
+    Ok(program)
+}
+
 /// The library that gives a program another time of day.
 pub fn faketime() -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {

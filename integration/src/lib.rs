@@ -14,6 +14,7 @@
 //! * [`mod@bench`]: tables with bounds, and managers over such fleets
 //! * [`mod@images`]: creates images for a test
 //! * [`registry`]: a real registry next to a lab
+//! * [`companion`]: any other server next to a lab
 //! * [`http`]: simple requests without a client library
 //! * [`wire`]: HTTP as bytes, for requests that no client library would send
 //! * [`wait`]: waiting for conditions, never for time
@@ -30,6 +31,7 @@
 pub mod bench;
 pub mod client;
 pub mod clock;
+pub mod companion;
 pub mod compose;
 pub mod contents;
 pub mod counter;

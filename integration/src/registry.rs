@@ -1,16 +1,16 @@
 //! A real registry next to a lab. Every host trusts it, so pulls and pushes work as usual.
 //!
-//! **Invariant**: it ends with its owner, as a lab does: the first process of its process namespace waits on a pipe.
+//! **Invariant**: it ends with its owner, as a lab does.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
+use crate::companion::Companion;
 use crate::lab::{Lab, tail};
 use crate::{http, install, wait};
 
@@ -26,7 +26,7 @@ const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuOYH8BVNQIUH.BPepBWz.zkNhYx0I29W
 /// A running registry.
 #[derive(Debug)]
 pub struct Registry {
-    child: Child,
+    _server: Companion,
     address: String,
     folder: TempDir,
 }
@@ -65,29 +65,10 @@ impl Registry {
         }
         let settings = folder.path().join("config.json");
         fs::write(&settings, config.to_string()).context("cannot write the registry's settings")?;
-        let log =
-            File::create(folder.path().join("log")).context("cannot write the registry's log")?;
-        let child = Command::new("unshare")
-            .args([
-                "--pid",
-                "--fork",
-                "--kill-child",
-                "bash",
-                "-c",
-                "\"$@\" </dev/null & read -r _",
-                "registry",
-            ])
-            .arg(program)
-            .arg("serve")
-            .arg(&settings)
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone().context("cannot share the registry's log")?)
-            .stderr(log)
-            .process_group(0)
-            .spawn()
-            .context("cannot start `unshare`")?;
+        let mut command = Command::new(program);
+        command.arg("serve").arg(&settings);
         let registry = Self {
-            child,
+            _server: Companion::start(&command, &folder.path().join("log"))?,
             address,
             folder,
         };
@@ -109,13 +90,5 @@ impl Registry {
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        // Closing its pipe ends the whole process namespace.
-        drop(self.child.stdin.take());
-        drop(self.child.wait());
     }
 }

@@ -6,6 +6,7 @@ mod addresses;
 mod as_swarm_mode;
 mod clients;
 mod files;
+mod https;
 mod images;
 mod import;
 mod labels;
@@ -18,6 +19,7 @@ mod sockets;
 mod stacks;
 mod supervision;
 mod updates;
+mod web;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -57,6 +59,17 @@ fn cases() -> Vec<Case> {
             reached::logs_and_events,
         ),
         case("updates_lose_no_connection", updates::lose_no_connection),
+        case("http_requests_follow_their_routes", web::routes),
+        case(
+            "http_mode_loses_no_request_in_an_update",
+            web::lose_no_request,
+        ),
+        case(
+            "https_has_the_certificate_of_a_secret",
+            https::from_a_secret,
+        ),
+        case("https_certificates_are_ordered_and_renewed", https::by_acme).long(),
+        case("the_proxy_protocol_names_the_client", web::proxy_protocol),
         case("a_stack_comes_changes_and_goes", stacks::whole_life),
         case(
             "a_stack_outlives_a_host_and_the_leader",

@@ -1,0 +1,150 @@
+//! HTTPS at the entry point: certificates from a secret, and from Pebble, the test authority of Let's Encrypt.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use integration::companion::Companion;
+use integration::lab::Lab;
+use integration::managers::Managers;
+use integration::{images, install, wait};
+
+use crate::reached::free_port;
+use crate::web::{carries_files, curl, gets};
+use crate::{SETTLED, swarm};
+
+pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
+    lab.each(images::nginx)?;
+    let (pool, port, folder) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
+    let (folder, shown) = (folder.path(), folder.path().display());
+    let certify = |host: &str| -> Result<()> {
+        lab.authority().write_server(folder, &[host])?;
+        let both = [
+            fs::read(folder.join("cert.pem"))?,
+            fs::read(folder.join("key.pem"))?,
+        ];
+        Ok(fs::write(folder.join("both.pem"), both.concat())?)
+    };
+    let created = pool.run(&format!("service create -d --no-resolve-image --stop-signal KILL -p {port}:80 -l com.flotilla.tls=secret:site nginx"))?;
+    ensure!(
+        created.code == 0 && created.stderr.contains("it does not exist"),
+        "{created:?}"
+    );
+    certify("a.test")?;
+    pool.ok(&format!("secret create site {shown}/both.pem"))?;
+    let at = format!("--connect-to ::127.0.0.1:{port} --cacert {shown}/ca.pem");
+    gets(
+        &format!("{at} -w +%{{http_version}} -H Cookie:a=1 -H Cookie:b=2 https://a.test/seen"),
+        "a.test /seen 127.0.0.1 https a=1; b=2+2",
+    )?;
+    gets(
+        &format!("{at} --http1.1 -L http://a.test/seen?x"),
+        "a.test /seen?x 127.0.0.1 https",
+    )?;
+    carries_files(&at, &at, "https://a.test")?;
+    // A certificate without its key does not replace one that works.
+    certify("b.test")?;
+    for (file, host) in [("cert.pem", "a.test"), ("both.pem", "b.test")] {
+        pool.flotilla(&format!("secret rotate site {shown}/{file}"))?
+            .ok()?;
+        gets(&format!("{at} https://{host}"), "here")?;
+    }
+    Ok(())
+}
+
+pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
+    lab.each(images::nginx)?;
+    let folder = tempfile::tempdir()?;
+    let folder = folder.path();
+    lab.authority().write_server(folder, &[&lab.gateway()])?;
+    let mut managers = Managers::start_with(lab, 3, |_, manager| {
+        manager.trust(folder.join("ca.pem"));
+        Ok(())
+    })?;
+    let leader = managers.leader()?;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let (directory, _servers) = pebble(lab, folder, lab.host(others[0]).address())?;
+    managers.run(0, "swarm init")?.ok()?;
+    managers
+        .run(
+            0,
+            &format!(
+                "service create -d --no-resolve-image --stop-signal KILL -p 80:80 -p 443:80 \
+         -l com.flotilla.route=a.test/seen -l com.flotilla.tls=acme:{directory} nginx"
+            ),
+        )?
+        .ok()?;
+    let at = |index: usize| {
+        format!(
+            "--connect-to ::{}: --cacert {}/root.pem -L a.test/seen",
+            lab.host(index).address(),
+            folder.display()
+        )
+    };
+    (0..3).try_for_each(|index| gets(&at(index), "https"))?;
+    let closed = format!(
+        "service create -d --no-resolve-image --replicas 0 -p 443:80 -l com.flotilla.route=b.test -l com.flotilla.tls=acme:{directory} nginx"
+    );
+    let closed = managers.run(0, &closed)?;
+    ensure!(closed.stderr.contains("on port 80"), "{closed:?}");
+    wait::until_true("the authority's reason in a log", SETTLED, || {
+        Ok((0..3).any(|index| managers.manager(index).log().contains("returned 404")))
+    })?;
+    managers.kill(leader)?;
+    let shown = |index: usize| curl(&format!("{} -v --stderr -", at(index)));
+    let expiry = |index: usize| {
+        shown(index).map(|all| {
+            all.lines()
+                .filter(|line| line.contains("expire date"))
+                .collect::<String>()
+        })
+    };
+    let first = expiry(others[0])?;
+    wait::until_true(
+        "the next leader to renew the certificate",
+        3 * SETTLED,
+        || {
+            let secrets = managers.run(others[0], "secret ls -q")?.ok()?;
+            let now = expiry(others[0])?;
+            Ok(now != first && now == expiry(others[1])? && secrets.lines().count() == 2)
+        },
+    )
+}
+
+/// Starts an authority for which all names lead to `address`, and writes its `root.pem`. Returns the URL of its directory.
+fn pebble(lab: &Lab, folder: &Path, address: &str) -> Result<(String, [Companion; 2])> {
+    let programs = install::pebble()?;
+    let free = || free_port().map(|port| format!("{}:{port}", lab.gateway()));
+    let (acme, management, dns) = (free()?, free()?, free()?);
+    let settings = serde_json::json!({"pebble": {
+        "listenAddress": acme, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
+        "certificate": folder.join("cert.pem"), "privateKey": folder.join("key.pem"), "certificateValidityPeriod": 60,
+    }});
+    fs::write(folder.join("pebble.json"), settings.to_string())?;
+    let mut names = Command::new(programs.join("pebble-challtestsrv"));
+    names.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
+    names.args([
+        "-defaultIPv4",
+        address,
+        "-dns01",
+        &dns,
+        "-management",
+        &free()?,
+    ]);
+    let mut authority = Command::new(programs.join("pebble"));
+    authority
+        .args(["-dnsserver", &dns, "-config"])
+        .arg(folder.join("pebble.json"));
+    authority.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
+    let servers = [
+        Companion::start(&names, &folder.join("names.log"))?,
+        Companion::start(&authority, &folder.join("pebble.log"))?,
+    ];
+    let root = format!(
+        "-f --cacert {0}/ca.pem -o {0}/root.pem https://{management}/roots/0",
+        folder.display()
+    );
+    wait::until("the authority's root", SETTLED, || curl(&root).map(Some))?;
+    Ok((format!("https://{acme}/dir"), servers))
+}
