@@ -1,6 +1,6 @@
 //! The difference between a service's spec and the one that a rollback brings back.
 //!
-//! **Invariant**: only who may do everything sees the values of environment variables.
+//! **Invariant**: only who may do everything sees values that may hold a password.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +12,18 @@ use crate::model::Service;
 
 /// The path of the environment variables in a spec.
 const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";
+/// The beginnings of the paths whose values all roles see. Commands, labels, and options of mounts and logs may hold passwords.
+const PUBLIC: [&str; 9] = [
+    "EndpointSpec.",
+    "Mode.",
+    "RollbackConfig.",
+    "TaskTemplate.ContainerSpec.Image",
+    "TaskTemplate.ForceUpdate",
+    "TaskTemplate.Placement.",
+    "TaskTemplate.Resources.",
+    "TaskTemplate.RestartPolicy.",
+    "UpdateConfig.",
+];
 
 /// The values of a spec by their paths.
 type Settings = BTreeMap<String, String>;
@@ -39,9 +51,7 @@ fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
     let (before, now) = (settings(before), settings(now));
     let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let shown = |path: &String, settings: &Settings| match settings.get(path) {
-        Some(_)
-            if role < Role::All && path.to_lowercase().starts_with(&ENVIRONMENT.to_lowercase()) =>
-        {
+        Some(_) if role < Role::All && !PUBLIC.iter().any(|public| path.starts_with(*public)) => {
             "(hidden)".to_owned()
         }
         value => value.cloned().unwrap_or_default(),
@@ -102,5 +112,16 @@ mod tests {
         };
         check(Role::All, ["old", "new"]);
         check(Role::Operate, ["(hidden)", "(hidden)"]);
+    }
+
+    #[test]
+    fn only_harmless_values_are_for_everybody() {
+        let spec =
+            r#"{"TaskTemplate":{"ContainerSpec":{"Args":["--password=x"],"Image":"redis"}}}"#;
+        let values: Vec<_> = changes("{}", spec, Role::Look)
+            .into_iter()
+            .map(|[_, _, now]| now)
+            .collect();
+        assert_eq!(values, ["(hidden)", "redis"]);
     }
 }
