@@ -340,6 +340,18 @@ impl Cluster {
         })
     }
 
+    /// The networks that differ from `before`. Takes time in proportion to the changes.
+    pub fn networks_changed_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<Network>> {
+        let changed = before.networks.diff(&self.networks);
+        changed.map(|item| match item {
+            DiffItem::Add(_, network) | DiffItem::Remove(_, network) => network,
+            DiffItem::Update { new: (_, now), .. } => now,
+        })
+    }
+
     /// The nodes that may have new work since `before`: something to create, to remove or to do once they are back.
     /// Takes time in proportion to the changes.
     pub fn nodes_to_look_at(&self, before: &Self) -> BTreeSet<NodeId> {

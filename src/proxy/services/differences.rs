@@ -70,9 +70,13 @@ pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>>
 
 /// The events of networks that cross hosts between two states.
 pub(super) fn network_events(before: &Cluster, now: &Cluster) -> Vec<Event> {
-    let gone = overlays(before).filter(|one| now.network(one.id).is_none());
+    let changed = move || {
+        now.networks_changed_since(before)
+            .filter(|one| one.crosses_hosts())
+    };
+    let gone = changed().filter(|one| now.network(one.id).is_none());
     let gone = gone.map(|network| of_network(network, "destroy", now.now()));
-    let new = overlays(now).filter(|one| before.network(one.id).is_none());
+    let new = changed().filter(|one| before.network(one.id).is_none());
     let new = new.map(|network| of_network(network, "create", network.created));
     gone.chain(new).collect()
 }
