@@ -71,7 +71,12 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
 
 async fn pool(visitor: &Visitor, search: &Search) -> Page {
     let proxy = &visitor.proxy;
-    let (troubles, losses) = (troubles::all(proxy).await, troubles::losses(proxy).await);
+    let troubles = troubles::all(proxy).await;
+    // Troubles take the place of the losses on the page, and the scheduler has more urgent work then.
+    let losses = match troubles.is_empty() {
+        true => troubles::losses(proxy).await,
+        false => None,
+    };
     proxy.manager.view(|view| {
         dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
             used(visitor, node)
