@@ -45,7 +45,10 @@ impl Attempt {
             return Self::first(new);
         }
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        if let Some(caller) = text(CALLER).and_then(|caller| serde_json::from_str(caller).ok()) {
+        if let Some(caller) = headers
+            .get(CALLER)
+            .and_then(|caller| serde_json::from_slice(caller.as_bytes()).ok())
+        {
             peer.caller = caller;
         }
         Self {
