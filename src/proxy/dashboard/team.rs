@@ -42,6 +42,8 @@ use crate::tasks::{Stopping, spawn_stream};
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
 /// Time limit for a handshake, and for the head of the next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limit for the head of a request, which is read before anybody is known.
+const HEAD_BYTES: usize = 64 << 10;
 /// Most connections at once, so that strangers cannot use up the manager's open files.
 const CONNECTIONS_MAX: usize = 1024;
 
@@ -121,6 +123,7 @@ impl Team {
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_TIMEOUT)
+            .max_buf_size(HEAD_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         serving.await.map_err(io::Error::other)
     }
