@@ -94,7 +94,11 @@ fn is_of_one_hop(name: &str) -> bool {
 /// Returns true for headers that programs believe because proxies set them. CGI takes `_` for `-`.
 fn is_of_proxies(name: &str) -> bool {
     let is_forwarded = name.starts_with("x-forwarded") || name.starts_with("x_forwarded");
-    is_forwarded || matches!(name, "forwarded" | "x-real-ip")
+    is_forwarded
+        || matches!(
+            name,
+            "forwarded" | "x-real-ip" | "x_real_ip" | "x-real_ip" | "x_real-ip"
+        )
 }
 
 /// Removes the unwanted headers, those that `Connection` names, and a length that chunks override.
@@ -163,7 +167,7 @@ mod tests {
         check("/", "host=a:1@b", None);
         check(
             "/",
-            "host=a x-forwarded-for=1 x_forwarded_for=2 forwarded=3",
+            "host=a x-forwarded-for=1 x_forwarded_for=2 forwarded=3 x_real_ip=4",
             Some("/ a us"),
         );
         check(
