@@ -37,6 +37,7 @@ pub(super) struct Cards(pub(super) Vec<Card>);
 pub(super) struct Card {
     name: String,
     state: Cell,
+    is_down: bool,
     bars: [Bar; 2],
     blocks: Vec<Cell>,
     /// The number of running containers without a block.
@@ -173,6 +174,7 @@ impl Card {
         Self {
             name: node.name.to_string(),
             state: state(node),
+            is_down: node.is_down(),
             bars: [bar("CPU", Kind::Cpu), bar("Memory", Kind::Memory)],
             blocks: shown.collect(),
             more: running.len().saturating_sub(blocks),
