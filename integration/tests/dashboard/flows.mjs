@@ -25,11 +25,20 @@ async function remove() {
   await me.press("Yes, for good");
 }
 
+/** The picture of the README: the pool, and below it the web server's reason. */
 async function takePicture() {
   await until(async () => assert.equal(await lab("docker service ls -f name=api --format {{.Replicas}}"), "3/3"));
   await me.sees("(Memory[^W]* used.*){2}");
   await me.page.setViewportSize({ width: 1200, height: 400 });
-  await me.page.screenshot({ path: fileURLToPath(new URL("../../../docs/dashboard.png", import.meta.url)), fullPage: true });
+  const pool = await me.page.screenshot({ fullPage: true });
+  await me.follow("web");
+  const [title, why] = [await me.page.locator("h1").boundingBox(), await me.page.locator("#why").boundingBox()];
+  const clip = { x: 0, y: title.y - 16, width: 1200, height: why.y + why.height - title.y + 28 };
+  const web = await me.page.screenshot({ fullPage: true, clip });
+  const images = [pool, web].map((one) => `<img src="data:image/png;base64,${one.toString("base64")}">`);
+  const sheet = await me.page.context().newPage();
+  await sheet.setContent(`<body style="margin: 0; display: grid; gap: 2px; width: 1200px; background: gray">${images.join("")}`);
+  await sheet.locator("body").screenshot({ path: fileURLToPath(new URL("../../../docs/dashboard.png", import.meta.url)) });
 }
 
 await run({
@@ -157,7 +166,8 @@ await run({
     await lab(`power-off ${lost}`);
     await me.sees(`Running.*On node (?!${lost}).*Why here.\\s+web moved from ${lost} to \\S+ because ${lost} was lost`);
     await webAnswers();
-    await me.follow("History");
+    await me.follow("Pool");
+    await me.follow("What has happened?");
     await me.sees(`web moved from ${lost} to \\S+\\s+${lost} was lost`);
     await me.follow("Pool");
     await me.sees(`${lost}\\s+down`);
