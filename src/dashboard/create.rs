@@ -51,8 +51,8 @@ impl Form<'_> {
         let command = Command(planned.as_ref().ok().map(|(new, _)| new.command_line()));
         Page::new("Create")
             .still("form", self)
-            .live("plan", &ranking)
-            .live("command", &command)
+            .still("plan", &ranking)
+            .still("command", &command)
     }
 
     fn is_unfolded(&self) -> bool {

@@ -51,9 +51,25 @@ function beforeAttributeUpdated(name, element) {
 
 document.addEventListener("input", ({ target: { form } }) => {
   if (!form?.dataset.preview) return;
-  main.dataset.live = `live?page=${form.dataset.preview}&${new URLSearchParams(new FormData(form))}`;
-  followIn(TYPING);
+  clearTimeout(timer);
+  timer = setTimeout(preview, TYPING, form);
 });
+
+/**
+ * Shows what a form would do. It is posted, since it may hold passwords and addresses get into logs.
+ * @param {HTMLFormElement} form
+ */
+async function preview(form) {
+  const asked = timer;
+  const body = new URLSearchParams([...new FormData(form), ["preview", "1"]]);
+  const html = await fetch(form.action, { method: "POST", body }).then((reply) => reply.text()).catch(() => "");
+  if (asked !== timer) return;
+  const parts = [...new DOMParser().parseFromString(html, "text/html").querySelectorAll(form.dataset.preview)];
+  show({
+    notice: parts.length ? "" : "The manager does not say where this would go. Load the page again.",
+    parts: Object.fromEntries(parts.map((part) => [part.id, part.innerHTML])),
+  });
+}
 
 // An image may take a while to arrive, and a second click must not make a second container.
 document.addEventListener("submit", (event) => {
