@@ -307,6 +307,12 @@ impl Cluster {
         nodes.map(|item| key(&item)).collect()
     }
 
+    /// The secrets and configs that differ from `before`.
+    pub fn files_changed_since(&self, before: &Self) -> Vec<FileId> {
+        let files = before.files.diff(&self.files);
+        files.map(|item| key(&item)).collect()
+    }
+
     /// The nodes that differ from `before`, in themselves or in the resources that their placements hold. Takes time
     /// in proportion to the changes.
     pub fn nodes_changed_since(&self, before: &Self) -> BTreeSet<NodeId> {

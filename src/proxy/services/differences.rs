@@ -27,41 +27,48 @@ pub(super) fn events(before: &Cluster, now: &Cluster) -> Vec<Event> {
     if now.swarm().is_none() && before.swarm().is_none() {
         return Vec::new();
     }
-    let mut events = Vec::new();
-    for service in now.services() {
-        match before.service(service.id) {
-            None => events.push(of_service(service, "create", service.created_at)),
-            Some(old) if old.version != service.version => events.push(updated(old, service)),
-            Some(_) => {}
-        }
+    let at = now.now();
+    let services = now.services_changed_since(before).into_iter();
+    let services = services.filter_map(|id| service_event(before.service(id), now.service(id), at));
+    let files = now.files_changed_since(before).into_iter();
+    let files = files.filter_map(|id| file_event(before.file(id), now.file(id), at));
+    let nodes = now.nodes_updated_since(before).into_iter();
+    let nodes = nodes.filter_map(|id| node_event(before.node(id), now.node(id), at));
+    services.chain(files).chain(nodes).collect()
+}
+
+/// An object in one of the two states, if it is there.
+type Known<'a, T> = Option<&'a Arc<T>>;
+
+fn service_event(old: Known<'_, Service>, new: Known<'_, Service>, at: Timestamp) -> Option<Event> {
+    match (old, new) {
+        (None, Some(new)) => Some(of_service(new, "create", new.created_at)),
+        (Some(old), Some(new)) => (old.version != new.version).then(|| updated(old, new)),
+        (old, None) => Some(of_service(old?, "remove", at)),
     }
-    let gone = before
-        .services()
-        .filter(|one| now.service(one.id).is_none());
-    events.extend(gone.map(|service| of_service(service, "remove", now.now())));
-    for file in now.files() {
-        match before.file(file.id) {
-            None => events.push(of_file(file, "create", file.created_at)),
-            Some(old) if old.version != file.version => {
-                events.push(of_file(file, "update", file.updated_at));
-            }
-            Some(_) => {}
-        }
-    }
+}
+
+fn file_event(
+    old: Known<'_, ServiceFile>,
+    new: Known<'_, ServiceFile>,
+    at: Timestamp,
+) -> Option<Event> {
     // For clients an object is gone once it is retired.
-    let gone = before
-        .files()
-        .filter(|one| !one.is_retired && now.file(one.id).is_none_or(|file| file.is_retired));
-    events.extend(gone.map(|file| of_file(file, "remove", now.now())));
-    for node in now.nodes() {
-        match before.node(node.id) {
-            None => events.push(of_node(node, "create", now.now())),
-            Some(old) => events.extend(changed_node(old, node, now.now())),
+    match [old, new].map(|file| file.filter(|file| !file.is_retired)) {
+        [None, Some(new)] => Some(of_file(new, "create", new.created_at)),
+        [Some(old), Some(new)] => {
+            (old.version != new.version).then(|| of_file(new, "update", new.updated_at))
         }
+        [old, None] => Some(of_file(old?, "remove", at)),
     }
-    let gone = before.nodes().filter(|one| now.node(one.id).is_none());
-    events.extend(gone.map(|node| of_node(node, "remove", now.now())));
-    events
+}
+
+fn node_event(old: Known<'_, Node>, new: Known<'_, Node>, at: Timestamp) -> Option<Event> {
+    match (old, new) {
+        (None, Some(new)) => Some(of_node(new, "create", at)),
+        (Some(old), Some(new)) => changed_node(old, new, at),
+        (old, None) => Some(of_node(old?, "remove", at)),
+    }
 }
 
 pub(super) fn overlays(cluster: &Cluster) -> impl Iterator<Item = &Arc<Network>> {
