@@ -14,6 +14,7 @@ mod nodes;
 mod plans;
 mod rebalancing;
 mod rotation;
+mod scaling;
 mod volumes;
 
 pub use certificates::{AskCertificate, Certificate, SignedCertificate};
@@ -31,6 +32,7 @@ pub use nodes::{
 pub use plans::{AskPlan, Loss, Moved, Plan, Stranded};
 pub use rebalancing::{AskRebalance, Balance, GroupMove, Rebalance, Usage};
 pub use rotation::{AskRotation, CONFIGS, RotatedBy, RotatedService, Rotation, SECRETS};
+pub use scaling::ScaleDecision;
 pub use volumes::{AskVolumeMove, VolumeMove, VolumeMoveState};
 
 /// Path of the decisions about containers: `/flotilla/v1/decisions/{container}`.

@@ -76,6 +76,8 @@ pub const LISTEN: &str = "com.flotilla.listen";
 pub const DRAIN: &str = "com.flotilla.drain";
 /// The services that a service waits for, such as `db:healthy,migrate:completed`.
 pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
+/// On a service: the range within which it scales by itself. The names of its options begin like this.
+pub const SCALE: &str = "com.flotilla.scale";
 /// Marks a container that compose creates to replace another one.
 pub const COMPOSE_REPLACE: &str = "com.docker.compose.replace";
 /// Compose's hash of the service's configuration. Compose uses it to see whether a container is up to date.
@@ -148,7 +150,7 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 9] = [
+const OF_SERVICES: [&str; 10] = [
     HTTP,
     ROUTE,
     TLS,
@@ -158,6 +160,7 @@ const OF_SERVICES: [&str; 9] = [
     SCHEDULE,
     DRAIN,
     DEPENDS_ON,
+    SCALE,
 ];
 /// Our labels that belong on other objects.
 const OF_OTHERS: [(&str, &str); 3] = [
@@ -210,7 +213,9 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
 
 /// Refuses a label with our prefix that would have no effect on a service or on its containers.
 pub fn check_of_service(label: &str) -> Result<(), ApiError> {
-    let has_effect = OF_SERVICES.contains(&label) || generic::resource(label).is_some();
+    let has_effect = OF_SERVICES.contains(&label)
+        || label.starts_with(SCALE)
+        || generic::resource(label).is_some();
     if !label.starts_with(OURS)
         || has_effect
         || is_hidden(label)
@@ -305,7 +310,8 @@ mod tests {
         let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
         let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.proxy-protocol, com.flotilla.listen, \
-                        com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.resource.NAME";
+                        com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
+                        com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
     }
 

@@ -19,9 +19,9 @@ use super::traffic::{Counted, Counters};
 use super::turns::Turns;
 use super::web::Idle;
 use crate::clock;
-use crate::control::Mark;
+use crate::control::{Manager, Mark};
 use crate::engine::Host;
-use crate::model::ContainerId;
+use crate::model::{ContainerId, ServiceId};
 
 /// Most clients of one port that wait for a task.
 const WAITING: usize = 1000;
@@ -55,6 +55,8 @@ pub(super) struct Backends {
     first_answer_by: Mutex<Option<Timestamp>>,
     waiting: Semaphore,
     counters: ArcSwap<Counters>,
+    /// The service that waiting clients wake, if it may scale to zero.
+    sleeper: Mutex<Option<(Arc<Manager>, ServiceId)>>,
 }
 
 impl Default for Backends {
@@ -64,6 +66,7 @@ impl Default for Backends {
             first_answer_by: Mutex::default(),
             waiting: Semaphore::new(WAITING),
             counters: ArcSwap::default(),
+            sleeper: Mutex::default(),
         }
     }
 }
@@ -107,6 +110,11 @@ impl Backends {
         self.counters.store(counters);
     }
 
+    /// Sets the service that waiting clients wake.
+    pub(super) fn wake_with(&self, sleeper: Option<(Arc<Manager>, ServiceId)>) {
+        *lock(&self.sleeper) = sleeper;
+    }
+
     /// Counts a connection or a request.
     pub(super) fn count(&self) -> Counted {
         self.counters.load_full().count()
@@ -137,6 +145,13 @@ impl Backends {
         let Some(waiting) = waiting.as_mut().filter(|one| clock::instant() < one.until) else {
             return false;
         };
+        let sleeper = lock(&self.sleeper).clone();
+        if let Some((manager, service)) = sleeper {
+            manager.wake(service);
+            // Waiting is usual here, so the pause is long only if many wait.
+            let crowd = (WAITING - self.waiting.available_permits()) as u32;
+            waiting.pause = waiting.pause.min(TRY_AGAIN * crowd);
+        }
         tokio::time::sleep(waiting.pause).await;
         waiting.pause = LONGEST_PAUSE.min(waiting.pause * 2);
         true

@@ -65,7 +65,6 @@ use crate::state::Cluster;
 use crate::tasks::{Stopping, Tasks};
 
 pub use self::taken::TAKEN_PORTS_PATH;
-pub use self::traffic::Traffic;
 
 /// Most open connections through the entry point, with two sockets each. The process's limit may lower it.
 const CONNECTIONS: u64 = 32_768;
@@ -188,6 +187,12 @@ impl EntryPoint {
             room: Arc::new(Semaphore::new(connections())),
             open: UnderWay::default(),
             arranged: watch::Sender::new(0),
+        });
+        let of = Arc::downgrade(&entry);
+        entry.manager.counts_by(move || {
+            of.upgrade()
+                .map(|entry| entry.traffic())
+                .unwrap_or_default()
         });
         let open = entry.open.clone();
         entry

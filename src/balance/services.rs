@@ -9,12 +9,13 @@ use std::time::Duration;
 use api_compat::labels;
 use api_compat::swarm::entry_spec::{EntrySpec, ProxyProtocol};
 use api_compat::swarm::service_spec::ServiceSpec;
+use jiff::Timestamp;
 
 use super::backends::Backends;
 use super::book::EntryPort;
 use super::web::{Site, Sites};
 use super::{Behind, EntryPoint, lock};
-use crate::model::{ContainerId, Protocol, Service, ServiceId};
+use crate::model::{ContainerId, Protocol, Scaling, Service, ServiceId};
 use crate::state::Cluster;
 
 /// Pause between two looks for what is no longer used.
@@ -94,7 +95,15 @@ impl EntryPoint {
     fn lead_to_tasks(&self, port: EntryPort, backends: &Backends, service: ServiceId) {
         let group = labels::service_group(&service.to_string());
         let tasks = lock(&self.book).backends_in(port, &group);
-        let answers = self.manager.cluster().first_answer_by(service);
+        let cluster = self.manager.cluster();
+        let scaling = cluster
+            .service(service)
+            .and_then(|one| one.spec.autoscaled());
+        let may_sleep = scaling.is_some_and(Scaling::may_sleep);
+        let answers = cluster
+            .first_answer_by(service)
+            .or(may_sleep.then_some(Timestamp::MAX));
+        backends.wake_with(may_sleep.then(|| (Arc::clone(&self.manager), service)));
         backends.count_with(self.counters_of(service));
         backends.set(self.targets(&tasks), answers);
     }

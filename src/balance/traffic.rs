@@ -8,16 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{EntryPoint, lock};
-use crate::model::ServiceId;
-
-/// The clients of one service at one manager, on all its TCP ports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Traffic {
-    /// Requests since the manager's start. On a port that is not in HTTP mode, a connection is one request.
-    pub requests: u64,
-    /// Those that have not ended: open connections, requests under way, WebSockets.
-    pub open: u64,
-}
+use crate::model::{ServiceId, Traffic};
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {

@@ -5,17 +5,18 @@ use std::io::{self, Write};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 
 use super::address::Target;
 use super::asking::{Error, ask};
 use super::decision_text::text;
-use crate::api::{DECISIONS, Decision};
+use crate::api::{DECISIONS, Decision, ScaleDecision};
 
 /// The arguments of `flotilla explain`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Explain {
-    /// The container, by name or id; for a refused one, the name that it should have had
+    /// The container, by name or id; for a refused one, the name that it should have had. Or the name of an autoscaled service
     container: String,
 
     #[command(flatten)]
@@ -33,18 +34,35 @@ Examples:
   See why web is where it is:
     flotilla explain web";
 
+/// A decision of either kind.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Answer {
+    Placed(Box<Decision>),
+    Scaled(ScaleDecision),
+}
+
+impl Answer {
+    fn text(&self) -> String {
+        match self {
+            Self::Placed(decision) => text(decision),
+            Self::Scaled(decision) => decision.lines().join("\n") + "\n",
+        }
+    }
+}
+
 impl Explain {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
         let container = utf8_percent_encode(&self.container, NON_ALPHANUMERIC);
         let path = format!("{DECISIONS}/{container}");
         ask(&self.target, async |client| {
-            let decision: Decision = client.get(&path).await?;
+            let decision: Answer = client.get(&path).await?;
             if self.format.as_deref() == Some("json") {
                 let json = serde_json::to_string_pretty(&decision).map_err(io::Error::from)?;
                 writeln!(out, "{json}")?;
             } else {
-                write!(out, "{}", text(&decision))?;
+                write!(out, "{}", decision.text())?;
             }
             Ok(())
         })

@@ -88,7 +88,7 @@ impl Manager {
     }
 
     /// Returns true if this manager, which leads, has heard from another one a moment ago.
-    fn hears(&self, manager: ManagerId) -> bool {
+    pub(super) fn hears(&self, manager: ManagerId) -> bool {
         let status = self.store.status();
         let status = status.borrow();
         let peer = status.members.get(&MemberId(*manager.as_bytes()));

@@ -12,6 +12,7 @@
 
 mod asked;
 mod attempts;
+mod autoscale;
 mod being_moved;
 mod certificates;
 mod confirmed_loss;
@@ -94,6 +95,7 @@ use crate::view::{Image, Settings, Standing, TagCache, View};
 use log::Proposal;
 use term::Term;
 
+pub use autoscale::{TRAFFIC_PATH, WAKE_PATH};
 pub use being_moved::BeingMoved;
 pub use connections::CONNECTIONS_PATH;
 pub use create::Created;
@@ -161,6 +163,8 @@ pub struct Manager {
     listening: OnceLock<ports::Listening>,
     /// The containers to which this manager leads clients. See [`Manager::leads_by`].
     leads: OnceLock<connections::Leads>,
+    /// The clients of autoscaled services.
+    clients: autoscale::Clients,
     /// Held while nodes are added, changed or removed.
     joining: tokio::sync::Mutex<()>,
     tasks: Tasks,
@@ -209,6 +213,7 @@ impl Manager {
             advice: rebalance::Advice::default(),
             listening: OnceLock::new(),
             leads: OnceLock::new(),
+            clients: autoscale::Clients::default(),
             joining: tokio::sync::Mutex::default(),
             tasks,
             began: clock::instant(),
@@ -242,6 +247,7 @@ impl Manager {
         let copying = Arc::clone(self).keep_second_copies();
         let telling = Arc::clone(self).tell_switches(Arc::clone(&term));
         let balancing = Arc::clone(self).keep_balance(Arc::clone(&term));
+        let scaling = Arc::clone(self).autoscale(Arc::clone(&term));
         self.read_recipes(&term);
         let mut over = term.tasks.stopping();
         self.tasks.spawn(tracing::info_span!("term"), async move {
@@ -252,6 +258,7 @@ impl Manager {
                 () = copying => {}
                 () = telling => {}
                 () = balancing => {}
+                () = scaling => {}
             }
         });
     }

@@ -13,7 +13,8 @@ use api_compat::swarm::task_spec::TaskSpec;
 
 use super::Error;
 use crate::model::{
-    FileId, JoinedNetwork, Protocol, Sealed, Service, ServiceId, ServicePort, VersionedSpec,
+    FileId, JoinedNetwork, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId, ServicePort,
+    VersionedSpec, with_replicas,
 };
 use crate::state::{Cluster, Refusal, ServiceChange, WantedService};
 
@@ -66,8 +67,15 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             self.check_host_options(read)?;
         }
         let ports = self.with_routes(self.service_ports(read, before)?, name, &read.entry())?;
+        let scale = ScaleSpec::read(read).map_err(Error::Conflict)?;
+        let scaling = scale.map(|scale| Box::new(Scaling::after(&scale, text, before)));
+        let mut spec = completed(text, read, name)?;
+        if let Some(scaling) = &scaling {
+            spec = with_replicas(&spec, scaling.replicas);
+        }
         Ok(WantedService {
-            spec: completed(text, read, name)?,
+            spec,
+            scaling,
             ports,
             registry_auth: None,
             files: files_of(&read.task.container),

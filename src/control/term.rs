@@ -13,6 +13,7 @@ use raft_store::{ProposeError, Store};
 
 use super::Error;
 use super::attempts::Attempts;
+use super::autoscale::Autoscaler;
 use super::log::Log;
 use super::recipes_due::RecipesDue;
 use super::switches::SwitchesDue;
@@ -58,6 +59,8 @@ pub(super) struct Term {
     pub(super) placing: Mutex<BTreeSet<ServiceId>>,
     /// The tasks of services for which no node had room when they were last tried.
     pub(super) without_room: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
+    /// The latest decisions of autoscaling.
+    pub(super) autoscaler: Autoscaler,
     /// The tasks that run as long as the term.
     pub(super) tasks: Tasks,
 }
@@ -80,6 +83,7 @@ impl Term {
             moving: Mutex::default(),
             placing: Mutex::default(),
             without_room: Mutex::default(),
+            autoscaler: Autoscaler::default(),
             tasks: Tasks::new(),
         }
     }

@@ -13,6 +13,7 @@ use super::pool::Headline;
 use super::versions::Versions;
 use super::waiting::{Trouble, Troubles};
 use super::{Action, Cell, Page, Role, Table, Tone, link};
+use crate::api::ScaleDecision;
 use crate::model::{Service, Slot, Task, UpdateState};
 use crate::scheduler::Obstacle;
 use crate::view::View;
@@ -53,6 +54,18 @@ pub fn page(
         .live("tasks", &Tasks::of(view, service))
         .live("failure", &Failures(failure))
         .live("versions", &Versions::of(service, role))
+}
+
+/// Adds the reasons for the number of replicas, if the service scales by itself.
+pub fn with_scaling(page: Page, decision: Option<ScaleDecision>) -> Page {
+    let Some(decision) = decision else {
+        return page;
+    };
+    let card = Headline {
+        sentence: Cell::text("Autoscaling"),
+        lines: decision.lines().into_iter().map(Cell::text).collect(),
+    };
+    page.live("scaling", &card)
 }
 
 /// The newest task that has failed.

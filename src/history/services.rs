@@ -79,7 +79,13 @@ fn scaled(old: &Service, new: &Service) -> Option<News> {
         Mode::Global | Mode::GlobalJob | Mode::ReplicatedJob { .. } => None,
     };
     let (from, to) = (replicas(old)?, replicas(new)?);
-    (from != to).then(|| (format!("was scaled from {from} to {to}"), String::new()))
+    let why = new.spec.autoscaled().map(|scaling| scaling.why.clone());
+    (from != to).then(|| {
+        (
+            format!("was scaled from {from} to {to}"),
+            why.unwrap_or_default(),
+        )
+    })
 }
 
 fn updated(old: &Service, new: &Service) -> Option<News> {

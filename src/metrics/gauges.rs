@@ -11,6 +11,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::api::ScaleDecision;
 use crate::engine::Used;
 use crate::model::{Node, NodeId, Service};
 use crate::view::View;
@@ -27,6 +28,10 @@ const CONTAINERS: Name = ("node_containers", "The containers of the node");
 const CPU: Name = ("node_cpu_cores", "The CPUs of the node");
 const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
 const TASKS: Name = ("service_tasks", "The tasks of the service");
+const SCALE: Name = (
+    "service_scale_replicas",
+    "The range, need and wish of the autoscaled service",
+);
 const OPEN: Name = (
     "service_open_requests",
     "Requests and connections under way",
@@ -68,6 +73,22 @@ impl Gauges {
         let all = self.requests.get_or_insert_default();
         all.get_or_create(&[("service", service.to_owned())])
             .inc_by(requests);
+    }
+
+    /// Adds the latest decision about an autoscaled service.
+    pub fn scaling(&mut self, decision: &ScaleDecision) {
+        for (kind, replicas) in [
+            ("min", decision.min as f64),
+            ("max", decision.max as f64),
+            ("needed", decision.needed),
+            ("wanted", decision.wanted as f64),
+        ] {
+            self.set(
+                SCALE,
+                &[("service", &decision.service), ("kind", kind)],
+                replicas,
+            );
+        }
     }
 
     pub(super) fn into_registry(self) -> Registry {

@@ -19,6 +19,8 @@ mod placement;
 mod policy;
 mod port;
 mod restarts;
+mod scale_spec;
+mod scaling;
 mod sealed;
 mod seen;
 mod service;
@@ -48,10 +50,12 @@ pub use policy::{
 pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
 pub use resources::{Resources, Shortfall};
 pub use restarts::Restarts;
+pub use scale_spec::{Measure, ScaleSpec};
+pub use scaling::{Scaling, with_replicas};
 pub use sealed::Sealed;
 pub use seen::{Seen, Touched};
 pub use service::{
-    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, Update, UpdateState,
+    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, Traffic, Update, UpdateState,
     VersionedSpec,
 };
 pub use service_file::ServiceFile;

@@ -15,7 +15,9 @@ use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{FileId, NetworkId, NodeId, Protocol, RequestId, Sealed, ServiceId, Slot, TaskId};
+use super::{
+    FileId, NetworkId, NodeId, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot, TaskId,
+};
 
 /// The number of ended tasks that each slot keeps by default.
 const TASK_HISTORY: i64 = 5;
@@ -120,6 +122,9 @@ pub struct VersionedSpec {
     /// The networks that its tasks join. Whoever has to know the names in a network reads no specs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<JoinedNetwork>,
+    /// The state of its autoscaling, if it has the label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<Box<Scaling>>,
 }
 
 /// A network that the tasks of a service join.
@@ -164,6 +169,15 @@ pub struct ServicePort {
     /// The service takes only the requests of its routes there, so it can share the port with others that do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_routed: bool,
+}
+
+/// The clients of one service at one manager, on all its TCP ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Traffic {
+    /// Requests since the manager's start. On a port that is not in HTTP mode, a connection is one request.
+    pub requests: u64,
+    /// Those that have not ended: open connections, requests under way, WebSockets.
+    pub open: u64,
 }
 
 /// The replacement of a service's tasks after a change of its spec.

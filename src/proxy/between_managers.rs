@@ -13,7 +13,8 @@ use super::exchange::{Peer, read_body};
 use super::reply::{self, Outcome, Reply, from_manager};
 use crate::balance::TAKEN_PORTS_PATH;
 use crate::control::{
-    APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH,
+    APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, TRAFFIC_PATH,
+    WAKE_PATH,
 };
 use crate::engine::Body;
 
@@ -44,6 +45,8 @@ pub(super) async fn answer_manager(
         HINTS_PATH => take_hint(proxy, request.body_mut()).await,
         TAKEN_PORTS_PATH => reply::ok_json(&proxy.entry.taken_ports()),
         PORTS_PATH => release(proxy, request.body_mut()).await,
+        TRAFFIC_PATH => reply::ok_json(&proxy.entry.traffic()),
+        path if path.starts_with(WAKE_PATH) => wake(proxy, path),
         path if path.starts_with(REACHED_PATH) => Ok(is_reached(proxy, path)),
         path if path.starts_with(CONNECTIONS_PATH) => leads_to(proxy, path),
         path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path),
@@ -68,6 +71,16 @@ fn leads_to(proxy: &Proxy, path: &str) -> Outcome {
         .parse()
         .map_err(|_| ApiError::bad_parameter(format!("{id} is no container id")))?;
     reply::ok_json(&proxy.manager.leads_clients_to(id))
+}
+
+/// Wakes the service that the path names.
+fn wake(proxy: &Proxy, path: &str) -> Outcome {
+    let id = path.strip_prefix(WAKE_PATH).unwrap_or_default();
+    let id = id
+        .parse()
+        .map_err(|_| ApiError::bad_parameter(format!("{id} is no service id")))?;
+    proxy.manager.wake(id);
+    Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
 /// Answers with the id of the container that the path names. No engine is asked.

@@ -29,6 +29,12 @@ pub(super) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
             gauges.traffic(&service.name, traffic.requests, traffic.open);
         }
     }
+    if leads {
+        let scaled = cluster
+            .services()
+            .filter_map(|one| proxy.manager.explain_scaling(one));
+        scaled.for_each(|decision| gauges.scaling(&decision));
+    }
     let text = proxy.fleet.metrics.text(gauges);
     let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;
     Ok(reply::with_type(StatusCode::OK, CONTENT_TYPE, text.into()))

@@ -17,6 +17,7 @@ mod lost_node;
 mod network;
 mod node;
 mod restart;
+pub mod scale;
 mod service;
 mod superseded;
 mod task_files;

@@ -70,6 +70,46 @@ impl Scheduler {
         Err(why)
     }
 
+    /// Chooses a node with which the cluster can still lose any node, whatever the settings say. `attempts` has the nodes to
+    /// leave out, attempt by attempt.
+    pub(super) fn place_safely(
+        &mut self,
+        view: &View<'_>,
+        order: &CreateOrder<'_>,
+        image: Option<&Image>,
+        attempts: &[BTreeSet<NodeId>],
+        named: (RequestId, &str),
+        random: &Random<'_>,
+    ) -> Option<Choice> {
+        let mut tried: BTreeSet<NodeId> = BTreeSet::new();
+        for not_on in attempts {
+            while tried.len() < TRIED
+                && let Ok(choice) =
+                    self.place(view, order, image, &(not_on | &tried), Some(named), random)
+            {
+                let mut headroom = FailoverHeadroom::new(view);
+                headroom.add(view.load_added_by(order, choice.node));
+                if headroom.at_risk(&mut self.survival).is_empty() {
+                    return Some(choice);
+                }
+                tried.insert(choice.node);
+            }
+        }
+        None
+    }
+
+    /// The nodes that the cluster could not lose.
+    pub(super) fn at_risk(&mut self, view: &View<'_>) -> Vec<NodeId> {
+        FailoverHeadroom::new(view).at_risk(&mut self.survival)
+    }
+
+    /// Returns true if the cluster could lose any one node. It cannot lose its only one, even if that is empty.
+    pub(super) fn can_lose_any(&mut self, view: &View<'_>) -> bool {
+        let headroom = FailoverHeadroom::new(view);
+        let usable = headroom.standbys.iter().filter(|one| one.takes_work);
+        usable.count() > 1 && headroom.at_risk(&mut self.survival).is_empty()
+    }
+
     /// Checks a create on a node. Returns a warning if there is one.
     fn survives_create(
         &mut self,

@@ -71,8 +71,15 @@ impl Scheduler {
             is_repeated: false,
         };
         let named = (request, &*name);
+        let attempts = waiting.fuller_nodes(view);
+        if waiting.service.spec.autoscaled().is_some()
+            && self.can_lose_any(view)
+            && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
+        {
+            return waiting.on_node(view, choice.reservation(view, &order, named, None));
+        }
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
-        for not_on in waiting.fuller_nodes(view) {
+        for not_on in attempts {
             match self.place_with_headroom(view, &order, image, &not_on, named, random) {
                 Ok((choice, _)) => {
                     return waiting.on_node(view, choice.reservation(view, &order, named, None));

@@ -219,6 +219,12 @@ impl Cluster {
                 version,
                 change,
             } => self.update_service(service, version, change),
+            Command::ScaleService {
+                service,
+                version,
+                replicas,
+                why,
+            } => self.scale_service(service, version, replicas, why),
             Command::RemoveService { service } => Ok(self.remove_service(service)),
             Command::AddFile(new) => self.add_file(new),
             Command::RotateFile { from, new, rolling } => {

@@ -463,6 +463,17 @@ pub enum Command {
         /// The change.
         change: ServiceChange,
     },
+    /// Sets the number of replicas of an autoscaled service. Its previous spec and its update stay as they are.
+    ScaleService {
+        /// The service.
+        service: ServiceId,
+        /// The version on which the decision rests.
+        version: u64,
+        /// The new number.
+        replicas: u64,
+        /// The reason, in words.
+        why: String,
+    },
     /// Removes a service. Its tasks stop, and their containers are removed.
     RemoveService {
         /// The service.
@@ -533,6 +544,7 @@ impl Command {
             | Self::LeaveSwarm { .. }
             | Self::AddService { .. }
             | Self::UpdateService { .. }
+            | Self::ScaleService { .. }
             | Self::RemoveService { .. }
             | Self::AddFile(_)
             | Self::RotateFile { .. }

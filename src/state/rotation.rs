@@ -136,6 +136,7 @@ impl Swap {
             registry_auth: spec.registry_auth,
             files: spec.files,
             networks: spec.networks,
+            scaling: spec.scaling,
         })
     }
 }

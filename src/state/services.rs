@@ -13,8 +13,8 @@ use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    FileId, JoinedNetwork, Owner, Protocol, Sealed, Service, ServiceFile, ServiceId, ServicePort,
-    SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
+    FileId, JoinedNetwork, Owner, Protocol, Scaling, Sealed, Service, ServiceFile, ServiceId,
+    ServicePort, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
 };
 
 use super::Cluster;
@@ -37,6 +37,9 @@ pub struct WantedService {
     /// The networks that its tasks join.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<JoinedNetwork>,
+    /// The state of its autoscaling, if it has the label.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<Box<Scaling>>,
 }
 
 /// A change of what is wanted of a service.
@@ -279,7 +282,9 @@ impl Cluster {
                 is_kept = !is_automatic;
                 let service = id;
                 let previous = before.previous.clone();
-                previous.ok_or(Refusal::NoPreviousSpec { service })?
+                previous
+                    .ok_or(Refusal::NoPreviousSpec { service })?
+                    .restored_after(&before.spec)
             }
         };
         self.check_published_free(id, &service.spec.ports)?;
@@ -300,6 +305,25 @@ impl Cluster {
         service.updated_at = self.now;
         self.put_service(service);
         self.forget_retired_files();
+        Ok(Change::Service(id))
+    }
+
+    pub(super) fn scale_service(
+        &mut self,
+        id: ServiceId,
+        version: u64,
+        replicas: u64,
+        why: String,
+    ) -> Result<Change, Refusal> {
+        if self.expect_service(id)?.version != version {
+            return Err(Refusal::OutOfSequence);
+        }
+        let (version, now) = (self.next_change(), self.now);
+        self.edit_service(id, |service| {
+            service.version = version;
+            service.updated_at = now;
+            service.spec.scale_to(replicas, why);
+        });
         Ok(Change::Service(id))
     }
 
@@ -476,5 +500,6 @@ fn versioned(wanted: WantedService, version: u64) -> VersionedSpec {
         registry_auth: wanted.registry_auth,
         files: wanted.files,
         networks: wanted.networks,
+        scaling: wanted.scaling,
     }
 }

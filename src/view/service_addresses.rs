@@ -126,6 +126,7 @@ mod tests {
             service: web(),
             name: "web".to_owned(),
             wanted: WantedService {
+                scaling: None,
                 spec: spec.to_string(),
                 ports: Vec::new(),
                 registry_auth: None,

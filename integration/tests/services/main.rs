@@ -14,6 +14,7 @@ mod lost_node;
 mod many;
 mod reached;
 mod rotation;
+mod scaling;
 mod shop;
 mod sockets;
 mod stacks;
@@ -59,6 +60,7 @@ fn cases() -> Vec<Case> {
             reached::logs_and_events,
         ),
         case("updates_lose_no_connection", updates::lose_no_connection),
+        case("replicas_follow_the_load", scaling::follows_the_load).long(),
         case("http_requests_follow_their_routes", web::routes),
         case(
             "http_mode_loses_no_request_in_an_update",

@@ -162,6 +162,7 @@ async fn service(visitor: &Visitor, name: &str) -> Gathered {
     let page = manager.view(|view| {
         dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
     });
+    let page = dashboard::service::with_scaling(page, manager.explain_scaling(&service));
     let subject = Subject::Service(service.name.clone());
     Ok(with_history(visitor, page, &subject))
 }

@@ -191,6 +191,10 @@ async fn perform(
 }
 
 async fn explain(proxy: &Proxy, container: &str) -> Outcome {
+    let service = proxy.manager.cluster().service_named(container).cloned();
+    if let Some(decision) = service.and_then(|service| proxy.manager.explain_scaling(&service)) {
+        return reply::ok_json(&decision);
+    }
     let found = proxy.container(container).ok().map(|(_, found)| found);
     // The name of a superseded container may be another one's by now.
     let is_ours = found

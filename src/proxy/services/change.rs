@@ -99,7 +99,7 @@ impl Rollback {
         let known = cluster
             .service(service)
             .filter(|it| it.version == version)?;
-        let spec = known.previous.as_ref()?.text.to_string();
+        let spec = known.previous.clone()?.restored_after(&known.spec).text;
         Some(Self {
             service,
             version,

@@ -421,6 +421,7 @@ fn wanted(words: &str) -> WantedService {
     spec["Name"] = json!("web");
     spec["TaskTemplate"]["ContainerSpec"] = json!({"Image": words[words.len() - 1]});
     WantedService {
+        scaling: None,
         spec: spec.to_string(),
         ports: Vec::new(),
         registry_auth: None,

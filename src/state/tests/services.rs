@@ -11,6 +11,7 @@ pub(super) fn service(number: u8) -> ServiceId {
 
 pub(super) fn wanted(spec: &str, port: u16) -> WantedService {
     WantedService {
+        scaling: None,
         spec: spec.to_owned(),
         ports: vec![ServicePort {
             protocol: Protocol::Tcp,

@@ -1,0 +1,199 @@
+//! Autoscaling with three managers: clients come by all of them, and none may fail.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use integration::lab::Lab;
+use integration::managers::Managers;
+use integration::{http, wait};
+
+use crate::SETTLED;
+use crate::clients::{Clients, Pace, ask};
+
+/// Four clients come in a second, which is 0.8 of one replica's target.
+const PACE: Pace = Pace {
+    patience: Duration::from_secs(35),
+    pause: Duration::from_millis(250),
+};
+const SERVER: &str = "sh -c 'echo here >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
+const FILE: &str = "services:
+  web:
+    image: busybox
+    command: SERVER
+    stop_signal: KILL
+    ports: ['8097:80']
+    deploy:
+      replicas: 1
+      resources: {reservations: {memory: 8M}}
+      labels:
+        com.flotilla.scale: 0-8
+        com.flotilla.scale.requests: '5'
+        com.flotilla.scale.calm: 10s
+networks:
+  default: {attachable: true}
+";
+
+struct Shop<'a> {
+    managers: Managers<'a>,
+    /// The service at each manager.
+    addresses: Vec<String>,
+}
+
+pub(crate) fn follows_the_load(lab: &Lab) -> Result<()> {
+    let addresses = lab
+        .hosts()
+        .iter()
+        .map(|host| format!("tcp://{}:8097", host.address()));
+    let shop = Shop {
+        managers: Managers::start(lab, 3)?,
+        addresses: addresses.collect(),
+    };
+    shop.docker("swarm init")?;
+    shop.deploy(FILE)?;
+    for address in &shop.addresses {
+        answered(address)?;
+    }
+    shop.grows_and_shrinks()?;
+    shop.keeps_the_reserve()?;
+    let rounds = std::env::var("WAKES").map_or(Ok(1), |text| text.parse::<u32>())?;
+    (0..rounds).try_for_each(|_| shop.wakes())
+}
+
+impl Shop<'_> {
+    fn grows_and_shrinks(&self) -> Result<()> {
+        let come = || Clients::come(self.addresses.clone(), PACE);
+        let usual = come();
+        self.explains("shop_web", "at 5 requests a second each")?;
+        let (crowd, stepped) = ([come(), come(), come(), come()], Instant::now());
+        self.comes_to("shop_web", 4..=5)?;
+        println!(
+            "five times the load: enough replicas ran after {:.1?}",
+            stepped.elapsed()
+        );
+        for file in [FILE, &FILE.replace("replicas: 1", "")] {
+            wait::until_true("a deploy between two decisions", SETTLED, || {
+                self.deploy(file).map(|_| true)
+            })?;
+            let replicas =
+                self.docker("service inspect -f {{.Spec.Mode.Replicated.Replicas}} shop_web")?;
+            ensure!(replicas != "1", "the deploy has reset the number");
+        }
+        for clients in crowd {
+            clients.all_had_answers("while it grew")?;
+        }
+        self.comes_to("shop_web", 1..=1)?;
+        let events = self.docker("events --since 30m --until 0s -f type=service")?;
+        ensure!(events.contains("replicas.new=1"), "{events}");
+        usual.all_had_answers("up and down")
+    }
+
+    /// Two replicas fit on each of the three nodes, so four are safe. Any use of CPU asks for more.
+    fn keeps_the_reserve(&self) -> Result<()> {
+        let cores = self.docker("info -f {{.NCPU}}")?.parse::<f64>()? / 3.0 * 0.4;
+        self.docker(&format!(
+            "service create -d --no-resolve-image --name greedy --stop-signal KILL --reserve-cpu {cores:.1} \
+             -l com.flotilla.scale=1-6 -l com.flotilla.scale.cpu=0.00001% -l com.flotilla.scale.mode=advise \
+             busybox sh -c 'while sleep 0.2; do :; done'"
+        ))?;
+        self.explains("greedy", "it would have 6")?;
+        self.comes_to("greedy", 1..=1)?;
+        self.docker(
+            "service update -d --no-resolve-image --label-rm com.flotilla.scale.mode greedy",
+        )?;
+        self.comes_to("greedy", 4..=4)?;
+        self.explains(
+            "greedy",
+            "4 of 6 wanted: one more would leave no room for what runs on",
+        )?;
+        self.shows(
+            "/metrics?usage=0",
+            r#"service_scale_replicas{service="greedy",kind="wanted"} 6"#,
+        )?;
+        self.shows(
+            "/flotilla/dashboard/service?name=greedy",
+            "Room: 4 of 6 wanted",
+        )?;
+        self.docker("service rm greedy").map(drop)
+    }
+
+    /// One client of a manager that does not lead. It is compared with a plain container of the same kind.
+    fn wakes(&self) -> Result<()> {
+        self.explains("shop_web", "It is at 0: no client came")?;
+        wait::until_true("no container to be left", SETTLED, || {
+            Ok(self.docker("ps -aq")?.is_empty())
+        })?;
+        let address = &self.addresses[(self.managers.leader()? + 1) % 3];
+        let began = Instant::now();
+        ask(address, PACE.patience)?;
+        let (woken, began) = (began.elapsed(), Instant::now());
+        self.docker(&format!(
+            "run -d --name plain --network shop_default -p 80 busybox {SERVER}"
+        ))?;
+        let started = began.elapsed();
+        println!(
+            "first byte after {woken:.0?}, docker run took {started:.0?}: {:.2} times",
+            woken.div_duration_f64(started)
+        );
+        self.docker("rm -f plain").map(drop)
+    }
+
+    fn docker(&self, line: &str) -> Result<String> {
+        self.managers.run(0, line)?.ok()
+    }
+
+    fn deploy(&self, text: &str) -> Result<String> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(file.path(), text.replace("SERVER", SERVER))?;
+        self.docker(&format!(
+            "stack deploy --detach=true --resolve-image never -c {} shop",
+            file.path().display()
+        ))
+    }
+
+    fn comes_to(&self, service: &str, replicas: RangeInclusive<u32>) -> Result<()> {
+        wait::until_true(
+            &format!("{replicas:?} replicas of {service}"),
+            2 * SETTLED,
+            || {
+                let said = self.docker(&format!(
+                    "service ls -f name={service} --format {{{{.Replicas}}}}"
+                ))?;
+                ensure!(
+                    replicas
+                        .clone()
+                        .any(|count| said == format!("{count}/{count}")),
+                    "it has {said}"
+                );
+                Ok(true)
+            },
+        )
+    }
+
+    fn explains(&self, service: &str, words: &str) -> Result<()> {
+        wait::until_true(&format!("the explanation {words:?}"), 2 * SETTLED, || {
+            let said = self
+                .managers
+                .flotilla(1, &format!("explain {service}"))?
+                .ok()?;
+            ensure!(said.contains(words), "it said {said:?}");
+            println!("{said}");
+            Ok(true)
+        })
+    }
+
+    fn shows(&self, path: &str, words: &str) -> Result<()> {
+        wait::until_true(&format!("{path} to show {words}"), SETTLED, || {
+            let text =
+                http::get(&self.managers.unix(self.managers.leader()?), path, SETTLED)?.text();
+            ensure!(text.contains(words), "it shows {text}");
+            Ok(true)
+        })
+    }
+}
+
+fn answered(address: &str) -> Result<()> {
+    wait::until_true("an answer", SETTLED, || {
+        ask(address, PACE.patience).map(|_| true)
+    })
+}

@@ -1,0 +1,199 @@
+//! One autoscaled service: turns its load into a wish, and the wish into words.
+//!
+//! **Invariant**: nothing here awaits or reads a clock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use humantime::format_duration;
+
+use crate::api::ScaleDecision;
+use crate::model::{Measure, ScaleSpec, Scaling, Service};
+use crate::reconcile::scale::{Demand, Limits, Sample, Why};
+
+/// The least need of a service that has clients. Short connections may all fall between two samples.
+const IN_USE: f64 = 0.001;
+
+/// The total load of a service.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Load {
+    pub(super) cores: f64,
+    pub(super) connections: f64,
+    pub(super) requests_per_second: f64,
+    pub(super) has_gaps: bool,
+}
+
+/// A service with its recent load.
+#[derive(Debug)]
+pub(super) struct Watched {
+    pub(super) service: Arc<Service>,
+    pub(super) spec: ScaleSpec,
+    demand: Demand,
+    replicas: u64,
+    /// The outcome of the last look.
+    last: Option<Wish>,
+}
+
+/// The number of replicas that a service wants, and the number that it gets.
+#[derive(Debug, Clone)]
+pub(super) struct Wish {
+    pub(super) service: Arc<Service>,
+    pub(super) replicas: u64,
+    pub(super) needed: f64,
+    pub(super) wanted: u64,
+    pub(super) granted: u64,
+    pub(super) why: String,
+    pub(super) room: Option<String>,
+}
+
+impl Watched {
+    /// Goes on with what is `known`, unless the targets have changed. `None` if the service does not scale.
+    pub(super) fn of(service: &Arc<Service>, known: Option<Self>, now: Duration) -> Option<Self> {
+        let replicas = service
+            .spec
+            .scaling
+            .as_ref()
+            .filter(|it| !it.is_off)?
+            .replicas;
+        let spec = ScaleSpec::read(&service.spec.read().ok()?).ok()??;
+        let ScaleSpec { min, max, calm, .. } = spec;
+        let (demand, last) = match known.filter(|known| known.spec == spec) {
+            Some(mut known) => {
+                known.demand.overrule(now, known.replicas, replicas);
+                (known.demand, known.last)
+            }
+            None => (Demand::new(Limits { min, max, calm }, now), None),
+        };
+        Some(Self {
+            service: Arc::clone(service),
+            spec,
+            demand,
+            replicas,
+            last,
+        })
+    }
+
+    /// Records the load, and decides. Advice goes on as if it had been followed.
+    pub(super) fn wish(&mut self, now: Duration, load: Load) -> Wish {
+        let sample = Sample {
+            needed: self.needed_by(load),
+            is_complete: !load.has_gaps,
+        };
+        self.demand.record(now, sample);
+        let advised = self.last.as_ref().filter(|last| last.is_advice());
+        let from = advised.map_or(self.replicas, |last| last.granted);
+        let is_updating = self
+            .service
+            .update
+            .as_ref()
+            .is_some_and(|it| it.state.is_under_way());
+        let (wanted, why) = self.demand.decide(from, is_updating);
+        Wish {
+            service: Arc::clone(&self.service),
+            replicas: self.replicas,
+            needed: self.demand.needed(),
+            wanted,
+            granted: wanted,
+            why: self.words(why),
+            room: None,
+        }
+    }
+
+    /// Notes what came of a wish. Returns news that the state does not show: other advice, or that room has run out.
+    pub(super) fn conclude(&mut self, wish: &Wish) -> Option<String> {
+        let last = self.last.replace(wish.clone());
+        let (name, to) = (&wish.service.name, wish.granted);
+        if wish.is_advice() {
+            let from = last.map_or(wish.replicas, |last| last.granted);
+            return (from != to).then(|| format!("service {name} would be scaled to {to}"));
+        }
+        self.replicas = to;
+        let is_news = wish.is_short() && !last.is_some_and(|last| last.is_short());
+        is_news.then(|| format!("service {name} cannot grow beyond {to}"))
+    }
+
+    fn needed_by(&self, load: Load) -> f64 {
+        let is_idle = load.connections + load.requests_per_second == 0.0;
+        if self.spec.min == 0 && is_idle {
+            return 0.0;
+        }
+        let each = self
+            .spec
+            .targets
+            .iter()
+            .map(|(measure, target)| match measure {
+                Measure::Cpu => load.cores / target,
+                Measure::Connections => load.connections / target,
+                Measure::Requests => load.requests_per_second / target,
+            });
+        each.fold(IN_USE, f64::max)
+    }
+
+    fn words(&self, why: Why) -> String {
+        let targets = self
+            .spec
+            .targets
+            .iter()
+            .map(|(measure, target)| format!("{target} {measure}"));
+        let (each, calm) = (
+            targets.collect::<Vec<_>>().join(" or "),
+            format_duration(self.spec.calm),
+        );
+        match why {
+            Why::Recent(needed) => {
+                format!("the last 15s needed {needed:.1} replicas, at {each} each")
+            }
+            Why::Peak(0.0) => format!("no client came for {calm}"),
+            Why::Peak(peak) => {
+                format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
+            }
+            Why::Unwatched => {
+                format!("nothing shrinks for {calm} after a client's change or a new leader")
+            }
+            Why::Unmeasured => {
+                "nothing shrinks while a replica or a manager gives no figures".to_owned()
+            }
+            Why::Updating => "nothing shrinks during an update".to_owned(),
+        }
+    }
+}
+
+impl Wish {
+    pub(super) fn is_advice(&self) -> bool {
+        self.service.spec.autoscaled().is_none()
+    }
+
+    /// The reason for the granted number.
+    pub(super) fn reason(&self) -> String {
+        match &self.room {
+            Some(room) => format!("{}; {room}", self.why),
+            None => self.why.clone(),
+        }
+    }
+
+    fn is_short(&self) -> bool {
+        self.granted < self.wanted && self.room.is_some()
+    }
+}
+
+/// Describes a service by its last wish, unless a client has set another number since.
+pub(super) fn explained(name: &str, scaling: &Scaling, wish: Option<&Wish>) -> ScaleDecision {
+    let wish = wish
+        .filter(|wish| !scaling.is_off && (scaling.is_advice || wish.granted == scaling.replicas));
+    let otherwise = match scaling.is_off {
+        true => "a client has scaled it to 0, so it is off until one asks for more",
+        false => "the leader looks at its load every 5s",
+    };
+    ScaleDecision {
+        service: name.to_owned(),
+        min: scaling.min,
+        max: scaling.max,
+        replicas: scaling.replicas,
+        needed: wish.map_or(0.0, |wish| wish.needed),
+        wanted: wish.map_or(scaling.replicas, |wish| wish.wanted),
+        advice: scaling.is_advice,
+        why: wish.map_or(otherwise, |wish| &wish.why).to_owned(),
+        room: wish.and_then(|wish| wish.room.clone()),
+        last_change: Some(scaling.why.clone()).filter(|why| !why.is_empty()),
+    }
+}
