@@ -20,7 +20,7 @@ use super::Manager;
 use super::transfer::finished;
 use crate::engine::{Host, ListKind, empty};
 use crate::model::{Availability, NodeId, Service};
-use crate::view::Image;
+use crate::view::{Image, View};
 
 /// Header with the registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
@@ -30,6 +30,10 @@ const PULL_BEGINS: Duration = Duration::from_secs(30);
 const PULL_STALLS: Duration = Duration::from_secs(60);
 /// Limit for the nodes that try to pull an image.
 const TRIED: usize = 3;
+/// Time limit for the nodes to list their images before one is pulled.
+const UNTIL_LISTED: Duration = Duration::from_secs(5);
+/// The pause between two looks at those lists.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// The images that are being pulled.
 #[derive(Debug, Default)]
@@ -61,6 +65,7 @@ impl Manager {
         if self.image_for_task(image).is_some() {
             return Ok(());
         }
+        let _ = tokio::time::timeout(UNTIL_LISTED, self.wait_for_image_lists()).await;
         let turn = self.pulls.turn(image);
         let had_turn = turn.lock().await;
         let outcome = match self.image_for_task(image) {
@@ -71,6 +76,21 @@ impl Manager {
         drop(turn);
         self.pulls.forget(image);
         outcome
+    }
+
+    /// Waits until all nodes are read that are not down. A manager that has just started knows no image yet.
+    async fn wait_for_image_lists(&self) {
+        let are_read = |view: &View<'_>| {
+            let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
+            nodes.all(|node| {
+                view.inventory
+                    .node(node.id)
+                    .is_some_and(|seen| seen.is_listed)
+            })
+        };
+        while !self.view(are_read) {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
     }
 
     async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), String> {
