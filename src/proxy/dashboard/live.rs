@@ -24,7 +24,7 @@ use crate::dashboard::Role;
 /// The pause between two looks, and the shortest one between two renderings.
 const PAUSE: Duration = Duration::from_millis(400);
 /// Ages and usage figures change without any event. They are shown after this time.
-const REFRESH: Duration = Duration::from_secs(2);
+pub(super) const REFRESH: Duration = Duration::from_secs(2);
 /// The pause after a rendering is at least so many times as long as that took, up to [`LONGEST_PAUSE`].
 const REST: u32 = 40;
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -100,8 +100,13 @@ impl<T> Default for Kept<T> {
 }
 
 impl<T: Clone> Kept<T> {
-    /// The kept value if it still holds, else the result of `compute`.
-    pub(super) async fn get(&self, proxy: &Proxy, compute: impl Future<Output = T>) -> T {
+    /// The kept value if it still holds, else the result of `compute`. Without any change it holds for `refresh`.
+    pub(super) async fn get(
+        &self,
+        proxy: &Proxy,
+        refresh: Duration,
+        compute: impl Future<Output = T>,
+    ) -> T {
         let mut kept = self.0.lock().await;
         let (begun, changes) = (
             clock::instant(),
@@ -116,7 +121,7 @@ impl<T: Clone> Kept<T> {
             value,
             changes,
             rests_until: begun + rest,
-            stale_at: begun + REFRESH,
+            stale_at: begun + refresh,
         };
         kept.insert(computed).value.clone()
     }
@@ -152,7 +157,12 @@ impl Follower {
         let render = async {
             Arc::new(Box::pin(gather(&self.visitor, self.query.text("page"), &self.query)).await)
         };
-        self.page.get(&self.visitor.proxy, render).await
+        // Lines of a log come without an event too, and are waited for.
+        let refresh = match self.query.text("page") {
+            "logs" => PAUSE,
+            _ => REFRESH,
+        };
+        self.page.get(&self.visitor.proxy, refresh, render).await
     }
 }
 

@@ -6,7 +6,7 @@ use api_compat::error::ApiError;
 
 use super::super::Proxy;
 use super::super::reply::from_manager;
-use super::live::Kept;
+use super::live::{Kept, REFRESH};
 use crate::api::Loss;
 use crate::dashboard::waiting::Trouble;
 use crate::model::{Node, NodeId, Service};
@@ -108,7 +108,11 @@ pub(super) async fn loss(
 
 /// What the loss of each node would do. `None` in a cluster that is too large for that.
 pub(super) async fn losses(proxy: &Proxy) -> Option<Arc<[Loss]>> {
-    proxy.dashboard.losses.get(proxy, plan_losses(proxy)).await
+    proxy
+        .dashboard
+        .losses
+        .get(proxy, REFRESH, plan_losses(proxy))
+        .await
 }
 
 async fn plan_losses(proxy: &Proxy) -> Option<Arc<[Loss]>> {
