@@ -80,6 +80,13 @@ impl ScaleSpec {
             .any(|(measure, _)| *measure != Measure::Cpu)
     }
 
+    /// Returns true if a replica with this limit cannot get far enough above its target.
+    fn is_out_of_reach(&self, limit_nanos: u64) -> bool {
+        let most = (limit_nanos as f64 * 0.9).round() / 1e9;
+        let mut targets = self.targets.iter();
+        limit_nanos > 0 && targets.any(|(measure, cores)| *measure == Measure::Cpu && *cores > most)
+    }
+
     fn check(&self, spec: &ServiceSpec) -> Result<(), String> {
         let (resources, mut ports) = (&spec.task.resources, spec.ports.iter());
         let has_port =
@@ -90,6 +97,8 @@ impl ScaleSpec {
             "a reservation, to know how many replicas have room: add --reserve-cpu, or resources.reservations in a stack file"
         } else if self.targets.contains(&(Measure::Cpu, 0.0)) {
             "the CPU of one replica, of which the target is a share: add --reserve-cpu or --limit-cpu"
+        } else if self.is_out_of_reach(resources.limit_cpu_nanos) {
+            "a target of at most 90% of the CPU limit, or it would never grow: lower the target, or raise --limit-cpu"
         } else if self.counts_clients() && !has_port {
             "a TCP port at the entry point, to count connections or requests: publish one, without mode=host"
         } else if self.min == 0 && !self.counts_clients() {

@@ -12,10 +12,14 @@ use std::time::Duration;
 pub const TICK: Duration = Duration::from_secs(5);
 /// The number of samples whose mean is the present need.
 const RECENT: usize = 3;
-/// The part of one replica that is not worth a change.
-const TOLERANCE: f64 = 0.1;
-/// A service may double in one step, or add this many replicas.
-const STEP: u64 = 4;
+/// A sample that is this many times the mean is a jump, and counts by itself.
+const JUMP: f64 = 1.5;
+/// A service grows once its replicas are above this part of their target.
+const HIGH: f64 = 1.1;
+/// It shrinks once they have stayed below this part.
+const LOW: f64 = 0.88;
+/// Most replicas that one decision adds. Each of them has to be planned.
+const STEP: u64 = 50;
 
 /// The limits that a service's labels set.
 #[derive(Debug, Clone, Copy)]
@@ -44,6 +48,8 @@ pub enum Why {
     Recent(f64),
     /// The highest need of the calm time was this.
     Peak(f64),
+    /// Fewer would do for this peak, but they are not worth a change yet.
+    Near(f64),
     /// The load has not been watched for the whole calm time.
     Unwatched,
     /// Figures are missing.
@@ -100,19 +106,20 @@ impl Demand {
         }
     }
 
-    /// The mean need of the last 15 seconds, in replicas.
+    /// The need of the last 15 seconds, in replicas: their mean, or the latest sample after a jump.
     pub fn needed(&self) -> f64 {
         let sum = self.recent.iter().fold(0.0, |sum, one| sum + one.needed);
-        sum / self.recent.len().max(1) as f64
+        let mean = sum / self.recent.len().max(1) as f64;
+        let last = self.recent.back().map(|last| last.needed);
+        last.filter(|last| *last > mean * JUMP).unwrap_or(mean)
     }
 
     /// The number that a service with this many replicas should have.
     pub fn decide(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
         let needed = self.needed();
-        let enough = whole(needed, -TOLERANCE);
-        let (wanted, why) = match enough > replicas {
+        let (wanted, why) = match needed > replicas as f64 * HIGH {
             true => (
-                enough.min(replicas + replicas.max(STEP)),
+                (needed.ceil() as u64).min(replicas + STEP),
                 Why::Recent(needed),
             ),
             false => self.shrink(replicas, is_updating),
@@ -122,11 +129,13 @@ impl Demand {
 
     fn shrink(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
         let peak = self.peaks.front().map_or(0.0, |(_, peak)| *peak);
-        let enough = whole(peak, TOLERANCE);
+        let enough = (peak.ceil() as u64).max(self.limits.min);
         if self.recent.back().is_none_or(|last| !last.is_complete) {
             (replicas, Why::Unmeasured)
-        } else if enough.max(self.limits.min) >= replicas {
+        } else if enough >= replicas {
             (replicas, Why::Peak(peak))
+        } else if peak > replicas as f64 * LOW || self.will_fall(peak) {
+            (replicas, Why::Near(peak))
         } else if is_updating {
             (replicas, Why::Updating)
         } else if self.now < self.held_until {
@@ -135,13 +144,15 @@ impl Demand {
             (enough, Why::Peak(peak))
         }
     }
-}
 
-/// Rounds a need up. Any load needs a replica, and no load needs none.
-fn whole(needed: f64, margin: f64) -> u64 {
-    match needed > 0.0 {
-        true => ((needed + margin).ceil() as u64).max(1),
-        false => 0,
+    /// Returns true if the peak is about to give way to a much lower one. Waiting for that makes one change instead of three.
+    fn will_fall(&self, peak: f64) -> bool {
+        let soon = self.now + TICK * RECENT as u32;
+        let next = self
+            .peaks
+            .iter()
+            .find(|(at, _)| soon < *at + self.limits.calm);
+        next.is_some_and(|(_, next)| *next < peak * LOW)
     }
 }
 

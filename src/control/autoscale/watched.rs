@@ -147,6 +147,7 @@ impl Watched {
             Why::Peak(peak) => {
                 format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
             }
+            Why::Near(peak) => self.words(Why::Peak(peak)) + "; fewer are not worth a change yet",
             Why::Unwatched => {
                 format!("nothing shrinks for {calm} after a client's change or a new leader")
             }

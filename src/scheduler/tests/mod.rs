@@ -2,6 +2,7 @@
 //! requests.
 
 mod any_request;
+mod more_replicas;
 mod rebalance;
 mod strategies;
 

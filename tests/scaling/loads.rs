@@ -1,0 +1,85 @@
+//! Loads, as the number of replicas that each second needs.
+
+use std::f64::consts::TAU;
+
+pub(crate) const HOUR: usize = 3600;
+
+/// Random numbers that a seed repeats (SplitMix64).
+pub(crate) struct Dice(pub(crate) u64);
+
+impl Dice {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % limit
+    }
+
+    pub(crate) fn between(&mut self, low: f64, high: f64) -> f64 {
+        low + (high - low) * self.below(1 << 30) as f64 / f64::from(1 << 30)
+    }
+}
+
+/// The synthetic loads, and the real one if `TRACE` names its file.
+pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
+    let mut all = vec![
+        ("flat, 4.5", noisy(6, |_| 4.5)),
+        ("flat, 20", noisy(6, |_| 20.0)),
+        ("step × 2", pulses(4.3, 2.0, 1800, HOUR)),
+        ("step × 5", pulses(4.3, 5.0, 1800, HOUR)),
+        ("step × 20", pulses(1.7, 20.0, 1800, HOUR)),
+        (
+            "ramp",
+            noisy(6, |at| {
+                3.0 + (at % (2 * HOUR)).abs_diff(HOUR) as f64 / 120.0
+            }),
+        ),
+        ("spike of 10 s", pulses(4.3, 5.0, 10, 1800)),
+        ("spike of 60 s", pulses(4.3, 5.0, 60, 1800)),
+        ("spike of 10 min", pulses(4.3, 5.0, 600, 1800)),
+        (
+            "sine of a day",
+            noisy(24, |at| 18.0 - 15.0 * (at as f64 * TAU / 86_400.0).cos()),
+        ),
+        ("square, 4 min low", pulses(4.3, 3.0, 240, 480)),
+        ("square, 6 min low", pulses(4.3, 3.0, 360, 720)),
+    ];
+    all.extend(std::env::var("TRACE").map(|path| ("Alibaba 2018", real(&path))));
+    all
+}
+
+/// A shape that is off by up to 15 %, anew every 5 seconds.
+pub(crate) fn noisy(hours: usize, shape: impl Fn(usize) -> f64) -> Vec<f64> {
+    let mut dice = Dice(shape(0).to_bits());
+    let noise = (0..hours * HOUR / 5).flat_map(|_| [dice.between(0.85, 1.15); 5]);
+    noise
+        .enumerate()
+        .map(|(at, noise)| shape(at) * noise)
+        .collect()
+}
+
+fn pulses(low: f64, times: f64, length: usize, period: usize) -> Vec<f64> {
+    // One more second, so that the edges meet the rules' ticks in every way.
+    noisy(6, |at| {
+        if at % (period + 1) > period - length {
+            low * times
+        } else {
+            low
+        }
+    })
+}
+
+/// The first column of a table with a row for every 10 seconds, stretched to 2 to 40 replicas.
+fn real(path: &str) -> Vec<f64> {
+    let text = std::fs::read_to_string(path).expect("the trace");
+    let points: Vec<f64> = text
+        .lines()
+        .filter_map(|row| row.split(',').next()?.parse().ok())
+        .collect();
+    let [low, high] =
+        [f64::min, f64::max].map(|pick| points.iter().copied().reduce(pick).expect("a point"));
+    points
+        .iter()
+        .flat_map(|point| [2.0 + 38.0 * (point - low) / (high - low); 10])
+        .collect()
+}

@@ -1,0 +1,165 @@
+//! What holds for any load. `SEEDS` sets the number of random cases.
+
+use std::time::Duration;
+
+use crate::loads::{Dice, noisy};
+use crate::rules::{Kind, LIMITS};
+use crate::run::{SHOWN, WARM_UP, changes, follow};
+use crate::scale::{Demand, Limits, Sample, Share, TICK, Why, share};
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SEEDS").map_or(2000, |text| text.parse().expect("a number"))
+}
+
+#[test]
+fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
+    for seed in seeds() {
+        let mut dice = Dice(seed);
+        let min = dice.below(4);
+        let limits = Limits {
+            min,
+            max: min + 1 + dice.below(30),
+            calm: TICK * dice.below(12) as u32,
+        };
+        let mut both = [0, 1].map(|_| Demand::new(limits, Duration::ZERO));
+        let (mut replicas, mut level) = (min, 0.0);
+        for now in (1..40).map(|tick| TICK * tick) {
+            if dice.below(8) == 0 {
+                level = dice.between(-10.0, 50.0).max(0.0);
+            }
+            let (is_complete, is_updating) = (dice.below(10) > 0, dice.below(10) == 0);
+            for (demand, needed) in both.iter_mut().zip([level, level * 1.3]) {
+                demand.record(
+                    now,
+                    Sample {
+                        needed,
+                        is_complete,
+                    },
+                );
+            }
+            let [(wanted, why), (of_more, _)] =
+                both.each_ref().map(|one| one.decide(replicas, is_updating));
+            assert!(
+                (min..=limits.max).contains(&wanted),
+                "seed {seed}: out of range"
+            );
+            assert!(of_more >= wanted, "seed {seed}: more load, fewer replicas");
+            if wanted < replicas {
+                assert!(
+                    is_complete && !is_updating && now >= limits.calm,
+                    "seed {seed}: shrank too early"
+                );
+                assert!(
+                    matches!(why, Why::Peak(peak) if (both[0].needed()..=wanted as f64).contains(&peak)),
+                    "seed {seed}: {why:?}"
+                );
+            }
+            replicas = wanted;
+        }
+    }
+}
+
+#[test]
+fn room_is_never_exceeded_and_is_shared_fairly() {
+    for seed in seeds() {
+        let mut dice = Dice(seed);
+        let before = [0; 3].map(|_| dice.below(6));
+        let mut all = before.map(|granted| Share {
+            granted,
+            wanted: granted + 1 + dice.below(12),
+            obstacle: None,
+        });
+        let room = dice.below(30);
+        let mut left = room;
+        share(&mut all, |_| {
+            left.checked_sub(1).map(|rest| left = rest).ok_or(())
+        });
+        let (granted, wanted) = all
+            .iter()
+            .fold((0, 0), |sum, one| (sum.0 + one.granted, sum.1 + one.wanted));
+        assert_eq!(
+            granted,
+            wanted.min(before.iter().sum::<u64>() + room),
+            "seed {seed}"
+        );
+        for (one, had) in all.iter().zip(before) {
+            assert_eq!(
+                one.obstacle.is_some(),
+                one.granted < one.wanted,
+                "seed {seed}"
+            );
+            let was_behind =
+                |other: &Share<()>| (one.granted - 1) * other.wanted <= other.granted * one.wanted;
+            assert!(
+                one.granted == had || all.iter().all(was_behind),
+                "seed {seed}: {all:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_persons_number_holds_for_the_calm_time() {
+    let check = |from: u64, to: u64, load: [f64; 2], expected: [u64; 2]| {
+        let mut demand = Demand::new(LIMITS, Duration::ZERO);
+        let mut wanted = Vec::new();
+        for tick in 0..=160 {
+            if tick == 100 {
+                demand.overrule(TICK * tick, from, to);
+            }
+            demand.record(
+                TICK * tick,
+                Sample {
+                    needed: load[usize::from(tick >= 100)],
+                    is_complete: true,
+                },
+            );
+            wanted.push(demand.decide(to, false).0);
+        }
+        assert_eq!([wanted[103], wanted[160]], expected, "{from} to {to}");
+    };
+    check(3, 9, [2.5, 2.5], [9, 3]);
+    check(9, 4, [8.5, 2.5], [4, 3]);
+    check(9, 4, [8.5, 8.5], [9, 9]);
+}
+
+#[test]
+fn a_step_is_answered_within_15_seconds() {
+    let mut slowest = 0;
+    for (step, shown) in (600..700).flat_map(|step| SHOWN.map(|shown| (step, shown))) {
+        for times in [2.0, 5.0, 20.0] {
+            let load: Vec<_> = (0..800)
+                .map(|at| if at < step { 4.3 } else { 4.3 * times })
+                .collect();
+            let course = &follow(Kind::Flotilla, &load, 5, shown)[step..];
+            slowest = slowest.max(
+                course
+                    .iter()
+                    .position(|now| now.0 > course[0].0)
+                    .expect("it grows"),
+            );
+        }
+    }
+    println!("from a step to the decision: at most {slowest} s");
+    assert!(slowest <= 15);
+}
+
+#[test]
+fn flat_load_does_not_flap() {
+    let count = |kind, load: &[f64]| changes(&follow(kind, load, 5, f64::INFINITY)[WARM_UP..]);
+    let (mut ours, mut theirs, mut most) = (0, 0, 0);
+    for level in (20..320).map(|tenths| f64::from(tenths) / 10.0) {
+        assert_eq!(count(Kind::Flotilla, &[level; 900]), 0, "at {level}");
+        let load = noisy(1, |_| level);
+        let own = count(Kind::Flotilla, &load);
+        (ours, theirs, most) = (
+            ours + own,
+            theirs + count(Kind::Kubernetes, &load),
+            most.max(own),
+        );
+    }
+    println!(
+        "300 levels with noise, an hour each: {ours} changes, at most {most} at one level; Kubernetes: {theirs}"
+    );
+    assert!(most <= 1);
+}

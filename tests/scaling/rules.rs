@@ -1,0 +1,123 @@
+//! The rules that are compared. Those of others follow their documented defaults, and get their figures without delay.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::scale::{Demand, Limits, Sample, TICK};
+
+const CALM: usize = 300;
+pub(crate) const LIMITS: Limits = Limits {
+    min: 2,
+    max: 40,
+    calm: Duration::from_secs(CALM as u64),
+};
+
+/// What a rule knows in one second.
+pub(crate) struct Moment<'a> {
+    pub(crate) at: usize,
+    pub(crate) replicas: u64,
+    pub(crate) ready: u64,
+    /// The total load of each second so far, as it is measured.
+    pub(crate) seen: &'a [f64],
+    /// The load until a replica that starts now is ready. For the oracle.
+    pub(crate) future: &'a [f64],
+    /// There are no figures now.
+    pub(crate) is_blind: bool,
+}
+
+impl Moment<'_> {
+    fn mean(&self, seconds: usize) -> f64 {
+        self.seen.iter().rev().take(seconds).sum::<f64>() / seconds.min(self.seen.len()) as f64
+    }
+}
+
+/// Returns the number of replicas, or `None` to leave it.
+pub(crate) type Rule = Box<dyn FnMut(&Moment<'_>) -> Option<u64>>;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    Flotilla,
+    Kubernetes,
+    Nomad,
+    Maximum,
+    Oracle,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Flotilla,
+        Self::Kubernetes,
+        Self::Nomad,
+        Self::Maximum,
+        Self::Oracle,
+    ];
+
+    /// The seconds between two decisions, and the rule.
+    pub(crate) fn rule(self) -> (usize, Rule) {
+        match self {
+            Self::Flotilla => (TICK.as_secs() as usize, flotilla()),
+            Self::Kubernetes => (15, kubernetes()),
+            Self::Nomad => (10, nomad()),
+            Self::Maximum => (1, Box::new(|_| Some(LIMITS.max))),
+            Self::Oracle => (
+                1,
+                Box::new(|now| Some(now.future.iter().copied().reduce(f64::max)?.ceil() as u64)),
+            ),
+        }
+    }
+}
+
+fn flotilla() -> Rule {
+    let mut demand = Demand::new(LIMITS, Duration::ZERO);
+    Box::new(move |now| {
+        let needed = if now.is_blind { 0.0 } else { now.mean(5) };
+        demand.record(
+            Duration::from_secs(now.at as u64),
+            Sample {
+                needed,
+                is_complete: !now.is_blind,
+            },
+        );
+        Some(demand.decide(now.replicas, false).0)
+    })
+}
+
+/// Nothing within 10 %, up by 100 % or 4, down to the highest wish of 5 minutes. Pods that start count as idle.
+fn kubernetes() -> Rule {
+    let mut wishes = VecDeque::new();
+    Box::new(move |now| {
+        let load = (!now.is_blind).then(|| now.mean(15))?;
+        let is_near = (0.9 * now.ready as f64..=1.1 * now.replicas as f64).contains(&load);
+        let wish = if is_near {
+            now.replicas
+        } else {
+            load.ceil() as u64
+        };
+        wishes.push_back((now.at, wish));
+        wishes.retain(|(at, _)| now.at < at + CALM);
+        let highest = wishes.iter().map(|(_, wish)| *wish).max()?;
+        Some(
+            now.replicas
+                .clamp(wish, highest)
+                .min(now.replicas + now.replicas.max(4)),
+        )
+    })
+}
+
+/// Nothing within 1 %, and nothing for 5 minutes after a change.
+fn nomad() -> Rule {
+    let mut rests_until = 0;
+    Box::new(move |now| {
+        let factor = now.mean(10) / now.ready as f64;
+        let wish = ((now.replicas as f64 * factor).ceil() as u64).clamp(LIMITS.min, LIMITS.max);
+        if now.is_blind
+            || now.at < rests_until
+            || (factor - 1.0).abs() <= 0.01
+            || wish == now.replicas
+        {
+            return None;
+        }
+        rests_until = now.at + CALM;
+        Some(wish)
+    })
+}
