@@ -114,6 +114,7 @@ impl Manager {
         else {
             return Ok(());
         };
+        check_has_file(&cluster, task, new.id)?;
         let host = self.fleet.host(&placement.node);
         let host = host.ok_or_else(|| Error::Conflict("its node is not connected".to_owned()))?;
         let upload = self
@@ -144,6 +145,17 @@ impl Manager {
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
+    }
+}
+
+/// Fails for a task that an update has not replaced yet, and whose own spec lacks the new data.
+fn check_has_file(cluster: &Cluster, task: &Task, file: FileId) -> Result<(), Error> {
+    let spec = cluster.spec_of(task).unwrap_or_default();
+    match spec.contains(&file.to_string()) {
+        true => Ok(()),
+        false => Err(Error::Conflict(
+            "it has a former spec: finish the update of its service, or roll that back".to_owned(),
+        )),
     }
 }
 
