@@ -4,6 +4,7 @@
 
 use api_compat::json_edit::Edit;
 use api_compat::json_view::View;
+use api_compat::swarm::service_spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
 use super::{ScaleSpec, VersionedSpec};
@@ -81,6 +82,21 @@ impl VersionedSpec {
     /// The state of autoscaling, if the cluster sets the number of replicas.
     pub fn autoscaled(&self) -> Option<&Scaling> {
         self.scaling.as_deref().filter(|scaling| !scaling.is_advice)
+    }
+
+    /// Returns true if an update with this text leads to this spec. An autoscaled service may have another number than was sent.
+    pub fn is_result_of(&self, text: &str) -> bool {
+        let (Ok(own), Ok(mut asked)) = (self.read(), ServiceSpec::parse(text)) else {
+            return false;
+        };
+        let sent = replicas_in(text);
+        if self
+            .autoscaled()
+            .is_some_and(|known| sent.is_none() || sent == known.written)
+        {
+            asked.mode = own.mode;
+        }
+        own == asked
     }
 
     /// Sets the number of an autoscaled service, within its range.

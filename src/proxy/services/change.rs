@@ -62,7 +62,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         }
     };
     let asked = match &order {
-        ServiceOrder::Spec { text, .. } => ServiceSpec::parse(text).ok(),
+        ServiceOrder::Spec { text, .. } => Some(text.clone()),
         ServiceOrder::Rollback => None,
     };
     let (request, caller) = (exchange.attempt.request, &exchange.peer.caller);
@@ -71,8 +71,9 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .update_service(id, version, order, request, caller);
     let updated = updated.await;
     let service = proxy.manager.cluster().service(id).cloned();
-    let now = service.and_then(|service| service.spec.read().ok());
-    let is_as_asked = asked.is_some() && now == asked;
+    let is_as_asked = service
+        .zip(asked)
+        .is_some_and(|(service, asked)| service.spec.is_result_of(&asked));
     let updated = exchange.attempt.updated(updated, is_as_asked);
     updated.map_err(from_manager)?;
     let warnings = warnings(proxy, id, not_pinned).await;
