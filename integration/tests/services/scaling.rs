@@ -132,7 +132,7 @@ impl Shop<'_> {
         ))?;
         let started = began.elapsed();
         println!(
-            "first byte after {woken:.0?}, docker run took {started:.0?}: {:.2} times",
+            "first byte after {woken:.2?}, docker run took {started:.2?}: {:.2} times",
             woken.div_duration_f64(started)
         );
         self.docker("rm -f plain").map(drop)
