@@ -119,6 +119,9 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                 for name in had_by(container) {
                     let known = names.entry(name).or_default();
                     known.after_rename(operation, container, name == new_name);
+                    if may_be_orphan(history, container, operation) {
+                        known.may_lose(container, operation.begun);
+                    }
                 }
             }
             _ => {}
@@ -138,6 +141,18 @@ fn left_something_in_use(history: &[Operation], create: &Operation) -> bool {
         _ => false,
     };
     matches!(create.outcome, Outcome::Refused { .. }) && history.iter().any(is_use)
+}
+
+/// Returns true if no client was told of the container, and a create had failed before this request. What an engine makes too late is
+/// removed, and a client that finds it in a list may rename it while that removal is on its way.
+fn may_be_orphan(history: &[Operation], container: &str, request: &Operation) -> bool {
+    let has_failed = |other: &Operation| {
+        matches!(other.action, Action::Create { .. })
+            && other.made().is_none()
+            && other.may_be_done()
+            && other.begun < request.begun
+    };
+    history.iter().all(|other| other.made() != Some(container)) && history.iter().any(has_failed)
 }
 
 /// The names that each container may have had.
