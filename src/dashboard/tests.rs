@@ -130,6 +130,7 @@ fn with_service() -> World {
         error,
         exit_code: Some(2),
         fails_update: false,
+        still_runs: false,
     }];
     world.apply(Command::StepTasks {
         service,

@@ -65,6 +65,9 @@ pub enum TaskStep {
         /// It was made by an update and ended too soon.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         fails_update: bool,
+        /// Its container has yet to stop, and keeps its room until then.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        still_runs: bool,
     },
     /// Nobody needs the record of the task any more.
     Forget {
@@ -144,12 +147,13 @@ impl Cluster {
                 error,
                 exit_code,
                 fails_update,
+                still_runs,
             } => {
                 if let Some(task) = known(task).filter(|task| !task.has_ended()) {
                     let mut next = self.next(&task, state);
                     (next.error, next.exit_code) = (error, exit_code);
                     self.put_task(next);
-                    self.let_go(&task);
+                    self.let_go(&task, still_runs);
                     self.count_failure(id, fails_update);
                 }
             }
@@ -278,7 +282,7 @@ impl Cluster {
     }
 
     /// Frees what the container of an ended task holds. What a lost node may still run is removed once it is back.
-    fn let_go(&mut self, task: &Task) {
+    fn let_go(&mut self, task: &Task, still_runs: bool) {
         let Some(placement) = task.request.and_then(|request| self.placement(request)) else {
             return;
         };
@@ -293,6 +297,9 @@ impl Cluster {
                 None => self.release(request),
             };
             return;
+        }
+        if still_runs {
+            return self.set_meant_to_run(task, false);
         }
         let mut ended = placement.clone();
         ended.if_lost.was_started = false;

@@ -36,6 +36,7 @@ pub(super) fn noticed(
                 state,
                 error,
                 exit_code,
+                still_runs: seen.sight.is_up(),
                 fails_update: scene.is_some_and(|scene| update::is_failed_by(scene, task)),
             }),
             None => {

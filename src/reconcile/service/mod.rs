@@ -174,6 +174,7 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
             error: Some(why),
             exit_code: None,
             fails_update,
+            still_runs: false,
         }],
     }
 }

@@ -213,6 +213,7 @@ fn a_task_that_has_ended_holds_nothing() {
         error: None,
         exit_code: None,
         fails_update: false,
+        still_runs: false,
     };
     world.steps(vec![ended()]);
     assert!(placement(&world).is_some_and(|one| !one.holds_resources && !one.is_meant_to_run()));
@@ -228,6 +229,7 @@ fn a_task_that_has_ended_holds_nothing() {
         error: None,
         exit_code: None,
         fails_update: false,
+        still_runs: false,
     });
     world.steps(ended.to_vec());
     assert!(world.cluster.placement(request(2)).is_none());
@@ -275,4 +277,24 @@ fn a_task_that_is_to_stop_gets_no_connection_and_time_for_those_it_has() {
         service: service(1),
     });
     assert_eq!(seconds(&world), None);
+}
+
+#[test]
+fn an_unhealthy_task_keeps_its_room_until_it_has_stopped() {
+    for still_runs in [true, false] {
+        let mut world = World::with_swarm();
+        world.ok(add(1, "web", 80));
+        let task = world.runs_a_task(1);
+        world.steps(vec![TaskStep::Ended {
+            task,
+            state: TaskState::Failed,
+            error: None,
+            exit_code: None,
+            fails_update: false,
+            still_runs,
+        }]);
+        let placement = world.cluster.placement(request(1)).expect("there");
+        assert_eq!(placement.holds_resources, still_runs);
+        assert!(!placement.is_meant_to_run());
+    }
 }
