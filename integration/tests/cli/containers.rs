@@ -1,7 +1,5 @@
 //! Every container command, as a user types it.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Case, case};
 use integration::lab::Lab;

@@ -11,6 +11,10 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let counts = "info -f '{{.Containers}} {{.ContainersRunning}} {{.Images}}'";
     let images = pool.ok("info -f {{.Images}}")?;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "real engines go by the real clock"
+    )]
     let since = jiff::Timestamp::now();
     let id = pool.ok("network create -d overlay ov")?;
     for index in 0..3 {
