@@ -261,8 +261,13 @@ impl Log {
         self.0.answers.send_modify(|count| *count += 1);
     }
 
+    /// The proposals that a decision on the expected state rests on now.
+    pub(super) fn basis(&self) -> Basis {
+        self.0.expected.lock().basis()
+    }
+
     /// Waits for the answers to these proposals. Returns false if one of them has failed.
-    async fn are_committed(&self, basis: Basis) -> bool {
+    pub(super) async fn are_committed(&self, basis: Basis) -> bool {
         let mut answers = self.0.answers.subscribe();
         loop {
             answers.borrow_and_update();

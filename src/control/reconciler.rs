@@ -185,8 +185,12 @@ impl Manager {
         // parent.
         let span = tracing::info_span!(parent: None, "job", ?job);
         let tasks = term.tasks.clone();
+        // If what led to these is not committed after all, nobody knows of a container that runs, or of one that has run.
+        let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
+        let basis = term.log.basis();
         tasks.spawn(span, async move {
-            let is_done = match manager.fleet.host(&node) {
+            let is_decided = !must_wait || term.log.are_committed(basis).await;
+            let is_done = match manager.fleet.host(&node).filter(|_| is_decided) {
                 Some(host) => tokio::select! {
                     biased;
                     () = stopping.wait() => return,
