@@ -177,7 +177,7 @@ fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
     match tombstone.cause {
         // The deferred job removes the container.
         Cause::RemovalDeferred if tombstone.container == Some(container.id) => Vec::new(),
-        Cause::Released if is_late_create(container, tombstone) => {
+        _ if is_late_create(container, tombstone) => {
             vec![Action::Run(
                 container.host.id,
                 Job::RemoveOrphan(container.id),
@@ -191,7 +191,11 @@ fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
 
 /// Returns true if the container belongs to the create that was given up and has never been started.
 pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
-    tombstone.cause == Cause::Released
+    // The create of a former leader may come after the task's end. No client takes such a name, which has the task's id in it.
+    let is_second_of_task = || {
+        tombstone.container != Some(container.id) && container.label(labels::SERVICE_ID).is_some()
+    };
+    (tombstone.cause == Cause::Released || is_second_of_task())
         && container.state == RunState::Created
         && tombstone.node == container.host.id
         && container.names.iter().any(|name| **name == *tombstone.name)
