@@ -26,7 +26,7 @@ use super::{builders, flotilla};
 use crate::api;
 use crate::clock;
 use crate::control::Leader;
-use crate::engine::{Body, Change, full};
+use crate::engine::{Body, Change, Host, full};
 use crate::inventory::Container;
 use crate::model::{ContainerId, ManagerId, RequestId};
 
@@ -36,6 +36,8 @@ const WITHOUT_LEADER: Duration = Duration::from_secs(5);
 const TRY_AGAIN: Duration = Duration::from_millis(50);
 /// The time for which a client waits until this manager has observed a container that the leader has made.
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);
+/// The time after which the event of such a container counts as lost.
+const UNTIL_TOLD: Duration = Duration::from_secs(1);
 /// The time that the leader has for saying whether there is a container.
 const UNTIL_FOUND: Duration = Duration::from_secs(2);
 /// The pause between two looks at the inventory.
@@ -272,9 +274,7 @@ impl Seen {
             }
             Self::Removed(change) => change.removed().await,
             Self::Created => {
-                let id = api_compat::json_view::View::parse(reply.body()).ok();
-                let id = id.and_then(|body| body.text_of("Id").parse().ok());
-                if let Some(id) = id {
+                if let Some(id) = container_in(reply) {
                     until_shown(proxy, id).await;
                 }
             }
@@ -282,22 +282,41 @@ impl Seen {
     }
 }
 
+fn container_in(reply: &Response<Bytes>) -> Option<ContainerId> {
+    let body = api_compat::json_view::View::parse(reply.body()).ok()?;
+    body.text_of("Id").parse().ok()
+}
+
+/// The node on which the cluster has placed a container.
+fn host_of(proxy: &Proxy, container: ContainerId) -> Option<Arc<Host>> {
+    let node = proxy.manager.cluster().placement_of(container)?.node;
+    proxy.fleet.host(&node)
+}
+
+/// Asks the engine about a container from time to time, in case its event was lost. Never returns.
+async fn keep_reading(proxy: &Proxy, container: ContainerId) {
+    loop {
+        tokio::time::sleep(UNTIL_TOLD).await;
+        if let Some(host) = host_of(proxy, container) {
+            host.change(container).await.finish(None).await;
+        }
+    }
+}
+
 /// Waits until the inventory has a container, if this manager reaches its node.
 async fn until_shown(proxy: &Proxy, container: ContainerId) {
-    let manager = &proxy.manager;
-    let is_out_of_reach = || {
-        let cluster = manager.cluster();
-        let placement = cluster.placement_of(container);
-        let host = placement.and_then(|placement| proxy.fleet.host(&placement.node));
-        // Without a host, this manager is about to meet the node.
-        host.is_some_and(|host| !host.is_up())
-    };
+    // Without a host, this manager is about to meet the node.
+    let is_out_of_reach = || host_of(proxy, container).is_some_and(|host| !host.is_up());
     let shown = async {
         while proxy.fleet.inventory.get(&container).is_none() && !is_out_of_reach() {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     };
-    let _ = tokio::time::timeout(UNTIL_SHOWN, shown).await;
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(UNTIL_SHOWN, shown) => {}
+        () = keep_reading(proxy, container) => {}
+    }
 }
 
 /// Answers a question. Another manager may have made what it is about a moment ago, so this one catches up with the leader before
@@ -317,7 +336,8 @@ pub(super) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Asks the leader about a container that this manager does not know, before the client is told that there is none.
-/// Another manager may have created it a moment ago. Returns false if the leader cannot be asked.
+/// Another manager may have created it a moment ago. Returns false if the leader cannot be asked, or knows one
+/// that this manager fails to observe.
 pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
     let is_unknown = || matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None));
@@ -341,19 +361,20 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
     let Ok(Some(reply)) = tokio::time::timeout(UNTIL_FOUND, asked).await else {
         return false;
     };
-    if reply.status().is_success() {
-        Seen::Created.after(proxy, &reply).await;
-    }
-    true
+    let Some(id) = container_in(&reply) else {
+        return true;
+    };
+    until_shown(proxy, id).await;
+    proxy.fleet.inventory.get(&id).is_some() || host_of(proxy, id).is_none()
 }
 
-/// The answer if a container was not found, and the leader could not be asked.
+/// The answer if a container was not found, and may be there all the same.
 pub(super) fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
     if status_of(&outcome) != StatusCode::NOT_FOUND {
         return outcome;
     }
     Err(ApiError::unavailable(format!(
-        "this manager does not reach the one that leads, and may not have heard of container {name} yet: try again"
+        "this manager does not reach the one that leads, or a node, and may not have heard of container {name} yet: try again"
     )))
 }
 
