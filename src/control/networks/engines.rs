@@ -185,6 +185,10 @@ impl Manager {
         match host.answer(PATIENCE, docker.remove_network(&id)).await {
             Err(error) if !error.is_not_found() => {
                 tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
+                if !matches!(error, crate::engine::Error::Refused { .. }) {
+                    // It may be gone all the same, and whoever needs it next must know that.
+                    let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
+                }
                 false
             }
             _ => {

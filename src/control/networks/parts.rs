@@ -126,7 +126,8 @@ impl Manager {
         if is_done(&started) {
             return Ok(());
         }
-        if started.status != StatusCode::NOT_FOUND {
+        // The status is 404 also if the switch is there and its network is not.
+        if !started.message().starts_with("No such container") {
             // Its network was made anew, or the engine has lost a part of it.
             remove_switch(host, network.id).await?;
         }
