@@ -239,7 +239,14 @@ async fn remove(
     proxy.manager.changed_by_us(changing).await;
     if can_wait && reply.is_err() && !host.is_up() {
         // The node was lost meanwhile. Whether the container is gone shows when the node is back.
-        return remove_later(proxy, &host, &container, &caller).await;
+        let deferred = remove_later(proxy, &host, &container, &caller).await;
+        let unknown = |error: ApiError| {
+            ApiError::unavailable(format!(
+                "the node was lost during the removal, and may have done it: {}",
+                error.message
+            ))
+        };
+        return deferred.map_err(unknown);
     }
     reply
 }
