@@ -22,6 +22,7 @@ use super::term::Term;
 use super::{Error, Manager};
 use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Host};
+use crate::inventory::Container;
 use crate::model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
 use crate::reconcile::Job;
 use crate::scheduler::{Choice, CreateOrder, numbers_kept};
@@ -249,6 +250,42 @@ impl Manager {
         let named = named.filter(|placement| placement.is_made_anew());
         let had_id = || self.view(|view| view.moved(name).cloned());
         named.cloned().or_else(had_id)
+    }
+
+    /// Fails if the container has moved together with another one that does not exist yet, and cannot be made without it.
+    pub async fn check_no_move_needs(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let Some(own) = container
+            .request
+            .and_then(|id| cluster.placement(id))
+            .filter(|own| own.is_made_anew())
+        else {
+            return Ok(());
+        };
+        let others: Vec<_> = cluster
+            .being_made()
+            .filter(|other| other.node == own.node)
+            .cloned()
+            .collect();
+        for other in others {
+            let recipe = self.recipe(other.request).await?;
+            if recipe.is_some_and(|recipe| self.is_needed_by(&recipe, own.request)) {
+                return Err(Error::Conflict(format!(
+                    "container {} needs {} and is being made anew beside it: try again in a moment",
+                    other.name, own.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_needed_by(&self, recipe: &Recipe, moved: RequestId) -> bool {
+        let is_it = |needed: String| {
+            self.made_anew(&needed)
+                .is_some_and(|one| one.request == moved)
+        };
+        Body::parse(&recipe.body)
+            .is_ok_and(|body| body.read().is_ok_and(|wanted| wanted.needed().any(is_it)))
     }
 
     /// Waits until a container exists that is being made anew.

@@ -211,6 +211,11 @@ async fn remove(
     container: Arc<Container>,
 ) -> Outcome {
     let caller = exchange.peer.caller.clone();
+    proxy
+        .manager
+        .check_no_move_needs(&container)
+        .await
+        .map_err(from_manager)?;
     let can_wait = exchange.query()?.bool("force") && container.request.is_some();
     if can_wait && !host.is_up() {
         return remove_later(proxy, &host, &container, &caller).await;
