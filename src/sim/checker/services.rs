@@ -326,22 +326,24 @@ impl Scene<'_> {
         let kept = self.places.values().filter(is_kept).count() as u64;
         let wanted = match self.service.spec.mode {
             Mode::Replicated { replicas } => replicas,
-            Mode::ReplicatedJob {
-                max_concurrent,
-                total,
-            } => {
-                let live = self.places.values().flatten().filter(|task| task.is_live());
-                // The others wait for their turn.
-                match live.count() as u64 >= max_concurrent {
-                    true => return None,
-                    false => total,
-                }
-            }
+            Mode::ReplicatedJob { .. } if self.is_busy_job() => return None,
+            Mode::ReplicatedJob { total, .. } => total,
             // A node may have left, or refuse tasks.
             Mode::Global | Mode::GlobalJob => self.rooms.len() as u64,
         };
         let name = self.name();
         (kept != wanted).then(|| format!("{name} has {kept} places and wants {wanted}"))
+    }
+
+    /// Returns true if a job has as many tasks as it may have at once. Its other places wait for their turn.
+    fn is_busy_job(&self) -> bool {
+        let live = self
+            .places
+            .values()
+            .flatten()
+            .filter(|task| task.is_live())
+            .count() as u64;
+        matches!(self.service.spec.mode, Mode::ReplicatedJob { max_concurrent, .. } if live >= max_concurrent)
     }
 
     /// What is wrong with one place of the service.
@@ -372,7 +374,7 @@ impl Scene<'_> {
         }
         match tasks.iter().rfind(|task| task.is_live()) {
             Some(task) => self.waits_for_nothing(task, tasks),
-            None if !kept || self.is_given_up(tasks) => None,
+            None if !kept || self.is_given_up(tasks) || self.is_busy_job() => None,
             None => {
                 let idle = tasks.iter().map(|task| task.idle).min()?;
                 (idle > PATIENCE).then(|| "it has no task".to_owned())
