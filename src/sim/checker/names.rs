@@ -224,8 +224,12 @@ fn is_reserved_meanwhile(
     name: &str,
 ) -> bool {
     history.iter().any(|other| {
-        let is_losing = matches!(&other.action, Action::Rename { container, .. }
-            if had.get(container.as_str()).is_some_and(|names| names.contains(name)));
+        let had_it = |id: &str| had.get(id).is_some_and(|names| names.contains(name));
+        let is_losing = match &other.action {
+            Action::Rename { container, .. } => had_it(container),
+            Action::Remove { container } => other.is_done() && had_it(container),
+            _ => false,
+        };
         let wanted = match &other.action {
             Action::Create { name, .. } => name.as_deref(),
             Action::Rename { new_name, .. } => Some(new_name.as_str()),
@@ -530,6 +534,9 @@ mod tests {
         right("1-9 web=a, 2-3 web=b!, 4-5 web:-, 10-11 web:a");
         // It stays reserved until a rename has ended, while look-ups no longer find it.
         right("1-2 web=a, 3-9 a>db, 4-5 web:-, 6-7 web=b!");
+        // The same goes for a removal.
+        right("1-2 web=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
+        wrong("1-2 db=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
     }
 
     #[test]
