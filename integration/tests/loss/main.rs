@@ -58,7 +58,8 @@ fn cases() -> Vec<Case> {
         case(
             "ctrl_c_ends_a_drain_and_a_removal_begins_one",
             planned::interrupted_and_removed,
-        ),
+        )
+        .long(),
         case(
             "a_rebalance_evens_out_what_has_no_data",
             planned::rebalanced,

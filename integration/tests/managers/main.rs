@@ -97,8 +97,9 @@ fn cases() -> Vec<Case> {
         case(
             "followers_build_return_and_vouch_for_nodes",
             operator::followers,
-        ),
-        case("an_operator_goes_on_after_each_loss", operator::losses),
+        )
+        .long(),
+        case("an_operator_goes_on_after_each_loss", operator::losses).long(),
         case(
             "a_change_that_is_repeated_has_its_first_answer",
             repeated::answers_are_lost,

@@ -65,7 +65,8 @@ fn cases() -> Vec<Case> {
         case(
             "http_mode_loses_no_request_in_an_update",
             web::lose_no_request,
-        ),
+        )
+        .long(),
         case(
             "https_has_the_certificate_of_a_secret",
             https::from_a_secret,
@@ -80,7 +81,7 @@ fn cases() -> Vec<Case> {
         case("secrets_and_configs_are_files_of_tasks", files::whole_life),
         case("a_secret_is_replaced_by_another", files::rotation),
         case("files_rotate_by_update_or_by_signal", rotation::both_ways),
-        case("host_options_follow_the_policy", labels::host_options),
+        case("host_options_follow_the_policy", labels::host_options).long(),
         case("jobs_run_on_their_schedule", labels::schedules).long(),
         case("a_real_swarm_is_imported", import::switches_over).long(),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
@@ -88,18 +89,20 @@ fn cases() -> Vec<Case> {
         case("a_swarm_for_good_tells_of_its_nodes_and_files", for_good),
         case("a_stack_starts_in_order_and_is_pruned", stacks::in_order),
         case("a_pinned_image_outlives_its_registry", images::private),
-        case("a_task_stays_with_its_volume", lost_node::volumes),
-        case("logs_go_on_when_a_node_is_lost", lost_node::logs),
-        case("tasks_claim_reservations_and_not_limits", supervision::room),
+        case("a_task_stays_with_its_volume", lost_node::volumes).long(),
+        case("logs_go_on_when_a_node_is_lost", lost_node::logs).long(),
+        case("tasks_claim_reservations_and_not_limits", supervision::room).long(),
         case(
             "tasks_leave_a_node_that_no_longer_fits",
             supervision::constraints,
-        ),
-        case("a_failed_update_goes_back_by_itself", supervision::rollback),
+        )
+        .long(),
+        case("a_failed_update_goes_back_by_itself", supervision::rollback).long(),
         case(
             "open_connections_have_the_time_of_the_label",
             supervision::drain,
-        ),
+        )
+        .long(),
         case(
             "a_change_among_many_touches_only_its_own",
             many::one_changes,
