@@ -13,6 +13,10 @@ use super::screens::{find_node, find_project, find_service};
 use super::visitor::{Visitor, escaped};
 use crate::api;
 use crate::dashboard::{Action, NewWorkload, link};
+use crate::state::Refusal;
+
+/// Most attempts to change a service.
+const UPDATE_TRIES: usize = 4;
 
 /// The address of the page that shows the result.
 type Next = Result<String, ApiError>;
@@ -102,14 +106,33 @@ fn force_update(spec: &mut Value) {
     *count = count.as_u64().unwrap_or(0).wrapping_add(1).into();
 }
 
+/// Changes a service. The cluster raises its version too, as an update goes on, so that is no reason to fail.
 async fn update_service(
     visitor: &Visitor,
     name: &str,
     options: &str,
-    change: impl FnOnce(&mut Value),
+    change: impl Fn(&mut Value) + Sync,
 ) -> Next {
     let path = format!("/services/{}", find_service(visitor, name)?.id);
-    let mut service: Value = visitor.get(&path).await?;
+    let mut outcome = try_update(visitor, &path, options, &change).await;
+    for _ in 1..UPDATE_TRIES {
+        if outcome
+            .as_ref()
+            .is_err_and(|error| error.message.contains(&Refusal::OutOfSequence.to_string()))
+        {
+            outcome = try_update(visitor, &path, options, &change).await;
+        }
+    }
+    outcome.map(|()| link("service", name))
+}
+
+async fn try_update(
+    visitor: &Visitor,
+    path: &str,
+    options: &str,
+    change: &(dyn Fn(&mut Value) + Sync),
+) -> Result<(), ApiError> {
+    let mut service: Value = visitor.get(path).await?;
     change(&mut service["Spec"]);
     let target = format!(
         "{path}/update?version={}{options}",
@@ -117,8 +140,8 @@ async fn update_service(
     );
     visitor
         .call(Method::POST, &target, Some(&service["Spec"]))
-        .await?;
-    Ok(link("service", name))
+        .await
+        .map(drop)
 }
 
 async fn restart_project(visitor: &Visitor, name: &str) -> Next {
