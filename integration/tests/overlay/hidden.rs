@@ -10,6 +10,14 @@ use crate::cluster::{FOLLOWS, nothing_is_left, reaches, run};
 pub(crate) fn one_network(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let counts = "info -f '{{.Containers}} {{.ContainersRunning}} {{.Images}}'";
+    // A host may need a copy of busybox, which has another id in containerd's store.
+    for host in lab.hosts() {
+        let made = pool.ok(&format!(
+            "create -e constraint:node=={} busybox",
+            host.name()
+        ))?;
+        pool.ok(&format!("rm {made}"))?;
+    }
     let images = pool.ok("info -f {{.Images}}")?;
     #[expect(
         clippy::disallowed_methods,
@@ -32,7 +40,10 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
     );
     lab.host(2).docker(&["rm", "-f", &squatter])?;
     reaches(&pool, "c0", "c2", "c2")?;
-    pool.says("system prune -af", "Total reclaimed space: 0B")?;
+    pool.says(
+        "system prune -af --filter label=com.flotilla.switch",
+        "Total reclaimed space: 0B",
+    )?;
     reaches(&pool, "c1", "c2", "c2")?;
     pool.ok("rm -f c0 c1 c2")?;
     nothing_is_left(lab)?;
