@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::model::NodeId;
 use crate::reconcile::Job;
+use crate::state::DeferredJob;
 
 /// The pause between the first and the second attempt. It doubles with each further one.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -89,7 +90,13 @@ impl Attempts {
     /// Returns true if a job has been tried since the node came back.
     pub(super) fn was_tried(&self, node: NodeId, job: &Job) -> bool {
         let attempt = self.0.get(&node).and_then(|jobs| jobs.get(job));
-        attempt.is_some_and(|attempt| !attempt.is_running && attempt.times > 0)
+        // A container may run here and elsewhere until it is removed, so one broken connection is no reason to go on. But one that
+        // its engine can never remove must not keep the node out for ever.
+        let enough = match job {
+            Job::Deferred(DeferredJob::RemoveContainer { .. }) => 3,
+            _ => 1,
+        };
+        attempt.is_some_and(|attempt| !attempt.is_running && attempt.times >= enough)
     }
 
     /// Forgets the attempts on a node that does not answer, so that all jobs start afresh when it is back.
