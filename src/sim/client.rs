@@ -49,7 +49,7 @@ impl Answer {
             Self::Nobody => "nobody serves".to_owned(),
             Self::Broken => "the connection broke".to_owned(),
             Self::Given(status, body) if status.as_u16() >= 400 => {
-                format!("{} {}", status.as_u16(), message(body))
+                format!("{} {}", status.as_u16(), without_ids(&message(body)))
             }
             Self::Given(status, _) => status.as_u16().to_string(),
         }
@@ -86,8 +86,11 @@ fn has_name(body: &[u8], name: &str) -> bool {
 
 fn message(body: &[u8]) -> String {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
-    let text = parsed["message"].as_str().unwrap_or_default();
-    // Whole ids tell readers nothing that their beginnings do not.
+    parsed["message"].as_str().unwrap_or_default().to_owned()
+}
+
+/// Leaves out whole ids, which tell readers nothing.
+fn without_ids(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let digits = word.chars().filter(char::is_ascii_hexdigit).count();
         if digits >= 32 { "…" } else { word }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use api_compat::labels;
 
-use super::checker::{self, Contents, Existing, Operation, Placed, crossing, networks, volumes};
+use super::checker::{
+    self, Contents, Existing, Operation, Outcome, Placed, crossing, networks, volumes,
+};
 use super::engine::{Engine, Joined, Made, Network, Phase};
 use super::watching;
 use super::world::{MEMORY_GIB, World};
@@ -58,6 +60,10 @@ impl World {
         for operation in &mut history {
             for id in operation.containers_mut() {
                 *id = self.first_id(id);
+            }
+            if let Outcome::Refused { message, .. } = &mut operation.outcome {
+                let parts: Vec<_> = message.split('"').map(|part| self.first_id(part)).collect();
+                *message = parts.join("\"");
             }
         }
         history

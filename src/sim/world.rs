@@ -27,7 +27,7 @@ use crate::clock;
 use crate::control::{self, Leader, Manager, Member};
 use crate::engine::{Connection, Dial, Dials, Fleet};
 use crate::model::Endpoint;
-use crate::model::{ClusterId, ManagerId};
+use crate::model::{ClusterId, ManagerId, ServiceId, Task};
 use crate::proxy::{self, Proxy};
 use crate::scheduler::PullTo;
 use crate::seal::{KEY_BYTES, Seal};
@@ -108,6 +108,8 @@ struct State {
     was_misled: bool,
     /// Set once a node was drained.
     was_drained: bool,
+    /// The last task of each service that was made while its tasks could overlap.
+    last_overlapping: BTreeMap<ServiceId, u64>,
     /// How long the manager is away after a crash.
     downtime: Duration,
     refused: Option<String>,
@@ -529,6 +531,8 @@ impl World {
         let is_down = now.nodes().any(|node| node.is_down());
         self.lock().was_down |= is_down;
         self.lock().was_drained |= picture::services::is_drained(now);
+        let overlapping = picture::services::overlapping(now);
+        self.lock().last_overlapping.extend(overlapping);
         for line in watching::changes(&before, now) {
             self.steps.tell(format!("state: {line}"));
         }
@@ -605,6 +609,12 @@ impl World {
     /// Returns true if a node was ever drained.
     pub(super) fn was_drained(&self) -> bool {
         self.lock().was_drained
+    }
+
+    /// Returns true if the task was made by a spec that has it wait for its predecessor's end.
+    pub(super) fn takes_turns(&self, task: &Task) -> bool {
+        let last = self.lock().last_overlapping.get(&task.service).copied();
+        last.is_none_or(|last| task.number > last)
     }
 
     /// Notes that an operator was wrong about a machine. What must not run twice may do so then.

@@ -82,6 +82,7 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
     for operation in history {
         if let Some((name, says)) = said(operation)
             && !(says == Says::Taken && is_reserved_meanwhile(history, &had, operation, name))
+            && !is_held_by_an_attempt(history, operation, name)
         {
             names.entry(name).or_default().hear(operation, says);
         }
@@ -90,12 +91,7 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                 name, auto_remove, ..
             } => {
                 if let Some(name) = name {
-                    let known = names.entry(name).or_default();
-                    known.after_create(operation);
-                    if left_something_in_use(history, operation) {
-                        known.may_get(UNTOLD, operation.begun);
-                        known.may_lose(UNTOLD, operation.begun);
-                    }
+                    names.entry(name).or_default().after_create(operation);
                 }
                 if let Some(id) = operation.made()
                     && *auto_remove
@@ -130,17 +126,24 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
     names
 }
 
-/// Returns true if a client started a container of which no client was told, while this create was under way that was refused. Then an
-/// earlier attempt of the create has made it, and it stays, since it is used.
-fn left_something_in_use(history: &[Operation], create: &Operation) -> bool {
-    let is_told = |id: &str| history.iter().any(|other| other.made() == Some(id));
-    let is_use = |other: &Operation| match &other.action {
-        Action::Start { container } => {
-            other.begun < create.ended && create.begun < other.ended && !is_told(container)
-        }
-        _ => false,
+/// Returns true if the refusal names a container of which no client was told, and a create has wanted the name by then. An engine has
+/// made it after that create went on to another node. It has the name until it is removed, or for good if somebody starts it.
+fn is_held_by_an_attempt(history: &[Operation], refused: &Operation, name: &str) -> bool {
+    let has_tried = |other: &Operation| {
+        matches!(&other.action, Action::Create { name: Some(its), .. } if its == name)
+            && other.begun < refused.ended
     };
-    matches!(create.outcome, Outcome::Refused { .. }) && history.iter().any(is_use)
+    let is_untold = |id| history.iter().all(|other| other.made() != Some(id));
+    holder(refused, name).is_some_and(is_untold) && history.iter().any(has_tried)
+}
+
+/// The container that a refusal names as the holder of a name.
+fn holder<'a>(refused: &'a Operation, name: &str) -> Option<&'a str> {
+    let Outcome::Refused { message, .. } = &refused.outcome else {
+        return None;
+    };
+    let (_, holder) = message.split_once(&format!("\"/{name}\" {IN_USE}"))?;
+    holder.split('"').nth(1)
 }
 
 /// Returns true if no client was told of the container, and a create had failed before this request. What an engine makes too late is
@@ -431,9 +434,14 @@ mod tests {
 
     /// Reads `1-4 web=a`: from 1 to 4 a client creates `web` and is told its id `a`. Further requests are `rm a`, `a>db` for a
     /// rename, and `web:a` for a look-up at the only manager, or `web~a` at one of several; `web:-` finds nothing. What ends
-    /// with `?` was not answered, with `!` refused because the name is in use, and with `*` was to remove itself.
+    /// with `?` was not answered, with `!` refused because the name is in use, and with `*` was to remove itself. `! by a` names the
+    /// holder of `web`.
     fn operation(text: &str) -> Operation {
         let (times, what) = text.trim().split_once(' ').expect("times");
+        let (what, holder) = match what.split_once(" by ") {
+            Some((what, id)) => (what, format!("\"{id}\"")),
+            None => (what, "that is being created".to_owned()),
+        };
         let (begun, ended) = times.split_once('-').expect("two times");
         let id = |id: &str| id.to_owned();
         let bare = what.trim_end_matches(['?', '!', '*']);
@@ -468,7 +476,7 @@ mod tests {
         };
         let outcome = match what.as_bytes().last() {
             Some(b'?') => Outcome::Unknown,
-            Some(b'!') => refused(409, "The name is already in use by container x"),
+            Some(b'!') => refused(409, &format!("\"/web\" {IN_USE} container {holder}")),
             Some(b'-') => refused(404, "No such container"),
             _ => Outcome::Done { made },
         };
@@ -537,6 +545,10 @@ mod tests {
         // The same goes for a removal.
         right("1-2 web=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
         wrong("1-2 db=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
+        // An attempt that was repeated elsewhere may have left a container.
+        right("1-2 web=a, 3-4 rm a, 5-6 web=b! by c");
+        wrong("1-2 web=a, 3-4 rm a, 5-6 web=b! by a");
+        wrong("1-2 db=a, 3-4 a>web! by c");
     }
 
     #[test]

@@ -238,15 +238,18 @@ impl Client {
             return answer.is(503).then(Listed::default);
         };
         let kept = &swarm["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"];
-        let services = self.read("/services?status=1").await?;
-        let services = services.as_array()?.iter().filter_map(read_service);
+        let shown = self.read("/services?status=1").await?;
+        let shown = shown.as_array()?;
+        let services = shown.iter().filter_map(read_service);
         let services: Vec<_> = services.collect();
         let global = services.iter().filter(|one| one.spec.mode.is_global());
         let global: Vec<_> = global.map(|one| one.id.clone()).collect();
         let tasks = self.read("/tasks").await?;
         let current = "/tasks?filters=%7B%22_up-to-date%22%3A%5B%22true%22%5D%7D";
         let current = self.read(current).await?;
-        let current = current.as_array()?.iter().map(|task| text(&task["ID"]));
+        let current = current.as_array()?.iter();
+        let current = current.filter(|task| is_of_latest_run(task, shown));
+        let current = current.map(|task| text(&task["ID"]));
         let current: Vec<_> = current.collect();
         let seen = self.world.seen();
         let node = |id: &str| {
@@ -278,6 +281,13 @@ impl Client {
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns false for a task of a job's former run. That has the spec of now, too, after a rollback.
+fn is_of_latest_run(task: &Value, services: &[Value]) -> bool {
+    let run = |iteration: &Value| iteration["Index"].as_u64().unwrap_or_default();
+    let mut own = services.iter().filter(|one| one["ID"] == task["ServiceID"]);
+    own.all(|service| run(&service["JobStatus"]["JobIteration"]) == run(&task["JobIteration"]))
 }
 
 fn read_service(shown: &Value) -> Option<Service> {

@@ -9,7 +9,7 @@ use api_compat::labels;
 use api_compat::swarm::service_spec::{ServiceSpec, UpdateOrder};
 
 use super::World;
-use crate::model::{Availability, Service, Task};
+use crate::model::{Availability, Service, ServiceId, Task};
 use crate::sim::checker::services::{self, Listed, Room, Run, Running};
 use crate::sim::checker::{Contents, containers};
 use crate::sim::engine::Made;
@@ -78,7 +78,9 @@ impl World {
         // Hardly any are not, and whatever is asked of them takes time.
         let others = tasks.iter().filter(|(.., task)| !is_alone(task));
         let running = others.filter_map(|(node, one, task)| {
-            let service = now.service(task.service).filter(|one| take_turns(one))?;
+            let service = now
+                .service(task.service)
+                .filter(|_| self.takes_turns(task))?;
             let leaves = task.desired_since.max(task.state_since).as_nanosecond();
             let leaves = i64::try_from(leaves).unwrap_or(i64::MAX);
             self.is_ready(node).then(|| Running {
@@ -90,6 +92,12 @@ impl World {
         });
         running.collect()
     }
+}
+
+/// The services whose tasks may overlap now, each with the number of tasks that it has made.
+pub(in crate::sim) fn overlapping(now: &Cluster) -> impl Iterator<Item = (ServiceId, u64)> {
+    let overlapping = now.services().filter(|service| !take_turns(service));
+    overlapping.map(|service| (service.id, service.tasks_made))
 }
 
 /// Returns true if no task of the service starts before its predecessor has stopped, by the spec of now and that of before.
