@@ -64,6 +64,8 @@ pub struct Images {
     /// The number of listed images at the start of `images`. The others are known only by id.
     listed: usize,
     names: HashMap<String, usize>,
+    /// Only a new list unsets this: the image itself is not kept.
+    has_switch_image: bool,
 }
 
 /// The result of inspecting images.
@@ -119,6 +121,8 @@ impl Images {
             .iter()
             .filter_map(|item| item.parent_id.clone())
             .collect();
+        let mut labelled = items.iter().filter_map(|item| item.labels.as_ref());
+        let has_switch_image = labelled.any(|its| its.contains_key(labels::SWITCH));
         let (mut images, mut hidden) = (Vec::new(), Vec::new());
         for (raw, item) in raw.into_iter().zip(items) {
             let is_ours = |labels: &HashMap<_, _>| {
@@ -162,7 +166,20 @@ impl Images {
             images,
             listed,
             names,
+            has_switch_image,
         })
+    }
+
+    /// Returns true if the engine may have the image of which switches are made. Clients do not see it.
+    pub fn has_switch_image(&self) -> bool {
+        self.has_switch_image
+    }
+
+    /// Returns these items in place of the present ones.
+    fn replaced(&self, items: &[Box<RawValue>]) -> serde_json::Result<Self> {
+        let mut images = Self::read(&serde_json::to_vec(items)?)?;
+        images.has_switch_image |= self.has_switch_image;
+        Ok(images)
     }
 
     /// Returns the images without this image, or without this tag. An image without its last tag is gone.
@@ -174,7 +191,7 @@ impl Images {
                 left.push(image.without_tags(&taken, false)?);
             }
         }
-        Self::read(&serde_json::to_vec(&left)?)
+        self.replaced(&left)
     }
 
     /// Returns the images after some were inspected again.
@@ -209,7 +226,7 @@ impl Images {
                 found.nameless.insert(image.id.clone());
             }
         }
-        Self::read(&serde_json::to_vec(&left)?).map(|images| (images, found))
+        self.replaced(&left).map(|images| (images, found))
     }
 
     /// Adds an image that the engine has but does not list: an intermediate one of the classic builder.

@@ -37,7 +37,7 @@ use crate::view::View;
 
 pub use container::{end_of_rename, is_late_create};
 pub use image::StaleTag;
-pub use network::is_orphaned;
+pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
 pub use service::failed_task;
 pub use volume::missing_volumes;
@@ -115,6 +115,8 @@ pub enum Job {
     RemoveNetwork(NetworkId),
     /// Makes what is missing of the node's part of a network that crosses hosts.
     CompletePart(NetworkId),
+    /// Removes the image of switches from a node that has no network across hosts.
+    RemoveSwitchImage,
     /// Checks which volumes were removed on the engine itself.
     ConfirmVolumes,
     /// Removes a tag from its former image.

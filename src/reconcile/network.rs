@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use api_compat::{json_view, labels};
+use serde_json::value::RawValue;
+
 use super::{Action, Job};
 use crate::inventory::{Container, OwnNetwork};
 use crate::model::{NetworkId, NodeId};
@@ -15,9 +18,22 @@ pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
     let here = seen.info.networks.here().into_iter();
     let orphans = here.filter(|own| is_orphaned(view, node, own, false));
     let orphans = orphans.map(|own| own.id).chain(lone_switches(view, node));
-    orphans
-        .map(|id| Action::Run(node, Job::RemoveNetwork(id)))
-        .collect()
+    let image = is_switch_image_unused(view, node).then_some(Job::RemoveSwitchImage);
+    let jobs = orphans.map(Job::RemoveNetwork).chain(image);
+    jobs.map(|job| Action::Run(node, job)).collect()
+}
+
+/// Returns true if the node has the image of switches, and no part of a network that crosses hosts, not even another cluster's.
+pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
+    let is_bridge = |network: &RawValue| {
+        let network = json_view::View::parse(network.get().as_bytes());
+        network.is_ok_and(|it| it.at(&["Labels", labels::NETWORK_OVERLAY]).is_some())
+    };
+    view.inventory.node(node).is_some_and(|seen| {
+        seen.images.has_switch_image()
+            && !seen.networks.items.iter().any(|it| is_bridge(it))
+            && view.inventory.switches.on(node).next().is_none()
+    })
 }
 
 /// The networks that the node does not need and of which it has a switch without a bridge.

@@ -20,10 +20,11 @@ use http::{HeaderValue, StatusCode};
 use super::PATIENCE;
 use super::engines::refused;
 use crate::control::{Error, Manager};
-use crate::engine::{self, EngineCall, EngineReply, Host};
+use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::OwnNetwork;
 use crate::model::{Network, NetworkId, Overlay};
 use crate::overlay::{Division, Switch, SwitchImage, UPLINK, bridge};
+use crate::reconcile::is_switch_image_unused;
 use crate::view::{has_its_addresses, is_internal};
 
 /// The time until the inventory shows a switch that was started.
@@ -139,10 +140,12 @@ impl Manager {
             import_image(host, &image).await?;
             created = host.call(call).await?;
         }
-        if created.status.is_success() && is_internal(network) {
+        // The engine may have carried out an earlier create just now.
+        let is_there = created.status.is_success() || created.status == StatusCode::CONFLICT;
+        if is_there && is_internal(network) {
             join_uplink(host, &name).await?;
         }
-        let started = match created.status.is_success() {
+        let started = match is_there {
             true => host.call(start()).await?,
             false => created,
         };
@@ -195,6 +198,20 @@ impl Manager {
             tracing::warn!(node = %host.info.name, %error, "a switch could not be removed");
         }
         removed.is_ok()
+    }
+
+    /// Removes the switches' image from a node that needs it no more.
+    pub(in crate::control) async fn remove_switch_image(&self, host: &Host) -> bool {
+        let removal = async {
+            // A bridge is made before the image is imported, but its event may be read later.
+            host.reread(ListKind::Networks).await;
+            if self.view(|view| is_switch_image_unused(view, host.info.id)) {
+                prune_images(host).await?;
+                host.reread(ListKind::Images).await;
+            }
+            Ok::<_, engine::Error>(())
+        };
+        matches!(tokio::time::timeout(PATIENCE, removal).await, Ok(Ok(())))
     }
 }
 
