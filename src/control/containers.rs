@@ -9,11 +9,11 @@ use super::{Error, Manager, room};
 use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
-use crate::model::{Caller, NetworkId, Placement, RequestId, Resources};
+use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
 use crate::reconcile::end_of_rename;
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
-use crate::view::View;
+use crate::view::{Standing, View};
 
 /// A start that is in progress. Until this is dropped, the container's networks are not removed.
 #[derive(Debug)]
@@ -308,14 +308,32 @@ impl Manager {
         let Some(request) = self.promised_for(container) else {
             return Ok(());
         };
+        let past = self.cluster().placement(request).map(|it| it.past.clone());
         let remove = Command::Remove { request };
         match self.commit_for(request, caller.clone(), remove).await {
             Ok(_)
             | Err(Error::Refused(Refusal::NoSuchPlacement { .. } | Refusal::Tombstoned { .. })) => {
-                Ok(())
             }
-            Err(error) => Err(error),
+            Err(error) => return Err(error),
         }
+        for former in past.into_iter().flatten() {
+            self.remove_former(former).await;
+        }
+        Ok(())
+    }
+
+    /// Removes what is left on a drained node of a container that a client has removed. If that fails, clients see it no more, and
+    /// its deferred job goes on.
+    async fn remove_former(&self, id: ContainerId) {
+        let former = self.fleet.inventory.get(&id);
+        let is_due = |it: &Arc<Container>| self.view(|view| view.standing(it)) == Standing::Removed;
+        let Some(former) = former.filter(is_due) else {
+            return;
+        };
+        if let Some(host) = self.fleet.host(&former.host.id) {
+            self.remove_for_good(&host, id, true).await;
+        }
+        self.fleet.hide_lost(&id);
     }
 
     /// Removes a container of a node that is down. Its name is free at once, and the engine removes the container
