@@ -232,18 +232,10 @@ pub fn check_content_type(content_type: Option<&str>, has_body: bool) -> Result<
     }))
 }
 
-/// The restart policy of a container that must not run twice. `None` for any other, and for a policy that the engine has to
-/// refuse.
-fn exclusive(
-    labels: &[(Cow<'_, str>, Cow<'_, str>)],
-    host: Option<View<'_>>,
-) -> Option<RestartPolicy> {
+/// Returns true if the labels say that a container must not run twice.
+fn is_exclusive(labels: &[(Cow<'_, str>, Cow<'_, str>)]) -> bool {
     let mut labels = labels.iter();
-    let is_exclusive = labels.any(|(key, value)| key == labels::EXCLUSIVE && value == "true");
-    let policy = host.and_then(|host| host.get_folded("RestartPolicy"));
-    let policy = policy.map_or(Some(RestartPolicy::No), RestartPolicy::read);
-    let is_removed = host.is_some_and(|host| switch(host, "AutoRemove"));
-    policy.filter(|policy| is_exclusive && (*policy == RestartPolicy::No || !is_removed))
+    labels.any(|(key, value)| key == labels::EXCLUSIVE && value == "true")
 }
 
 /// A parsed body that can be changed.
@@ -288,6 +280,15 @@ impl<'a> Body<'a> {
         Ok(Self { edit })
     }
 
+    /// The restart policy. `None` for one that the engine has to refuse.
+    pub fn restart_policy(&self) -> Option<RestartPolicy> {
+        let host = self.edit.root().get_folded("HostConfig");
+        let policy = host.and_then(|host| host.get_folded("RestartPolicy"));
+        let policy = policy.map_or(Some(RestartPolicy::No), RestartPolicy::read);
+        let is_removed = host.is_some_and(|host| switch(host, "AutoRemove"));
+        policy.filter(|policy| *policy == RestartPolicy::No || !is_removed)
+    }
+
     /// Reads the fields that placement needs. Refuses ports that the engine would refuse.
     pub fn read(&self) -> Result<Create<'a>, ApiError> {
         let root = self.edit.root();
@@ -311,7 +312,9 @@ impl<'a> Body<'a> {
         let host = root.get_folded("HostConfig");
         create.anonymous_volumes = asks_for_anonymous_volume(root, host);
         create.generic = Wishes::of_create(host, create.labels.iter().cloned())?;
-        create.exclusive = exclusive(&create.labels, host);
+        if is_exclusive(&create.labels) {
+            create.exclusive = self.restart_policy();
+        }
         let Some(host) = host else {
             create.join_endpoints(root);
             return Ok(create);

@@ -1,7 +1,9 @@
 //! Answers about containers that are moving to another node while their old one is there.
 
+use api_compat::create::{Create, Need, NeedKind};
+
 use super::View;
-use crate::inventory::{Container, RunState};
+use crate::inventory::{Container, Found, RunState};
 use crate::model::{NodeId, Placement};
 
 impl View<'_> {
@@ -18,9 +20,33 @@ impl View<'_> {
     }
 
     /// Returns true if the former container must be gone before this one starts: two would write to the same volume, have the
-    /// same address, or must not run at once.
+    /// same address, must not run at once, or have one name on one engine.
     pub fn leaves_first(&self, new: &Placement) -> bool {
-        !new.volumes.is_empty() || new.if_lost.exclusive.is_some() || self.keeps_address(new)
+        !new.volumes.is_empty()
+            || new.if_lost.exclusive.is_some()
+            || self.keeps_address(new)
+            || self.is_back_beside_former(new)
+    }
+
+    /// Returns true if a container has come back to the node that it was leaving, because its new node failed.
+    fn is_back_beside_former(&self, new: &Placement) -> bool {
+        let mut former = new.past.iter().filter_map(|id| self.inventory.get(id));
+        former.any(|former| former.host.id == new.node)
+    }
+
+    /// Returns true if a container cannot start unless one runs that only the cluster restarts.
+    pub fn needs_exclusive(&self, wanted: &Create<'_>) -> bool {
+        let is_exclusive = |need: &Need<'_>| match self.inventory.find(&need.container) {
+            Found::One(needed) => self.is_exclusive(&needed),
+            Found::None | Found::SameName(_) | Found::SamePrefix => false,
+        };
+        let mut needs = wanted.needs.iter();
+        needs.any(|need| need.kind != NeedKind::VolumesFrom && is_exclusive(need))
+    }
+
+    fn is_exclusive(&self, container: &Container) -> bool {
+        let placement = container.request.and_then(|id| self.cluster.placement(id));
+        placement.is_some_and(|placement| placement.if_lost.exclusive.is_some())
     }
 
     /// Returns true if its client chose the container's address in a network that crosses hosts.

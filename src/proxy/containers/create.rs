@@ -9,6 +9,7 @@ use api_compat::features;
 use api_compat::json_edit::{Edit, quote};
 use api_compat::labels;
 use api_compat::policies::Policies;
+use api_compat::restart_policy::RestartPolicy;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
 
@@ -34,6 +35,11 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     }
     builders::learn(proxy).await;
     let mut wanted = body.read()?;
+    if proxy.manager.view(|view| view.needs_exclusive(&wanted)) {
+        // Its engine would try to restart it before the cluster has restarted the other one, and give up.
+        let restarts = body.restart_policy().filter(|it| *it != RestartPolicy::No);
+        wanted.exclusive = wanted.exclusive.or(restarts);
+    }
     images::look_for(proxy, &wanted.image).await;
     if !wanted.volumes.is_empty() {
         // A volume that seems new may be on a node that has not listed its own yet.
