@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use flotilla::api::{self, Node, State};
-use integration::bench::{self, AT_ONCE, Client, Managed, Table, at_once, by_hand, make, quantile};
-use integration::fake_engine;
+use integration::bench::{self, AT_ONCE, Client, Table, at_once, by_hand, make, quantile};
 use integration::lab::{Host, Lab, Spec};
 use integration::managers::Managers;
 use integration::pool::Pool;
@@ -58,9 +57,7 @@ fn measure(table: &mut Table) -> Result<()> {
     }
     many(table, &lab, &pool)?;
     drop(pool);
-    with_leader(table, &lab, losses)?;
-    drop(lab);
-    simulated(table)
+    with_leader(table, &lab, losses)
 }
 
 type Fault = fn(&Host) -> Result<()>;
@@ -199,27 +196,5 @@ fn with_leader(table: &mut Table, lab: &Lab, losses: usize) -> Result<()> {
         managers.until_settled()?;
     }
     show(table, "power lost, with the leader", all, 0.0, [8.0, 11.0]);
-    Ok(())
-}
-
-/// The time from the verdict until the containers of one node among a thousand have their new places.
-fn simulated(table: &mut Table) -> Result<()> {
-    let spec = fake_engine::Spec::sized(1000, 10);
-    let managed = Managed::with(&spec, &["--engine-grace", "1s"])?;
-    let endpoint = managed.manager.unix();
-    let mut client = managed.client()?;
-    for number in 0..MANY {
-        make(&mut client, &format!("many{number}"), Some("n7"))?;
-    }
-    managed.fleet.end(7);
-    wait::until_true("the loss to be noticed", PATIENCE, || {
-        is_down(&endpoint, "n7")
-    })?;
-    let begun = Instant::now();
-    until_all_run_elsewhere(&endpoint, "n7")?;
-    let took = begun.elapsed().as_secs_f64() - 1.0;
-    table.part("1,000 simulated nodes (s)", ["", "", "seconds"]);
-    let what = format!("{MANY} containers of one, after its grace time");
-    table.at_most(&what, "", "", took, 1.0);
     Ok(())
 }

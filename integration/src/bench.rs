@@ -8,10 +8,13 @@ mod by_hand;
 mod client;
 mod manager;
 
+use std::fs;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use serde::Serialize;
 
 use crate::lab::{self, Lab, Spec};
 
@@ -27,7 +30,8 @@ pub fn main(bench: impl FnOnce(&mut Table) -> Result<()>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut table = Table::default();
-    if let Err(error) = bench(&mut table) {
+    let measured = bench(&mut table);
+    if let Err(error) = table.write_json().and(measured) {
         eprintln!("error: {error:#}");
         return ExitCode::FAILURE;
     }
@@ -51,12 +55,28 @@ pub fn in_lab(hosts: usize, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) 
 /// The rows so far. Remembers which ones exceeded their bound.
 #[derive(Debug, Default)]
 pub struct Table {
-    over: Vec<String>,
+    part: String,
+    columns: [String; 3],
+    rows: Vec<Row>,
+}
+
+/// A row as JSON has it.
+#[derive(Debug, Serialize)]
+struct Row {
+    part: String,
+    what: String,
+    columns: [String; 3],
+    shown: [String; 3],
+    /// The last column, if it is a number.
+    value: Option<f64>,
+    goal: Option<String>,
+    held: Option<bool>,
 }
 
 impl Table {
     /// Starts a section with its column heads.
     pub fn part(&mut self, title: &str, columns: [&str; 3]) {
+        (self.part, self.columns) = (title.to_owned(), columns.map(str::to_owned));
         println!(
             "\n{title:<44} {:>14} {:>14} {:>10}",
             columns[0], columns[1], columns[2]
@@ -66,6 +86,7 @@ impl Table {
     /// A row without a bound.
     pub fn row(&mut self, what: &str, one: &str, other: &str, result: &str) {
         println!("{what:<44} {one:>14} {other:>14} {result:>10}");
+        self.keep(what, [one, other, result], None);
     }
 
     /// A row whose value must not exceed the bound.
@@ -108,22 +129,51 @@ impl Table {
             "{what:<44} {:>14} {:>14} {value:>10.3}  {sign} {bound}{verdict}",
             shown[0], shown[1]
         );
-        if !holds {
-            self.over
-                .push(format!("{what}: {value:.3}, wanted {sign} {bound}"));
-        }
+        let goal = Some((format!("{sign} {bound}"), holds));
+        self.keep(what, [shown[0], shown[1], &format!("{value:.3}")], goal);
+    }
+
+    fn keep(&mut self, what: &str, shown: [&str; 3], goal: Option<(String, bool)>) {
+        let (goal, held) = goal.unzip();
+        self.rows.push(Row {
+            part: self.part.clone(),
+            what: what.to_owned(),
+            columns: self.columns.clone(),
+            shown: shown.map(str::to_owned),
+            value: shown[2].parse().ok(),
+            goal,
+            held,
+        });
+    }
+
+    fn write_json(&self) -> Result<()> {
+        let path = json_path().context("this program is in no target folder")?;
+        let written = fs::write(&path, serde_json::to_vec_pretty(&self.rows)?);
+        written.with_context(|| format!("cannot write {}", path.display()))?;
+        println!("\nas JSON: {}", path.display());
+        Ok(())
     }
 
     fn finish(self) -> ExitCode {
-        if self.over.is_empty() {
-            return ExitCode::SUCCESS;
+        let over = self.rows.iter().filter(|row| row.held == Some(false));
+        let mut code = ExitCode::SUCCESS;
+        for row in over {
+            let (value, goal) = (&row.shown[2], row.goal.as_deref().unwrap_or_default());
+            eprintln!(
+                "not held: {}: {}: {value}, wanted {goal}",
+                row.part, row.what
+            );
+            code = ExitCode::FAILURE;
         }
-        eprintln!("\nnot held:");
-        for line in self.over {
-            eprintln!("  {line}");
-        }
-        ExitCode::FAILURE
+        code
     }
+}
+
+/// `target/release/NAME.json` for the bench `target/release/deps/NAME-HASH`.
+fn json_path() -> Option<PathBuf> {
+    let own = std::env::current_exe().ok()?;
+    let name = own.file_name()?.to_str()?.split('-').next()?;
+    Some(own.parent()?.with_file_name(format!("{name}.json")))
 }
 
 /// A single measurement; returns the measured value.

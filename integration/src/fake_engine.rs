@@ -6,36 +6,31 @@
 //!
 //! **Invariant**: a fleet ends with its owner: its runtime, its sockets and its followers are dropped with it.
 
+mod control;
 mod paced;
 mod pull;
+mod requests;
 mod serve;
+mod socket;
+mod stats;
 
-use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use api_compat::route::Operation;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use tempfile::TempDir;
-use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Runtime;
-use tokio::task::AbortHandle;
 
 pub use flotilla::sim::engine::Engine;
 pub use paced::Pace;
+pub use requests::Requests;
+pub use socket::{Condition, Transport};
 
 use flotilla::sim::engine::Identity;
-use serve::{Behind, Listener, Manners, Served};
-
-/// The kind of socket on which fake engines listen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transport {
-    /// Unix sockets in the fleet's own folder.
-    Unix,
-    /// Ports on the loopback address.
-    Tcp,
-}
+use serve::{Behind, Shared};
+use socket::Address;
 
 /// The specification of a fleet.
 #[derive(Debug, Clone, Copy)]
@@ -93,63 +88,49 @@ const THREADS: usize = 2;
 pub struct Fleet {
     engines: Vec<Arc<Engine>>,
     endpoints: Vec<String>,
-    serving: Vec<AbortHandle>,
-    served: Arc<Served>,
+    behind: Vec<Arc<Behind>>,
+    shared: Arc<Shared>,
     runtime: Option<Runtime>,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl Fleet {
     /// Starts the engines.
     pub fn start(spec: &Spec) -> Result<Self> {
-        let folder = tempfile::Builder::new()
-            .prefix("fake-engines")
-            .tempdir()
-            .context("no folder for sockets")?;
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .thread_name("fake-engines")
-            .enable_all()
-            .build()
-            .context("no runtime")?;
-        let served = Arc::new(Served::default());
-        let manners = Manners {
-            create: spec.create_and_start.0,
-            start: spec.create_and_start.1,
-            stream: spec.stream,
+        allow_descriptors()?;
+        let folder = tempfile::Builder::new().prefix("fake-engines").tempdir();
+        let mut fleet = Self {
+            engines: Vec::new(),
+            endpoints: Vec::new(),
+            behind: Vec::new(),
+            shared: Arc::new(Shared::new(spec)),
+            runtime: Some(runtime()?),
+            folder: folder.context("no folder for sockets")?,
         };
-        let (mut engines, mut endpoints) = (Vec::new(), Vec::new());
-        let mut serving = Vec::new();
         for number in 0..spec.engines {
-            let identity = Identity {
-                number: number as u64,
-                name: format!("n{number}"),
-                cpus: CPUS,
-                memory_bytes: MEMORY_BYTES,
-                gpus: 0,
-            };
-            let engine = Arc::new(Engine::new(identity, spec.containers, spec.labelled));
-            let (listener, endpoint) = runtime
-                .block_on(bind(spec.transport, folder.path(), number))
-                .with_context(|| format!("engine {number} cannot listen"))?;
-            let behind = Behind {
-                engine: Arc::clone(&engine),
-                served: Arc::clone(&served),
-                manners,
-            };
-            let task = runtime.spawn(serve::listen(listener, Arc::new(behind)));
-            serving.push(task.abort_handle());
-            engines.push(engine);
-            endpoints.push(endpoint);
+            let added = fleet.add(spec, number);
+            added.with_context(|| format!("engine {number} cannot listen"))?;
         }
-        Ok(Self {
-            engines,
-            endpoints,
-            serving,
-            served,
-            runtime: Some(runtime),
-            _folder: folder,
-        })
+        Ok(fleet)
+    }
+
+    fn add(&mut self, spec: &Spec, number: usize) -> Result<()> {
+        let engine = Engine::new(identity(number), spec.containers, spec.labelled);
+        let engine = Arc::new(engine);
+        let behind = Behind::new(Arc::clone(&engine), Arc::clone(&self.shared));
+        let mut address = Address::new(spec.transport, self.folder.path(), number);
+        let listener = self.runtime().block_on(address.bind())?;
+        self.endpoints.push(address.to_string());
+        let serving = socket::serve(listener, address, Arc::clone(&behind));
+        self.runtime().spawn(serving);
+        self.engines.push(engine);
+        self.behind.push(behind);
+        Ok(())
+    }
+
+    fn runtime(&self) -> &Runtime {
+        let runtime = self.runtime.as_ref();
+        runtime.expect("only a dropped fleet has no runtime")
     }
 
     /// The engines, in the order of their endpoints.
@@ -164,27 +145,53 @@ impl Fleet {
         &self.endpoints
     }
 
-    /// Ends an engine for good. Its socket refuses connections from then on.
-    pub fn end(&self, index: usize) {
-        self.serving[index].abort();
+    /// The engines as a manager's `--engine` takes them: `NAME=ENDPOINT`.
+    #[must_use]
+    pub fn members(&self) -> Vec<String> {
+        let all = self.engines.iter().zip(&self.endpoints);
+        all.map(|(engine, endpoint)| format!("{}={endpoint}", engine.name()))
+            .collect()
+    }
+
+    /// Has an engine fail or recover. It keeps its containers.
+    pub fn set(&self, index: usize, condition: Condition) {
+        self.behind[index].condition.send_replace(condition);
+    }
+
+    /// Changes the duration of a create, and of a start.
+    pub fn set_create_and_start(&self, durations: (Duration, Duration)) {
+        self.shared.set_create_and_start(durations);
+    }
+
+    /// Opens a port by which other programs cause faults and count requests. Returns its URL.
+    pub fn open_control_port(&self) -> Result<String> {
+        let (behind, shared) = (self.behind.clone(), Arc::clone(&self.shared));
+        self.runtime().block_on(control::open(behind, shared))
+    }
+
+    /// The requests to all engines so far, by route.
+    #[must_use]
+    pub fn by_route(&self) -> Requests {
+        self.shared.requests.read()
     }
 
     /// Number of containers inspected so far.
     #[must_use]
     pub fn inspects(&self) -> u64 {
-        self.served.inspects.load(Ordering::Relaxed)
-    }
-
-    /// Number of images pulled so far, and the maximum at the same time.
-    #[must_use]
-    pub fn pulls(&self) -> (u64, u64) {
-        self.served.pulls.counts()
+        self.by_route().of(Operation::ContainerInspect)
     }
 
     /// Number of other requests so far, without pings and event streams.
     #[must_use]
     pub fn requests(&self) -> u64 {
-        self.served.others.load(Ordering::Relaxed)
+        let requests = self.by_route();
+        requests.work() - requests.of(Operation::ContainerInspect)
+    }
+
+    /// Number of images pulled so far, and the maximum at the same time.
+    #[must_use]
+    pub fn pulls(&self) -> (u64, u64) {
+        self.shared.pulls.counts()
     }
 }
 
@@ -196,20 +203,28 @@ impl Drop for Fleet {
     }
 }
 
-async fn bind(transport: Transport, folder: &Path, number: usize) -> Result<(Listener, String)> {
-    Ok(match transport {
-        Transport::Unix => {
-            let path = folder.join(format!("{number}.sock"));
-            let listener = UnixListener::bind(&path)?;
-            (
-                Listener::Unix(listener),
-                format!("unix://{}", path.display()),
-            )
-        }
-        Transport::Tcp => {
-            let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
-            let address = listener.local_addr()?;
-            (Listener::Tcp(listener), format!("tcp://{address}"))
-        }
-    })
+fn identity(number: usize) -> Identity {
+    Identity {
+        number: number as u64,
+        name: format!("n{number}"),
+        cpus: CPUS,
+        memory_bytes: MEMORY_BYTES,
+        gpus: 0,
+    }
+}
+
+fn runtime() -> Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(THREADS)
+        .thread_name("fake-engines")
+        .enable_all()
+        .build()
+        .context("no runtime")
+}
+
+/// Each manager keeps three connections to each engine, and the usual limit is 1,024 open files.
+fn allow_descriptors() -> Result<()> {
+    let mut limits = getrlimit(Resource::Nofile);
+    limits.current = limits.maximum;
+    setrlimit(Resource::Nofile, limits).context("the limit of open files cannot be raised")
 }

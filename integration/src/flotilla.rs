@@ -87,6 +87,8 @@ pub struct Flotilla {
     clock: Option<Clock>,
     /// The file with the authorities that it trusts; `None` uses the machine's.
     authorities: Option<PathBuf>,
+    /// Time limit for its first answer.
+    patience: Duration,
     port: u16,
     data: PathBuf,
     folder: TempDir,
@@ -158,6 +160,11 @@ impl Flotilla {
         self.authorities = Some(authorities);
     }
 
+    /// Gives it this long for its first answer, from its next start on.
+    pub fn allow(&mut self, patience: Duration) {
+        self.patience = patience;
+    }
+
     fn folder() -> Result<TempDir> {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("flotilla").tempdir();
@@ -207,6 +214,7 @@ impl Flotilla {
             network_of: None,
             clock: None,
             authorities: None,
+            patience: START,
             port,
             data,
             folder,
@@ -253,7 +261,7 @@ impl Flotilla {
         self.tether = Some(Tether::new(&child)?);
         self.child = Some(child);
         let endpoint = self.unix();
-        let answer = wait::until("an answer of flotilla", START, || {
+        let answer = wait::until("an answer of flotilla", self.patience, || {
             if let Some(child) = &mut self.child
                 && let Some(status) = child.try_wait()?
             {

@@ -82,14 +82,7 @@ impl<'lab> Managers<'lab> {
         let mut engines = Vec::new();
         match (0..self.all.len()).find(|&other| self.runs(other)) {
             None => engines = self.lab.endpoints(),
-            Some(other) => {
-                let path = format!("{}/token", api::MANAGERS);
-                let asked = serde_json::to_vec(&AskToken { rotate: false })?;
-                let reply = http::request(&self.unix(other), "POST", &path, &asked, ANSWER)?;
-                let JoinToken { address, token } = serde_json::from_slice(&reply.body)
-                    .with_context(|| format!("no token: {}", reply.text()))?;
-                arguments.extend(["--join", &address, "--token", &token].map(str::to_owned));
-            }
+            Some(other) => arguments.extend(invitation(&self.unix(other))?),
         }
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let mut manager = Flotilla::prepared(&engines, &arguments)?;
@@ -431,6 +424,16 @@ impl Drop for Cut<'_> {
 #[must_use]
 pub fn address(host: &Host) -> String {
     format!("{}:{PORT}", host.address())
+}
+
+/// The arguments with which a new manager joins the one at this endpoint.
+pub fn invitation(endpoint: &str) -> Result<[String; 4]> {
+    let path = format!("{}/token", api::MANAGERS);
+    let asked = serde_json::to_vec(&AskToken { rotate: false })?;
+    let reply = http::request(endpoint, "POST", &path, &asked, ANSWER)?;
+    let JoinToken { address, token } = serde_json::from_slice(&reply.body)
+        .with_context(|| format!("no token: {}", reply.text()))?;
+    Ok(["--join", &address, "--token", &token].map(str::to_owned))
 }
 
 fn ask<T: serde::de::DeserializeOwned>(endpoint: &str, path: &str) -> Result<T> {

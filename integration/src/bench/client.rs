@@ -39,6 +39,15 @@ enum Length {
 impl Client {
     /// Connects to `unix://path` or `tcp://address:port`.
     pub fn connect(endpoint: &str) -> Result<Self> {
+        Self::with_buffer(endpoint, BUFFER)
+    }
+
+    /// Connects as one of thousands of clients, with a small buffer.
+    pub fn one_of_many(endpoint: &str) -> Result<Self> {
+        Self::with_buffer(endpoint, 4 << 10)
+    }
+
+    fn with_buffer(endpoint: &str, bytes: usize) -> Result<Self> {
         let stream: Box<dyn Duplex> = if let Some(path) = endpoint.strip_prefix("unix://") {
             let stream = UnixStream::connect(path)
                 .with_context(|| format!("cannot connect to {endpoint}"))?;
@@ -55,7 +64,7 @@ impl Client {
             Box::new(stream)
         };
         Ok(Self {
-            stream: BufReader::with_capacity(BUFFER, stream),
+            stream: BufReader::with_capacity(bytes, stream),
             line: Vec::new(),
             body: Vec::new(),
         })
@@ -66,6 +75,11 @@ impl Client {
         self.request("GET", path, b"", expected)
     }
 
+    /// Sends `GET path` and decodes the answer.
+    pub fn json<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<T> {
+        serde_json::from_slice(self.get(path, 200)?).with_context(|| format!("GET {path}"))
+    }
+
     /// Sends a request with a JSON body (none if empty) and reads the whole answer.
     pub fn request(
         &mut self,
@@ -74,6 +88,12 @@ impl Client {
         body: &[u8],
         expected: u16,
     ) -> Result<&[u8]> {
+        self.begin(method, path, body)?;
+        self.finish(method, path, expected)
+    }
+
+    /// Sends a request without waiting for its answer.
+    pub fn begin(&mut self, method: &str, path: &str, body: &[u8]) -> Result<()> {
         let kind = if body.is_empty() {
             String::new()
         } else {
@@ -85,7 +105,11 @@ impl Client {
         let mut message =
             format!("{method} {path} HTTP/1.1\r\nHost: docker\r\n{kind}\r\n").into_bytes();
         message.extend_from_slice(body);
-        self.send(&message)?;
+        self.send(&message)
+    }
+
+    /// Reads the whole answer to the request that was begun.
+    pub fn finish(&mut self, method: &str, path: &str, expected: u16) -> Result<&[u8]> {
         let (status, length) = self.head(method)?;
         let mut body = std::mem::take(&mut self.body);
         body.clear();

@@ -15,7 +15,7 @@ const READY: Duration = Duration::from_secs(300);
 /// The unit of CPU times in `/proc`. Linux fixes it for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The resources that the manager's process uses.
+/// The resources that a process uses.
 #[derive(Debug, Clone, Copy)]
 pub struct Usage {
     /// Resident memory now.
@@ -44,15 +44,12 @@ impl Managed {
     /// Like [`Self::start`], with further arguments for the manager.
     pub fn with(spec: &Spec, arguments: &[&str]) -> Result<Self> {
         let fleet = Fleet::start(spec)?;
-        let engines: Vec<String> = fleet
-            .engines()
-            .iter()
-            .zip(fleet.endpoints())
-            .map(|(engine, endpoint)| format!("{}={endpoint}", engine.name()))
-            .collect();
+        let engines = fleet.members();
         // On a busy machine engines must not seem lost.
         let calm = ["--log", "warn", "--node-timeout", "60s"];
-        let manager = Flotilla::start(&engines, &[&calm, arguments].concat())?;
+        let mut manager = Flotilla::prepared(&engines, &[&calm, arguments].concat())?;
+        manager.allow(READY);
+        manager.start_again()?;
         let managed = Self { manager, fleet };
         let all = (spec.engines * spec.containers) as u64;
         let mut client = managed.client()?;
@@ -81,7 +78,13 @@ impl Managed {
 
     /// The resources that the manager uses now.
     pub fn usage(&self) -> Result<Usage> {
-        let pid = self.manager.pid().context("the manager does not run")?;
+        Usage::of(self.manager.pid().context("the manager does not run")?)
+    }
+}
+
+impl Usage {
+    /// The resources that this process uses now.
+    pub fn of(pid: u32) -> Result<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let kilobytes = |name: &str| {
@@ -98,7 +101,7 @@ impl Managed {
             .unwrap_or_default();
         let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<f64>().ok());
         let (user, system) = ticks(11).zip(ticks(12)).context("/proc shows no times")?;
-        Ok(Usage {
+        Ok(Self {
             resident_bytes: kilobytes("VmRSS")? * 1024,
             peak_bytes: kilobytes("VmHWM")? * 1024,
             cpu_seconds: (user + system) / TICKS_PER_SECOND,

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use integration::fake_engine::{self, Fleet, Transport};
 use integration::install;
 use integration::lab::{self, EngineVersion, HostSpec, Lab, Spec};
 use tokio::signal::unix::{SignalKind, signal};
@@ -43,6 +44,15 @@ enum Task {
         #[arg(long)]
         keep: bool,
     },
+    /// Start simulated engines, print `--engine=NAME=ENDPOINT` for each, and end them at Ctrl-C. Needs no root.
+    Fleet {
+        /// Number of engines.
+        #[arg(long, default_value_t = 1000)]
+        engines: usize,
+        /// Number of running containers on each.
+        #[arg(long, default_value_t = 100)]
+        containers: usize,
+    },
     /// Remove the remains of labs whose owner was killed, and kept logs and data.
     Clean,
     /// Fetch engines, CLI and image now.
@@ -70,6 +80,10 @@ fn main() -> ExitCode {
             spec.keep = keep;
             up(&spec)
         }
+        Task::Fleet {
+            engines,
+            containers,
+        } => fleet(engines, containers),
         Task::Clean => clean(),
         Task::Install => prepare(),
         Task::Doctor => doctor(),
@@ -81,6 +95,24 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn fleet(engines: usize, containers: usize) -> Result<()> {
+    let fleet = Fleet::start(&fake_engine::Spec {
+        transport: Transport::Tcp,
+        ..fake_engine::Spec::sized(engines, containers)
+    })?;
+    for member in fleet.members() {
+        println!("--engine={member}");
+    }
+    let url = fleet.open_control_port()?;
+    eprintln!("faults: curl -X POST {url}/n7/silent (or gone, well; `all` for every engine)");
+    eprintln!("requests by route: curl {url}/requests");
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    Ok(runtime
+        .enable_all()
+        .build()?
+        .block_on(tokio::signal::ctrl_c())?)
 }
 
 fn up(spec: &Spec) -> Result<()> {

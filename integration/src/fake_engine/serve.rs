@@ -1,8 +1,8 @@
 //! Serves simulated engines over HTTP in real time. Adds the streams, which the simulation lacks.
 
 use std::convert::Infallible;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,106 +12,93 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::service::service_fn;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, UnixListener};
-use tokio::task::JoinSet;
+use raft_store::watch;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use super::paced::{Meter, Pace, Paced, chunk};
 use super::pull::{Pull, Pulls};
+use super::requests::Counters;
+use super::stats::Stats;
+use super::{Condition, Spec};
 
 type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
-/// Counts the requests to all engines, except pings and event streams.
-#[derive(Debug, Default)]
-pub(super) struct Served {
-    pub(super) inspects: AtomicU64,
-    pub(super) others: AtomicU64,
-    pub(super) pulls: Arc<Pulls>,
-}
-
-/// The timing and streams of the engines.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Manners {
-    pub(super) create: Duration,
-    pub(super) start: Duration,
-    pub(super) stream: Pace,
-}
-
-/// The socket of an engine.
-pub(super) enum Listener {
-    Unix(UnixListener),
-    Tcp(TcpListener),
-}
-
-/// An engine with the shared state that its connections use.
+/// The counters, timing and streams of all engines.
 #[derive(Debug)]
-pub(super) struct Behind {
-    pub(super) engine: Arc<Engine>,
-    pub(super) served: Arc<Served>,
-    pub(super) manners: Manners,
+pub(super) struct Shared {
+    pub(super) requests: Counters,
+    pub(super) pulls: Arc<Pulls>,
+    create_and_start: Mutex<(Duration, Duration)>,
+    stream: Pace,
 }
 
-/// Accepts connections forever. They end with it.
-pub(super) async fn listen(listener: Listener, engine: Arc<Behind>) {
-    let mut connections = JoinSet::new();
-    loop {
-        while connections.try_join_next().is_some() {}
-        let engine = Arc::clone(&engine);
-        match &listener {
-            Listener::Unix(listener) => {
-                if let Ok((stream, _)) = listener.accept().await {
-                    connections.spawn(connection(stream, engine));
-                }
-            }
-            Listener::Tcp(listener) => {
-                if let Ok((stream, _)) = listener.accept().await
-                    && stream.set_nodelay(true).is_ok()
-                {
-                    connections.spawn(connection(stream, engine));
-                }
-            }
+impl Shared {
+    pub(super) fn new(spec: &Spec) -> Self {
+        Self {
+            requests: Counters::new(),
+            pulls: Arc::default(),
+            create_and_start: Mutex::new(spec.create_and_start),
+            stream: spec.stream,
         }
+    }
+
+    pub(super) fn set_create_and_start(&self, durations: (Duration, Duration)) {
+        *self.create_and_start() = durations;
+    }
+
+    fn create_and_start(&self) -> MutexGuard<'_, (Duration, Duration)> {
+        let durations = self.create_and_start.lock();
+        durations.unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-async fn connection(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    engine: Arc<Behind>,
-) {
-    let service = service_fn(move |request| {
-        let engine = Arc::clone(&engine);
-        async move { Ok::<_, Infallible>(engine.answer(request).await) }
-    });
-    // A broken connection is noticed at the other end.
-    drop(
-        hyper::server::conn::http1::Builder::new()
-            .serve_connection(TokioIo::new(stream), service)
-            .with_upgrades()
-            .await,
-    );
+/// An engine with the state that its connections use.
+#[derive(Debug)]
+pub(super) struct Behind {
+    pub(super) engine: Arc<Engine>,
+    pub(super) condition: watch::Sender<Condition>,
+    shared: Arc<Shared>,
 }
 
 impl Behind {
-    async fn answer(&self, request: Request<Incoming>) -> Reply {
+    pub(super) fn new(engine: Arc<Engine>, shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self {
+            engine,
+            condition: watch::Sender::new(Condition::Well),
+            shared,
+        })
+    }
+
+    pub(super) async fn answer(&self, request: Request<Incoming>) -> Reply {
         let uri = request.uri().clone();
         let path = unversioned(uri.path());
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-        self.count(&parts);
+        self.shared.requests.count(request.method(), uri.path());
         let get = request.method() == Method::GET;
         let post = request.method() == Method::POST;
         match parts.as_slice() {
             ["containers", id, "logs" | "archive" | "export"] if get => {
-                let stream = || streaming(Paced::new(self.manners.stream));
+                let stream = || streaming(Paced::new(self.shared.stream));
                 self.of_container(id).unwrap_or_else(stream)
             }
             ["images", "create"] if post && is_pull(&uri) => {
-                Response::new(Pull::new(&self.served.pulls).boxed_unsync())
+                Response::new(Pull::new(&self.shared.pulls).boxed_unsync())
             }
-            ["containers", id, "attach"] if post => self
-                .of_container(id)
-                .unwrap_or_else(|| attach(request, self.manners.stream)),
+            ["containers", id, "stats"] if get => {
+                let stats = || Response::new(Stats::new(id, uri.query()).boxed_unsync());
+                self.of_container(id).unwrap_or_else(stats)
+            }
+            ["containers", id, "attach"] if post && self.engine.is_switch(id) => {
+                let (engine, id) = (Arc::clone(&self.engine), (*id).to_owned());
+                attach(request, |stream| be_switch(stream, engine, id))
+            }
+            ["containers", id, "attach"] if post => {
+                let pace = self.shared.stream;
+                let stream = || attach(request, move |stream| send_paced(stream, pace));
+                self.of_container(id).unwrap_or_else(stream)
+            }
             ["containers", id, "archive"] if request.method() == Method::PUT => {
                 let refusal = self.of_container(id);
                 discard(request).await;
@@ -131,10 +118,11 @@ impl Behind {
                 Err(failed) => return error(400, &failed.to_string()).map(BodyExt::boxed_unsync),
             },
         };
+        let (create, start) = *self.shared.create_and_start();
         if path == "/containers/create" {
-            pause(self.manners.create).await;
+            pause(create).await;
         } else if path.ends_with("/start") {
-            pause(self.manners.start).await;
+            pause(start).await;
         }
         self.engine.answer(&asked).map(BodyExt::boxed_unsync)
     }
@@ -143,15 +131,6 @@ impl Behind {
     fn of_container(&self, id: &str) -> Option<Reply> {
         let (status, message) = self.engine.exists(id).err()?;
         Some(error(status, &message).map(BodyExt::boxed_unsync))
-    }
-
-    fn count(&self, parts: &[&str]) {
-        let counter = match parts {
-            ["_ping" | "events"] => return,
-            ["containers", _, "json"] => &self.served.inspects,
-            _ => &self.served.others,
-        };
-        counter.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -172,20 +151,38 @@ async fn pause(duration: Duration) {
     }
 }
 
-fn attach(mut request: Request<Incoming>, pace: Pace) -> Reply {
+async fn send_paced(mut stream: TokioIo<Upgraded>, pace: Pace) -> io::Result<()> {
+    let (mut meter, chunk) = (Meter::new(pace), chunk());
+    while let Some(due) = meter.next() {
+        tokio::time::sleep_until(due).await;
+        stream.write_all(&chunk).await?;
+    }
+    stream.shutdown().await
+}
+
+/// Answers each line as the switch of a network does.
+async fn be_switch(stream: TokioIo<Upgraded>, engine: Arc<Engine>, id: String) -> io::Result<()> {
+    let (input, mut output) = tokio::io::split(stream);
+    let mut lines = BufReader::new(input).lines();
+    while let Some(line) = lines.next_line().await? {
+        if let Some(answer) = engine.tell_switch(&id, &line) {
+            output.write_all(format!("{answer}\n").as_bytes()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Upgrades the connection and hands it to `talk`.
+fn attach<Talk: Future<Output = io::Result<()>> + Send>(
+    mut request: Request<Incoming>,
+    talk: impl FnOnce(TokioIo<Upgraded>) -> Talk + Send + 'static,
+) -> Reply {
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
-        let Ok(upgraded) = upgraded.await else { return };
-        let mut stream = TokioIo::new(upgraded);
-        let (mut meter, chunk) = (Meter::new(pace), chunk());
-        while let Some(due) = meter.next() {
-            tokio::time::sleep_until(due).await;
-            if stream.write_all(&chunk).await.is_err() {
-                return;
-            }
+        if let Ok(upgraded) = upgraded.await {
+            // The client may have left already.
+            drop(talk(TokioIo::new(upgraded)).await);
         }
-        // The client may have left already.
-        drop(stream.shutdown().await);
     });
     let mut reply = empty(101);
     let headers = reply.headers_mut();

@@ -179,33 +179,19 @@ impl Engine {
     pub(super) fn list(&self, filter: &Filter) -> String {
         let state = self.lock();
         let now = super::now();
-        let mut out = String::with_capacity(if filter.ids.is_empty() {
-            state.containers.len() * 1100
-        } else {
-            2048
-        });
-        out.push('[');
-        let mut left = filter.limit.unwrap_or(usize::MAX);
-        let mut show = |made: &Made| {
-            if left > 0 && filter.accepts(made) {
-                left -= 1;
-                if out.len() > 1 {
-                    out.push(',');
-                }
-                shapes::list_item(&mut out, made, &state.networks, now);
-            }
-        };
-        if filter.ids.is_empty() {
+        let candidates: Box<dyn Iterator<Item = &Made>> = if filter.ids.is_empty() {
             let newest_first = state.order.values().rev();
-            newest_first
-                .filter_map(|id| state.containers.get(id))
-                .for_each(&mut show);
+            Box::new(newest_first.filter_map(|id| state.containers.get(id)))
         } else {
-            filter
-                .ids
-                .iter()
-                .filter_map(|id| state.find(id))
-                .for_each(&mut show);
+            Box::new(filter.ids.iter().filter_map(|id| state.find(id)))
+        };
+        let shown = candidates.filter(|made| filter.accepts(made));
+        let mut out = String::from("[");
+        for made in shown.take(filter.limit.unwrap_or(usize::MAX)) {
+            if out.len() > 1 {
+                out.push(',');
+            }
+            shapes::list_item(&mut out, made, &state.networks, now);
         }
         out.push_str("]\n");
         out
@@ -597,9 +583,8 @@ impl State {
             self.names.get(name).and_then(|id| self.containers.get(id))
         };
         let by_prefix = || {
-            self.containers
-                .values()
-                .find(|made| !reference.is_empty() && made.id.starts_with(reference))
+            let (id, made) = self.containers.range(reference.to_owned()..).next()?;
+            (!reference.is_empty() && id.starts_with(reference)).then_some(made)
         };
         by_id.or_else(by_name).or_else(by_prefix)
     }

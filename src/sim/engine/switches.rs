@@ -17,8 +17,15 @@ impl Engine {
         labels.any(|(name, _)| name == labels::SWITCH)
     }
 
+    /// Returns true if the container with this id is a switch.
+    pub fn is_switch(&self, id: &str) -> bool {
+        let state = self.lock();
+        let made = state.containers.get(id);
+        made.is_some_and(|made| made.configuration.is_some())
+    }
+
     /// What a running switch answers to a line. Nothing if it is none, or the line no order.
-    pub(in crate::sim) fn tell_switch(&self, id: &str, line: &str) -> Option<String> {
+    pub fn tell_switch(&self, id: &str, line: &str) -> Option<String> {
         let order = serde_json::from_str(line).ok()?;
         let mut state = self.lock();
         let switch = state.containers.get_mut(id);

@@ -1,0 +1,118 @@
+//! Containers, tasks, clients and a node come and go at a steady pace. The managers' memory must not grow.
+//!
+//! The cluster remembers removed containers for ten minutes, and the newest 20,000 events. So the measured time begins once
+//! these stores are full.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use flotilla::api::State;
+use integration::bench::{Client, Table, make, quantile};
+use integration::fake_engine::Condition;
+use integration::harness;
+
+use crate::cluster::{Cluster, MEGA, Size};
+use crate::creates::remove;
+use crate::services;
+
+const SIZE: Size = Size {
+    engines: 100,
+    each: 100,
+};
+const MANAGERS: usize = 3;
+/// The time until all that is remembered is also forgotten at the same pace.
+const FILLING_MINUTES: u64 = 11;
+/// The containers that are replaced in a minute, and those that live at the same time.
+const A_MINUTE: u64 = 600;
+const ALIVE: u64 = 200;
+const TASKS: usize = 50;
+/// Number of minutes whose median stands for the beginning, and for the end.
+const COMPARED: usize = 5;
+
+pub(crate) fn churn(table: &mut Table) -> Result<()> {
+    let minutes = harness::number("MINUTES", 60)?;
+    let mut cluster = Cluster::start(SIZE, MANAGERS)?;
+    cluster
+        .client()?
+        .request("POST", "/swarm/init", b"{}", 200)?;
+    services::create(&mut cluster.client()?, TASKS)?;
+    table.part(
+        &format!("churn, {cluster} (MB)"),
+        ["first", "second", "third"],
+    );
+    let (mut totals, mut failed) = (Vec::new(), 0);
+    for minute in 0..FILLING_MINUTES + minutes {
+        failed += one_minute(&mut cluster, minute)?;
+        totals.push(show_memory(table, &cluster, minute)?);
+    }
+    show_growth(table, &mut totals[FILLING_MINUTES as usize - 1..]);
+    table.at_most("clients that failed", "", "", f64::from(failed), 0.0);
+    cluster.show_false_losses(table);
+    Ok(())
+}
+
+/// Returns the number of clients that failed. One of them must not cost an hour of figures.
+fn one_minute(cluster: &mut Cluster, minute: u64) -> Result<u32> {
+    let mut failed = 0;
+    let begun = Instant::now();
+    lose_a_node(cluster, minute as usize % SIZE.engines)?;
+    services::roll(&mut cluster.client()?, TASKS)?;
+    for step in 0..A_MINUTE {
+        let due = Duration::from_millis(step * 60_000 / A_MINUTE);
+        sleep(due.saturating_sub(begun.elapsed()));
+        if let Err(error) = replace_one(cluster, minute * A_MINUTE + step) {
+            eprintln!("{error:#}{}", cluster.log());
+            failed += 1;
+        }
+    }
+    Ok(failed)
+}
+
+/// An engine is gone for long enough that its containers move.
+fn lose_a_node(cluster: &mut Cluster, index: usize) -> Result<()> {
+    cluster.fleet.set(index, Condition::Gone);
+    sleep(Duration::from_secs(4));
+    cluster.fleet.set(index, Condition::Well);
+    cluster.true_losses += MANAGERS;
+    cluster.until_everywhere(State::Ready)
+}
+
+/// A new client runs a container, removes the oldest one, and leaves in the midst of a stream. Managers take turns.
+fn replace_one(cluster: &Cluster, number: u64) -> Result<()> {
+    let mut client = Client::connect(&cluster.managers[number as usize % MANAGERS].unix())?;
+    let id = make(&mut client, &format!("churn-{number}"), None)?;
+    if let Some(oldest) = number.checked_sub(ALIVE) {
+        remove(&mut client, &format!("churn-{oldest}"))?;
+    }
+    client.get("/containers/json?limit=5", 200)?;
+    let streams = [format!("/containers/{id}/stats"), "/events".to_owned()];
+    client.follow(&streams[number as usize % 2]).map(drop)
+}
+
+/// Shows the memory of each manager, and returns the sum.
+fn show_memory(table: &mut Table, cluster: &Cluster, minute: u64) -> Result<f64> {
+    let usages = cluster.usages()?;
+    let each = [0, 1, 2].map(|index| usages[index].resident_bytes as f64 / MEGA);
+    let [first, second, third] = each.map(|megabytes| format!("{megabytes:.1}"));
+    table.row(&format!("minute {}", minute + 1), &first, &second, &third);
+    Ok(each.iter().sum())
+}
+
+fn show_growth(table: &mut Table, totals: &mut [f64]) {
+    let (all, some) = (totals.len(), COMPARED.min(totals.len().div_ceil(2)));
+    let first = quantile(&mut totals[..some], 0.5);
+    let last = quantile(&mut totals[all - some..], 0.5);
+    table.part(
+        "memory of all managers (MB)",
+        ["at first", "at last", "ratio"],
+    );
+    let what = format!("{} minutes of churn", all - 1);
+    table.at_most(
+        &what,
+        &format!("{first:.1}"),
+        &format!("{last:.1}"),
+        last / first,
+        1.1,
+    );
+}

@@ -1,0 +1,255 @@
+//! Managers over simulated engines, and beside them one raw engine with as many containers as all of those.
+//!
+//! **Invariant**: managers have the default node timeout, so that a node that is wrongly lost under load shows.
+
+use std::fmt;
+use std::net::TcpListener;
+use std::str::FromStr;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use flotilla::api::{self, Manager, ManagerRole, Node, State};
+use integration::bench::{Client, Table, Usage};
+use integration::fake_engine::{Fleet, Spec, Transport};
+use integration::flotilla::Flotilla;
+use integration::{managers, wait};
+use serde_json::Value;
+
+/// Time limit for everything that is waited for.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+/// The grace time for engines that are gone while their hosts answer.
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
+/// The pause between two questions whose answers grow with the fleet. More of them would slow down what is measured.
+const PAUSE: Duration = Duration::from_millis(200);
+pub(crate) const MEGA: f64 = 1e6;
+
+/// The number of engines, and of containers on each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Size {
+    pub(crate) engines: usize,
+    pub(crate) each: usize,
+}
+
+impl Size {
+    pub(crate) const fn containers(self) -> usize {
+        self.engines * self.each
+    }
+}
+
+impl FromStr for Size {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (engines, each) = text.split_once('x').context("no x")?;
+        let (engines, each) = (engines.parse()?, each.parse()?);
+        Ok(Self { engines, each })
+    }
+}
+
+/// Seconds until a manager lists all containers, and until it knows what they use.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Start {
+    pub(crate) listed: f64,
+    pub(crate) counted: f64,
+}
+
+pub(crate) struct Cluster {
+    /// They end before their engines.
+    pub(crate) managers: Vec<Flotilla>,
+    /// Their addresses for each other.
+    addresses: Vec<String>,
+    pub(crate) fleet: Fleet,
+    pub(crate) raw: Fleet,
+    pub(crate) size: Size,
+    /// The first start of the manager that came last.
+    pub(crate) started: Start,
+    /// The number of times that a manager had reason to find a node down.
+    pub(crate) true_losses: usize,
+}
+
+impl Cluster {
+    pub(crate) fn start(size: Size, managers: usize) -> Result<Self> {
+        let mut cluster = Self {
+            managers: Vec::new(),
+            addresses: Vec::new(),
+            fleet: engines(size.engines, size.each)?,
+            raw: engines(1, size.containers())?,
+            size,
+            started: Start::default(),
+            true_losses: 0,
+        };
+        for index in 0..managers {
+            cluster.add_manager()?;
+            cluster.started = cluster.start_manager(index)?;
+        }
+        cluster.until_voting()?;
+        Ok(cluster)
+    }
+
+    fn add_manager(&mut self) -> Result<()> {
+        let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
+        let address = format!("127.0.0.1:{port}");
+        // Managers speak TLS with each other, which a loopback address does not.
+        let own = format!("--log=warn --listen=tcp://0.0.0.0:{port} --advertise={address}");
+        let (engines, more) = match self.managers.first() {
+            None => (self.fleet.members(), self.settings()),
+            Some(first) => (
+                Vec::new(),
+                managers::invitation(&first.unix())?.join(" ") + " --force",
+            ),
+        };
+        let arguments: Vec<_> = own.split(' ').chain(more.split(' ')).collect();
+        let mut manager = Flotilla::prepared(&engines, &arguments)?;
+        manager.allow(PATIENCE);
+        self.managers.push(manager);
+        self.addresses.push(address);
+        Ok(())
+    }
+
+    /// Networks that cross hosts take no loopback address. Nothing is sent to these, which are reserved for benchmarks.
+    fn settings(&self) -> String {
+        let address = |n| format!(" --address=n{n}=198.18.{}.{}", n / 250, n % 250 + 1);
+        let addresses: String = (0..self.size.engines).map(address).collect();
+        format!("--engine-grace={GRACE:?}{addresses}")
+    }
+
+    /// Starts a manager that does not run, and waits until it knows all.
+    pub(crate) fn start_manager(&mut self, index: usize) -> Result<Start> {
+        let engines = self.fleet.engines().iter();
+        let all: usize = engines.map(|engine| engine.ids().len()).sum();
+        let begun = Instant::now();
+        self.managers[index].start_again()?;
+        let mut client = Client::connect(&self.managers[index].unix())?;
+        seldom("all containers to be listed", || {
+            Ok(client.json::<Value>("/info")?["Containers"] == all)
+        })?;
+        let listed = begun.elapsed().as_secs_f64();
+        self.until_all(index, State::Ready)?;
+        let counted = begun.elapsed().as_secs_f64();
+        Ok(Start { listed, counted })
+    }
+
+    /// Waits until a manager sees all nodes in this state.
+    pub(crate) fn until_all(&self, index: usize, state: State) -> Result<()> {
+        let mut client = Client::connect(&self.managers[index].unix())?;
+        seldom(&format!("all nodes to be {state:?}"), || {
+            let nodes: Vec<Node> = client.json(api::NODES)?;
+            let so = nodes.iter().filter(|node| node.status.state == state);
+            Ok(so.count() == self.size.engines)
+        })
+    }
+
+    /// Waits until all managers see all nodes in this state.
+    pub(crate) fn until_everywhere(&self, state: State) -> Result<()> {
+        (0..self.managers.len()).try_for_each(|index| self.until_all(index, state))
+    }
+
+    /// Waits until all managers vote and have all decisions.
+    pub(crate) fn until_voting(&self) -> Result<()> {
+        wait::until_true("all managers to vote", PATIENCE, || {
+            let seen: Vec<Manager> = self.client()?.json(api::MANAGERS)?;
+            let votes =
+                |one: &&Manager| one.role != ManagerRole::Learner && one.behind.unwrap_or(0) == 0;
+            Ok(seen.iter().filter(votes).count() == self.managers.len())
+        })
+    }
+
+    /// The index of the manager that leads.
+    pub(crate) fn leader(&self) -> Result<usize> {
+        wait::until("a leader", PATIENCE, || {
+            let seen: Vec<Manager> =
+                Client::connect(&self.managers[0].unix())?.json(api::MANAGERS)?;
+            let leader = seen.into_iter().find(|one| one.role == ManagerRole::Leader);
+            let address = leader.and_then(|leader| leader.address);
+            Ok(self
+                .addresses
+                .iter()
+                .position(|one| Some(one) == address.as_ref()))
+        })
+    }
+
+    /// The leader's port. The raw engine has one too, so both are asked by TCP.
+    pub(crate) fn endpoint(&self) -> Result<String> {
+        Ok(self.managers[self.leader()?].tcp())
+    }
+
+    pub(crate) fn raw_endpoint(&self) -> &str {
+        &self.raw.endpoints()[0]
+    }
+
+    /// A new connection to the leader.
+    pub(crate) fn client(&self) -> Result<Client> {
+        Client::connect(&self.endpoint()?)
+    }
+
+    /// Changes the duration of a create, and of a start, at all engines.
+    pub(crate) fn set_create_and_start(&self, durations: (Duration, Duration)) {
+        self.fleet.set_create_and_start(durations);
+        self.raw.set_create_and_start(durations);
+    }
+
+    /// The resources that each manager uses.
+    pub(crate) fn usages(&self) -> Result<Vec<Usage>> {
+        let pids = self.managers.iter().map(Flotilla::pid);
+        pids.map(|pid| Usage::of(pid.context("a manager does not run")?))
+            .collect()
+    }
+
+    /// The resources that the leader uses.
+    pub(crate) fn usage(&self) -> Result<Usage> {
+        Ok(self.usages()?[self.leader()?])
+    }
+
+    /// The resident memory of the largest manager.
+    pub(crate) fn megabytes(&self) -> Result<f64> {
+        let resident = self.usages()?.into_iter().map(|one| one.resident_bytes);
+        Ok(resident.max().unwrap_or_default() as f64 / MEGA)
+    }
+
+    /// Shows how often a manager has found a node down that was well.
+    pub(crate) fn show_false_losses(&self, table: &mut Table) {
+        let logs = self.managers.iter().map(Flotilla::log);
+        let found: usize = logs.map(|log| log.matches("node is down").count()).sum();
+        let wrongly = found.saturating_sub(self.true_losses);
+        table.at_most("nodes wrongly found down", "", "", wrongly as f64, 0.0);
+    }
+
+    /// The last lines that the managers have logged.
+    pub(crate) fn log(&self) -> String {
+        let tail = |log: String| log.lines().rev().take(8).collect::<Vec<_>>().join("\n");
+        let tails = self.managers.iter().map(Flotilla::log).map(tail);
+        tails.map(|tail| format!("\n{tail}\n")).collect()
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Size { engines, each }, managers) = (self.size, self.managers.len());
+        write!(f, "{engines} x {each}, managers: {managers}")
+    }
+}
+
+fn engines(engines: usize, each: usize) -> Result<Fleet> {
+    Fleet::start(&Spec {
+        transport: Transport::Tcp,
+        ..Spec::sized(engines, each)
+    })
+}
+
+/// Waits for a condition that is costly to check. An error ends the wait.
+pub(crate) fn seldom(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()> {
+    let begun = Instant::now();
+    while !is_met()? {
+        ensure!(begun.elapsed() < PATIENCE, "waited in vain for {what}");
+        sleep(PAUSE.max(begun.elapsed() / 20));
+    }
+    Ok(())
+}
+
+/// The seconds that `work` takes.
+pub(crate) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
+    let begun = Instant::now();
+    work()?;
+    Ok(begun.elapsed().as_secs_f64())
+}

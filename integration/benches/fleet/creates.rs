@@ -1,0 +1,115 @@
+//! Containers created and started per second, through managers and by one engine alone.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use integration::bench::{Client, Table, at_once, make};
+
+use crate::cluster::{Cluster, seconds};
+use crate::numbers::in_turns;
+
+const CLIENTS: usize = 16;
+const ROUNDS: usize = 3;
+/// The containers of one round, and of the long run.
+const FEW: usize = 320;
+const MANY: usize = 10_000;
+/// Duration of a create and a start. Faster than any engine that really runs containers.
+pub(crate) const ENGINE_TAKES: (Duration, Duration) =
+    (Duration::from_millis(5), Duration::from_millis(20));
+
+pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    cluster.set_create_and_start(ENGINE_TAKES);
+    let endpoints = [cluster.raw_endpoint(), &cluster.endpoint()?];
+    let mut asked = Vec::new();
+    let [raw, here] = in_turns(ROUNDS, |side| {
+        let before = cluster.fleet.by_route();
+        let took = seconds(|| create_all(endpoints[side], FEW))?;
+        asked.extend((side == 1).then(|| cluster.fleet.by_route().since(&before).work()));
+        remove_all(endpoints[side], FEW)?;
+        Ok(FEW as f64 / took)
+    })?;
+    cluster.set_create_and_start(Default::default());
+    let what = format!("create + start, {CLIENTS} clients (ratio)");
+    table.at_least(
+        &what,
+        &per_second(raw),
+        &per_second(here),
+        here / raw,
+        0.333,
+    );
+    // The regular reading of all lists falls into some rounds.
+    let each = asked.into_iter().min().unwrap_or_default() as f64 / FEW as f64;
+    table.at_most("engine requests for each", "2", "", each, 4.05);
+    Ok(())
+}
+
+/// Creates as fast as managers can: engines take no time. The first error ends the bench.
+pub(crate) fn many(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    let endpoint = cluster.endpoint()?;
+    let raw = MANY as f64 / seconds(|| create_all(cluster.raw_endpoint(), MANY))?;
+    let before = cluster.usage()?;
+    let here = MANY as f64 / seconds(|| create_all(&endpoint, MANY))?;
+    let after = cluster.usage()?;
+    let what = format!("{MANY} creates + starts, no error (ratio)");
+    table.row(
+        &what,
+        &per_second(raw),
+        &per_second(here),
+        &format!("{:.3}", here / raw),
+    );
+    let cpu = (after.cpu_seconds - before.cpu_seconds) / MANY as f64;
+    table.row(
+        "the leader's CPU for each (ms)",
+        "",
+        "",
+        &format!("{:.2}", cpu * 1e3),
+    );
+    let grown = (after.resident_bytes as f64 - before.resident_bytes as f64) / MANY as f64;
+    table.row(
+        "the leader's memory for each (kB)",
+        "",
+        "",
+        &format!("{:.1}", grown / 1e3),
+    );
+    Ok(())
+}
+
+fn per_second(rate: f64) -> String {
+    format!("{rate:.0} /s")
+}
+
+fn create_all(endpoint: &str, count: usize) -> Result<()> {
+    shared(endpoint, CLIENTS, count, |client, number| {
+        make(client, &format!("made-{number}"), None).map(drop)
+    })
+}
+
+fn remove_all(endpoint: &str, count: usize) -> Result<()> {
+    shared(endpoint, CLIENTS, count, |client, number| {
+        remove(client, &format!("made-{number}"))
+    })
+}
+
+pub(crate) fn remove(client: &mut Client, name: &str) -> Result<()> {
+    let path = format!("/containers/{name}?force=1");
+    client.request("DELETE", &path, b"", 204).map(drop)
+}
+
+/// Does `work` for each number below `count`, shared among clients that work at the same time.
+pub(crate) fn shared(
+    endpoint: &str,
+    clients: usize,
+    count: usize,
+    work: impl Fn(&mut Client, usize) -> Result<()> + Sync,
+) -> Result<()> {
+    let work = &work;
+    let shares = (0..clients).map(|first| {
+        move || {
+            let mut client = Client::connect(endpoint)?;
+            (first..count)
+                .step_by(clients)
+                .try_for_each(|number| work(&mut client, number))
+        }
+    });
+    at_once(shares.collect())
+}

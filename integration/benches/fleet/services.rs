@@ -1,0 +1,144 @@
+//! A rolling update of a large service, and a network that crosses many hosts.
+
+use anyhow::{Context, Result};
+use integration::bench::{Client, Table, make, time};
+use integration::fake_engine::Engine;
+use integration::wait;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, PATIENCE, seconds, seldom};
+use crate::creates::{ENGINE_TAKES, remove, shared};
+
+const TASKS: usize = 1000;
+/// Number of tasks that are replaced at once.
+const PARALLELISM: usize = 10;
+/// Number of hosts in the network.
+const PEERS: usize = 100;
+
+pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    let mut client = cluster.client()?;
+    client.request("POST", "/swarm/init", b"{}", 200)?;
+    cluster.set_create_and_start(ENGINE_TAKES);
+    let started = seconds(|| create(&mut client, TASKS))?;
+    table.row(
+        &format!("a service of {TASKS} tasks runs (s)"),
+        "",
+        "",
+        &format!("{started:.2}"),
+    );
+    let raw = by_hand(cluster.raw_endpoint())?;
+    let before = cluster.usage()?.cpu_seconds;
+    let here = seconds(|| roll(&mut client, TASKS))?;
+    let cpu = (cluster.usage()?.cpu_seconds - before) / TASKS as f64;
+    let what = format!("  rolling update, {PARALLELISM} at once (ratio)");
+    table.row(
+        &what,
+        &time(raw),
+        &time(here),
+        &format!("{:.2}", here / raw),
+    );
+    table.row(
+        "  the leader's CPU for each task (ms)",
+        "",
+        "",
+        &format!("{:.2}", cpu * 1e3),
+    );
+    cluster.set_create_and_start(Default::default());
+    Ok(())
+}
+
+/// Seconds that one engine needs to replace as many containers.
+fn by_hand(endpoint: &str) -> Result<f64> {
+    let name = |number| format!("task-{number}");
+    shared(endpoint, 100, TASKS, |client, number| {
+        make(client, &name(number), None).map(drop)
+    })?;
+    seconds(|| {
+        shared(endpoint, PARALLELISM, TASKS, |client, number| {
+            remove(client, &name(number))?;
+            make(client, &name(number), None).map(drop)
+        })
+    })
+}
+
+fn spec(tasks: usize, run: u64) -> String {
+    let container = json!({"Image": "busybox", "Args": ["sleep", "100000"]});
+    let spec = json!({
+        "Name": "web",
+        "Mode": {"Replicated": {"Replicas": tasks}},
+        "UpdateConfig": {"Parallelism": PARALLELISM, "Monitor": 1},
+        "TaskTemplate": {"ContainerSpec": container, "ForceUpdate": run},
+    });
+    spec.to_string()
+}
+
+/// Creates the service and waits until all its tasks run.
+pub(crate) fn create(client: &mut Client, tasks: usize) -> Result<()> {
+    client.request("POST", "/services/create", spec(tasks, 0).as_bytes(), 201)?;
+    seldom("all tasks to run", || {
+        let all: Value = client.json("/services?status=true")?;
+        Ok(all[0]["ServiceStatus"]["RunningTasks"] == tasks)
+    })
+}
+
+/// Has all tasks of the service replaced, and waits for that.
+pub(crate) fn roll(client: &mut Client, tasks: usize) -> Result<()> {
+    let before: Value = client.json("/services/web")?;
+    let version = before["Version"]["Index"].as_u64().context("no version")?;
+    let path = format!("/services/web/update?version={version}");
+    client.request("POST", &path, spec(tasks, version).as_bytes(), 200)?;
+    wait::until_true("the end of the update", PATIENCE, || {
+        let status = &client.json::<Value>("/services/web")?["UpdateStatus"];
+        Ok(status["State"] == "completed" && *status != before["UpdateStatus"])
+    })
+}
+
+pub(crate) fn network(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    let (endpoint, mut client) = (cluster.endpoint()?, cluster.client()?);
+    let peers = &cluster.fleet.engines()[..PEERS.min(cluster.size.engines)];
+    let network = br#"{"Name":"wide","Driver":"overlay"}"#;
+    client.request("POST", "/networks/create", network, 201)?;
+    let all_know = |name: &str| {
+        wait::until_true("switches that know", PATIENCE, || {
+            Ok(peers.iter().all(|one| knows(one, name)))
+        })
+    };
+    let joined = seconds(|| {
+        shared(&endpoint, 16, peers.len(), |client, index| {
+            join(client, &format!("peer-{index}"), &peers[index])
+        })?;
+        all_know(&format!("peer-{}", peers.len() - 1))
+    })?;
+    table.row(
+        &format!("{} hosts join a network (s)", peers.len()),
+        "",
+        "",
+        &format!("{joined:.2}"),
+    );
+    let known = seconds(|| join(&mut client, "late", &peers[0]).and_then(|()| all_know("late")))?;
+    table.at_most("  all know a new container's name (s)", "", "", known, 1.0);
+    Ok(())
+}
+
+/// Runs a container in the network, on this engine.
+fn join(client: &mut Client, name: &str, engine: &Engine) -> Result<()> {
+    let body = json!({
+        "Image": "busybox",
+        "Env": [format!("constraint:node=={}", engine.name())],
+        "HostConfig": {"NetworkMode": "wide"},
+    });
+    let path = format!("/containers/create?name={name}");
+    client.request("POST", &path, body.to_string().as_bytes(), 201)?;
+    let path = format!("/containers/{name}/start");
+    client.request("POST", &path, b"", 204).map(drop)
+}
+
+/// Returns true if the engine's switch has been told this name.
+fn knows(engine: &Engine, name: &str) -> bool {
+    let switch = engine
+        .containers()
+        .into_iter()
+        .find_map(|one| one.configuration);
+    let mut members = switch.into_iter().flat_map(|told| told.members);
+    members.any(|member| member.names.iter().any(|one| one == name))
+}
