@@ -37,7 +37,9 @@ impl Manager {
             tracing::warn!("{notice}");
         }
         let contacts = contacts.into_iter().map(|contact| async move {
-            let met = tokio::time::timeout(START_PATIENCE, self.meet(&contact.member)).await;
+            let meeting =
+                async { tokio::time::timeout(START_PATIENCE, self.meet(&contact.member)).await };
+            let met = self.fleet.turns.take(Box::pin(meeting)).await;
             (contact, met)
         });
         for (contact, met) in futures_util::future::join_all(contacts).await {

@@ -17,11 +17,12 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use super::client::{Client, empty};
 use super::dial::Dials;
 use super::error::Error;
-use super::health::{Monitor, REFUSALS_APART, Signal};
+use super::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
 use super::host::Host;
 use super::reads::read_facts;
 use super::ring::Ring;
 use super::shared_inventory::SharedInventory;
+use super::turns::Turns;
 use super::usage::Usage;
 use super::watcher::Watcher;
 use crate::clock;
@@ -30,10 +31,6 @@ use crate::metrics::Metrics;
 use crate::model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use crate::tasks::Tasks;
 
-/// Pause between two probes of an engine, and time limit for one probe.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// Most by which that pause grows in a large cluster.
-const PROBE_SELDOM: u32 = 5;
 /// Pause before an engine is probed again that did not answer.
 const AFTER_SILENCE: Duration = Duration::from_millis(200);
 /// Time limit for the first contact with an engine.
@@ -64,6 +61,8 @@ pub struct Fleet {
     hosts: ArcSwap<BTreeMap<NodeId, Arc<Host>>>,
     /// The nodes that are down. There are nearly always none, which saves lists from asking each node.
     lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
+    /// The nodes whose first lists may still come. Soon there are none, so requests need not ask each node.
+    unlisted: parking_lot::Mutex<Vec<Arc<Host>>>,
     /// The number of nodes.
     size: watch::Sender<usize>,
     /// The endpoints that have not joined yet, with the reason.
@@ -75,6 +74,8 @@ pub struct Fleet {
     /// The counters of this manager.
     pub metrics: Arc<Metrics>,
     pub(super) usage: Arc<Usage>,
+    /// The turns for first contacts and first lists.
+    pub turns: Arc<Turns>,
     /// Permits for inspects of containers.
     inspects: Arc<Semaphore>,
     /// The silence after which an engine counts as lost.
@@ -89,12 +90,14 @@ impl Fleet {
         Arc::new(Self {
             hosts: ArcSwap::default(),
             lost: Arc::default(),
+            unlisted: parking_lot::Mutex::default(),
             size: watch::Sender::new(0),
             joining: Mutex::default(),
             inventory: Arc::default(),
             ring: Arc::new(Ring::new()),
             metrics: Arc::default(),
             usage: Usage::new(tasks.clone()),
+            turns: Arc::default(),
             inspects: Arc::new(Semaphore::new(INSPECTS_AT_ONCE)),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
             dials,
@@ -143,9 +146,14 @@ impl Fleet {
     /// Waits for the first lists of nodes that this manager has just met. Without them it would say that there is no such
     /// thing, though a node has it. Some engines need long to list their images.
     pub async fn until_listed(&self) {
-        let hosts = self.hosts();
-        let unlisted = hosts.values().filter(|host| !host.is_synced());
-        join_all(unlisted.map(|host| host.first_lists())).await;
+        let unlisted = self.unlisted();
+        join_all(unlisted.iter().map(|host| host.first_lists())).await;
+    }
+
+    fn unlisted(&self) -> Vec<Arc<Host>> {
+        let mut unlisted = self.unlisted.lock();
+        unlisted.retain(|host| !host.is_synced() && !host.has_left());
+        unlisted.clone()
     }
 
     /// The node with this name or id.
@@ -267,6 +275,7 @@ impl Fleet {
             Arc::clone(&self.inventory),
             Arc::clone(&self.ring),
             receiver,
+            Arc::clone(&self.turns),
             Arc::clone(&self.inspects),
             self.tasks.stopping(),
         );
@@ -291,6 +300,7 @@ impl Fleet {
                 self.tasks.stopping(),
             ),
         );
+        self.unlisted.lock().push(Arc::clone(&host));
         self.hosts.rcu(|hosts| {
             let mut hosts = BTreeMap::clone(hosts);
             hosts.insert(host.info.id, Arc::clone(&host));
@@ -353,13 +363,6 @@ impl Fleet {
     }
 }
 
-/// The pause between two probes of an engine that answers. Large clusters probe less often: a killed or stopped engine
-/// also breaks its event stream, and that triggers a probe at once.
-fn probe_pause(nodes: usize) -> Duration {
-    let times = u32::try_from(nodes / 200).unwrap_or(u32::MAX);
-    PROBE_EVERY * times.clamp(1, PROBE_SELDOM)
-}
-
 /// Probes one engine on a connection of its own, and updates its health.
 async fn probe_until_stopped(
     host: Arc<Host>,
@@ -385,6 +388,7 @@ async fn probe_until_stopped(
             () = host.hint.notified() => {}
         }
         let began = clock::instant();
+        monitor.ask(began);
         // After an absence, another engine may answer at the same endpoint.
         let (mut signal, reason) =
             if monitor.liveness() == Liveness::Down || host.is_another_engine() {

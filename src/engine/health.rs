@@ -22,11 +22,26 @@ pub(super) enum Signal {
 /// Least time between two refusals for the node to be down.
 pub(super) const REFUSALS_APART: Duration = Duration::from_millis(500);
 
+/// Pause between two probes of an engine, and time limit for one probe.
+pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// The longest pause. With it a silent host is still noticed within five seconds.
+const PROBE_SELDOM: Duration = Duration::from_millis(2500);
+/// Number of nodes beyond which the pause grows.
+const PROBED_EACH_SECOND: u32 = 400;
+
+/// The pause between two probes of an engine that answers. Large clusters probe less often: a killed or stopped engine
+/// also breaks its event stream, and that triggers a probe at once.
+pub(super) fn probe_pause(nodes: usize) -> Duration {
+    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+    (PROBE_EVERY * nodes / PROBED_EACH_SECOND).clamp(PROBE_EVERY, PROBE_SELDOM)
+}
+
 /// The health record of one engine.
 #[derive(Debug, Clone)]
 pub(super) struct Monitor {
     liveness: Liveness,
-    last_answer: Instant,
+    /// The last answer, or later if the engine was not asked for a while.
+    silent_since: Instant,
     first_refusal: Option<Instant>,
     last_refusal: Option<Instant>,
     was_reached: bool,
@@ -37,7 +52,7 @@ impl Monitor {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             liveness: Liveness::Ready,
-            last_answer: now,
+            silent_since: now,
             first_refusal: None,
             last_refusal: None,
             was_reached: true,
@@ -72,6 +87,15 @@ impl Monitor {
         !self.was_reached || refusal.is_some_and(is_late)
     }
 
+    /// Notes that a probe begins. A longer pause before it is no silence of the engine: the cluster may be large, or this
+    /// manager busy. Otherwise one late answer would make a node down.
+    pub(super) fn ask(&mut self, now: Instant) {
+        if self.liveness == Liveness::Ready {
+            let as_usual = now.checked_sub(PROBE_EVERY).unwrap_or(now);
+            self.silent_since = self.silent_since.max(as_usual);
+        }
+    }
+
     /// Takes one probe's result. Returns the new liveness if it changed.
     pub(super) fn observe(
         &mut self,
@@ -81,7 +105,7 @@ impl Monitor {
     ) -> Option<Liveness> {
         let liveness = match signal {
             Signal::Answered => {
-                self.last_answer = now;
+                self.silent_since = now;
                 (self.first_refusal, self.last_refusal) = (None, None);
                 self.was_reached = true;
                 Liveness::Ready
@@ -103,7 +127,7 @@ impl Monitor {
     }
 
     fn silent(&self, now: Instant, timeout: Duration) -> Liveness {
-        let silence = now.duration_since(self.last_answer);
+        let silence = now.duration_since(self.silent_since);
         if self.liveness == Liveness::Down || silence >= timeout {
             Liveness::Down
         } else {
@@ -124,17 +148,18 @@ mod tests {
             .split(' ')
             .map(|step| {
                 let (signal, at) = step.split_once('@').expect("signal@ms");
+                let at = start + Duration::from_millis(at.parse().expect("ms"));
                 let signal = match signal {
+                    "ask" => {
+                        monitor.ask(at);
+                        return "-".to_owned();
+                    }
                     "ok" => Signal::Answered,
                     "miss" => Signal::Missed,
                     "refuse" => Signal::Refused,
                     other => panic!("no such signal: {other}"),
                 };
-                monitor.observe(
-                    signal,
-                    start + Duration::from_millis(at.parse().expect("ms")),
-                    Duration::from_secs(3),
-                );
+                monitor.observe(signal, at, Duration::from_secs(3));
                 format!("{:?}", monitor.liveness()).to_lowercase()
             })
             .collect();
@@ -148,6 +173,20 @@ mod tests {
             "ready suspect suspect down",
         );
         check("miss@2999 ok@3100 miss@4100", "suspect ready suspect");
+    }
+
+    #[test]
+    fn a_long_pause_between_probes_is_no_silence() {
+        check(
+            "ok@0 ask@2500 miss@3500 ask@3700 miss@4700",
+            "ready - suspect - down",
+        );
+    }
+
+    #[test]
+    fn large_clusters_probe_less_often() {
+        let pauses = [1, 400, 600, 1000, 10_000].map(|nodes| probe_pause(nodes).as_millis());
+        assert_eq!(pauses, [1000, 1000, 1500, 2500, 2500]);
     }
 
     #[test]

@@ -35,6 +35,7 @@ use super::reads::Inspected;
 use super::rereads::{Read, Rereads};
 use super::ring::Ring;
 use super::shared_inventory::SharedInventory;
+use super::turns::Turns;
 use crate::clock;
 use crate::inventory::{Container, Details, Health, Liveness, Since, Unlisted};
 use crate::model::{ContainerId, RequestId};
@@ -103,6 +104,8 @@ pub(super) struct Watcher {
     blind: Vec<Waiter>,
     inspects: VecDeque<ContainerId>,
     inspecting: usize,
+    /// The turns for opening a session, shared by all watchers.
+    session_turns: Arc<Turns>,
     /// Permits shared by all watchers.
     inspect_turns: Arc<Semaphore>,
     /// The events of the last seconds. They prevent repeats after resuming.
@@ -120,6 +123,7 @@ impl Watcher {
         inventory: Arc<SharedInventory>,
         ring: Arc<Ring>,
         commands: mpsc::Receiver<Command>,
+        session_turns: Arc<Turns>,
         inspect_turns: Arc<Semaphore>,
         stopping: Stopping,
     ) -> Self {
@@ -137,6 +141,7 @@ impl Watcher {
             blind: Vec::new(),
             inspects: VecDeque::new(),
             inspecting: 0,
+            session_turns,
             inspect_turns,
             recent: RecentEvents::default(),
             images_due: Due::default(),
@@ -222,7 +227,8 @@ impl Watcher {
     /// Runs one event stream, from connect to break.
     async fn session(&mut self) -> Result<(), Error> {
         // Commands wait until the lists have been read, since these may not show a change that is finished meanwhile.
-        let opened = session::open(Arc::clone(&self.host), self.recent.newest()).await?;
+        let opening = session::open(Arc::clone(&self.host), self.recent.newest());
+        let opened = self.session_turns.take(Box::pin(opening)).await?;
         self.clock_ahead_nanos = opened.clock_ahead_nanos;
         // Events from before this moment are history, and the lists that were just read include them. Only events that
         // arrive now can be history. Later events may have older times too, if the engine's clock is set back.
