@@ -30,7 +30,10 @@ impl View<'_> {
     }
 
     fn branch(&self, node: NodeId, keys: &[Key]) -> Branch {
-        let candidate = self.candidate(node).filter(|_| !keys.is_empty());
+        if keys.is_empty() {
+            return Branch::new();
+        }
+        let candidate = self.candidate(node);
         let label = |key| {
             let node = candidate.as_ref()?;
             filter_constraints::label(key, node).cloned()
