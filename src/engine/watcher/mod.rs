@@ -26,7 +26,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::BodyExt as _;
 use raft_store::watch;
 use serde_json::value::RawValue;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::error::Error;
 use super::host::{Command, Host, ListKind};
@@ -63,7 +63,12 @@ enum Landed {
     List(ListKind, Read, Result<(), Error>),
     /// With the events that this read covered before the stream delivered them.
     Images(Read, Result<Vec<Key>, Error>),
-    Inspected(ContainerId, Result<Inspected, Error>),
+    /// With its turn, which the engine's next inspect takes over.
+    Inspected(
+        ContainerId,
+        Result<Inspected, Error>,
+        Option<OwnedSemaphorePermit>,
+    ),
     /// The body of the list of all containers.
     All(Result<Bytes, Error>),
 }

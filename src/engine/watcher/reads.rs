@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
+
 use super::{IMAGES, Landed, Object, Watcher};
 use crate::clock;
 use crate::engine::error::Error;
@@ -45,17 +47,27 @@ impl Watcher {
             0 => 1,
             _ => INSPECTS_AT_ONCE,
         };
-        while self.inspecting < at_once
-            && let Some(id) = self.inspects.pop_front()
-        {
-            self.inspecting += 1;
-            let (host, turns) = (Arc::clone(&self.host), Arc::clone(&self.inspect_turns));
-            self.flights.push(Box::pin(async move {
-                // The semaphore is never closed.
-                let _turn = turns.acquire().await;
-                Landed::Inspected(id, inspect(&host, id).await)
-            }));
+        while self.inspecting < at_once && !self.inspects.is_empty() {
+            self.launch_inspect(None);
         }
+    }
+
+    /// Begins the next inspect, if there is one. An engine keeps its turn until all its containers are inspected. So after a
+    /// start the first nodes take work at once, rather than all of them at the very end.
+    fn launch_inspect(&mut self, turn: Option<OwnedSemaphorePermit>) {
+        let Some(id) = self.inspects.pop_front() else {
+            return;
+        };
+        self.inspecting += 1;
+        let (host, turns) = (Arc::clone(&self.host), Arc::clone(&self.inspect_turns));
+        self.flights.push(Box::pin(async move {
+            let turn = match turn {
+                // The semaphore is never closed.
+                None => turns.acquire_owned().await.ok(),
+                kept => kept,
+            };
+            Landed::Inspected(id, inspect(&host, id).await, turn)
+        }));
     }
 
     pub(super) fn land(&mut self, landed: Landed) {
@@ -106,10 +118,13 @@ impl Watcher {
             Landed::All(Err(error)) => {
                 tracing::debug!(%error, "the containers could not be listed again");
             }
-            Landed::Inspected(id, result) => {
+            Landed::Inspected(id, result, turn) => {
                 self.inspecting -= 1;
                 match result {
-                    Ok(inspected) => self.fill_in(id, &inspected),
+                    Ok(inspected) => {
+                        self.fill_in(id, &inspected);
+                        self.launch_inspect(turn);
+                    }
                     Err(error) => {
                         let object = Object::Container(id);
                         self.cannot_read(object, &error);
