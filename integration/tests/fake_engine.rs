@@ -26,6 +26,7 @@ fn main() -> ExitCode {
         vec![
             case("a_fake_engine_says_who_it_is_as_a_real_one_does", identity),
             case("a_fake_container_lives_and_ends_as_a_real_one", life),
+            case("fake_stats_have_only_members_of_real_ones", stats),
             case("a_fake_engine_refuses_as_a_real_one", refusals),
             case(
                 "fake_networks_volumes_ports_and_images_are_as_real_ones",
@@ -188,6 +189,22 @@ fn life(lab: &Lab) -> Result<()> {
     }
     ensure!(!real.events.is_empty(), "no events were told");
     agree("events", &real.events, &fake.events)
+}
+
+/// Real stats have many more members, which depend on the kernel.
+fn stats(lab: &Lab) -> Result<()> {
+    let (real, fake) = both(lab, |endpoint| {
+        told(
+            endpoint,
+            &format!("POST /containers/create?name=used {BODY}"),
+        )?;
+        told(endpoint, "POST /containers/used/start")?;
+        let (_, _, members) = told(endpoint, "GET /containers/used/stats?stream=0")?;
+        told(endpoint, "DELETE /containers/used?force=1")?;
+        Ok(members)
+    })?;
+    ensure!(fake.contains(".memory_stats.usage"), "no stats: {fake:?}");
+    agree("stats", &(&real & &fake), &fake)
 }
 
 fn refusals(lab: &Lab) -> Result<()> {

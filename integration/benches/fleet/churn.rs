@@ -75,7 +75,7 @@ fn lose_a_node(cluster: &mut Cluster, index: usize) -> Result<()> {
     sleep(Duration::from_secs(4));
     cluster.fleet.set(index, Condition::Well);
     cluster.true_losses += MANAGERS;
-    cluster.until_everywhere(State::Ready)
+    cluster.until_all(State::Ready)
 }
 
 /// A new client runs a container, removes the oldest one, and leaves in the midst of a stream. Managers take turns.

@@ -116,33 +116,40 @@ impl Cluster {
 
     /// Starts a manager that does not run, and waits until it knows all.
     pub(crate) fn start_manager(&mut self, index: usize) -> Result<Start> {
-        let engines = self.fleet.engines().iter();
-        let all: usize = engines.map(|engine| engine.ids().len()).sum();
-        let begun = Instant::now();
+        let all = self.containers();
+        let (inspects, begun) = (self.fleet.inspects(), Instant::now());
         self.managers[index].start_again()?;
         let mut client = Client::connect(&self.managers[index].unix())?;
         seldom("all containers to be listed", || {
             Ok(client.json::<Value>("/info")?["Containers"] == all)
         })?;
         let listed = begun.elapsed().as_secs_f64();
-        self.until_all(index, State::Ready)?;
+        self.until_counted(inspects + all as u64)?;
         let counted = begun.elapsed().as_secs_f64();
         Ok(Start { listed, counted })
     }
 
-    /// Waits until a manager sees all nodes in this state.
-    pub(crate) fn until_all(&self, index: usize, state: State) -> Result<()> {
-        let mut client = Client::connect(&self.managers[index].unix())?;
+    /// The number of containers on all engines now.
+    pub(crate) fn containers(&self) -> usize {
+        let engines = self.fleet.engines().iter();
+        engines.map(|engine| engine.ids().len()).sum()
+    }
+
+    /// Waits until engines have answered so many inspects, and all nodes are ready. Only the leader answers questions about
+    /// nodes, so the progress of other managers shows only at the engines.
+    pub(crate) fn until_counted(&self, inspects: u64) -> Result<()> {
+        seldom("all inspects", || Ok(self.fleet.inspects() >= inspects))?;
+        self.until_all(State::Ready)
+    }
+
+    /// Waits until the leader sees all nodes in this state.
+    pub(crate) fn until_all(&self, state: State) -> Result<()> {
+        let mut client = self.client()?;
         seldom(&format!("all nodes to be {state:?}"), || {
             let nodes: Vec<Node> = client.json(api::NODES)?;
             let so = nodes.iter().filter(|node| node.status.state == state);
             Ok(so.count() == self.size.engines)
         })
-    }
-
-    /// Waits until all managers see all nodes in this state.
-    pub(crate) fn until_everywhere(&self, state: State) -> Result<()> {
-        (0..self.managers.len()).try_for_each(|index| self.until_all(index, state))
     }
 
     /// Waits until all managers vote and have all decisions.

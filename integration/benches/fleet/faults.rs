@@ -69,7 +69,7 @@ fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
     let moved = begun.elapsed().as_secs_f64();
     cluster.true_losses += cluster.managers.len();
     cluster.fleet.set(LOST, Condition::Well);
-    cluster.until_everywhere(State::Ready)?;
+    cluster.until_all(State::Ready)?;
     shared(&endpoint, 4, MOVED, |client, number| {
         remove(client, &format!("moved-{number}"))
     })?;
@@ -132,11 +132,12 @@ fn kill_leader(cluster: &mut Cluster) -> Result<(f64, u64)> {
 pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let set_all = |to| (0..cluster.size.engines).for_each(|index| cluster.fleet.set(index, to));
     set_all(Condition::Gone);
-    cluster.until_everywhere(State::Down)?;
-    let mut most = 0.0_f64;
+    cluster.until_all(State::Down)?;
+    let all = cluster.containers() * cluster.managers.len();
+    let (inspects, mut most) = (cluster.fleet.inspects() + all as u64, 0.0_f64);
     let (took, slowest) = while_asked(cluster.client()?, || {
         set_all(Condition::Well);
-        seconds(|| until_ready(cluster, &mut most))
+        seconds(|| until_read_again(cluster, inspects, &mut most))
     })?;
     table.at_most("all engines come back: all counted (s)", "", "", took, 40.0);
     table.at_most("  most memory meanwhile (MB)", "", "", most, 350.0);
@@ -145,15 +146,13 @@ pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the leader finds all nodes ready, and then the others. Notes the most memory that a manager had.
-fn until_ready(cluster: &Cluster, most: &mut f64) -> Result<()> {
-    let mut client = cluster.client()?;
-    seldom("all nodes to be ready", || {
+/// Waits until engines have answered so many inspects. Notes the most memory that a manager had.
+fn until_read_again(cluster: &Cluster, inspects: u64, most: &mut f64) -> Result<()> {
+    seldom("all inspects", || {
         *most = most.max(cluster.megabytes()?);
-        let nodes: Vec<Node> = client.json(api::NODES)?;
-        Ok(nodes.iter().all(|node| node.status.state == State::Ready))
+        Ok(cluster.fleet.inspects() >= inspects)
     })?;
-    cluster.until_everywhere(State::Ready)
+    cluster.until_all(State::Ready)
 }
 
 /// Does `work` while a client asks for short lists. Returns its result, and the seconds of the slowest list.
