@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -60,7 +59,7 @@ pub enum Error {
 
 /// Runs a manager until a signal stops it or its store fails.
 pub async fn run(config: Config) -> Result<(), Error> {
-    allow_descriptors();
+    crate::descriptors::raise_limit();
     let folder = Folder::lock(&config.data)?;
     let mut listeners = Vec::new();
     for listen in &config.listen {
@@ -261,16 +260,6 @@ async fn take_services(config: &Config, manager: &Manager) {
     let me = manager.as_caller();
     if let Err(error) = manager.init_swarm(String::new(), &me).await {
         tracing::warn!(%error, "the cluster does not take services yet: `docker swarm init` tries again");
-    }
-}
-
-/// Raises the limit of open files to the maximum. Every connection needs a file descriptor, and the usual limit of
-/// 1,024 is meant for programs that use `select`.
-fn allow_descriptors() {
-    let mut limits = getrlimit(Resource::Nofile);
-    limits.current = limits.maximum;
-    if let Err(error) = setrlimit(Resource::Nofile, limits) {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
     }
 }
 

@@ -30,6 +30,7 @@
 //! | [`config`], [`cli`] | Settings and commands of the program |
 //! | [`app`] | Wires the parts together, and stops them in order |
 //! | [`clock`], [`tasks`] | The only readers of time and randomness; the only place that spawns tasks |
+//! | `descriptors` | Keeps connections from using up the open files |
 //! | [`sim`] | For tests: a manager with simulated engines, clients, clock and disk, in one thread |
 //!
 //! Beside this crate: `api-compat` (Docker's API as types and bytes; knows no cluster), `raft-store` (a log for any
@@ -47,6 +48,7 @@ pub mod config;
 pub mod control;
 pub mod dashboard;
 pub mod data;
+mod descriptors;
 pub mod engine;
 pub mod history;
 pub mod inventory;

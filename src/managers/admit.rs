@@ -1,6 +1,6 @@
 //! The side of the cluster when a machine wants to become a manager.
 //!
-//! **Invariant**: without the token's secret, a machine learns nothing and causes nothing but a short wait.
+//! **Invariant**: without the token's secret, a machine learns nothing, and keeps no other one from joining.
 
 use std::io;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use super::Managers;
 use super::contact::{Contact, is_address};
 use super::stream::{in_time, reach};
 use super::upkeep::CHANGE_TIMEOUT;
-use super::wire::{self, Answer, Question};
+use super::wire::{self, Answer, QUESTION_BYTES, Question};
 use crate::clock;
+use crate::descriptors::as_stranger;
 use crate::model::{Endpoint, ManagerId, Node, NodeName};
 
 /// Time limit for a question, once the connection is there.
@@ -29,27 +30,33 @@ impl Managers {
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
+        let Some(question) = as_stranger(self.with_token(&mut stream)).await? else {
+            return Ok(());
+        };
         // Few machines join at a time. The others wait for a moment.
         let turn = async { self.joins.acquire().await.map_err(io::Error::other) };
         let _turn = in_time(QUESTION_TIMEOUT, turn).await?;
-        let question = in_time(QUESTION_TIMEOUT, wire::read(&mut stream)).await?;
-        let answer = self.answer(question).await;
-        let answering = async {
-            wire::write(&mut stream, &answer).await?;
-            stream.shutdown().await
-        };
-        in_time(ANSWER_TIMEOUT, answering).await
+        send(&mut stream, &self.answer(question).await).await
+    }
+
+    /// Reads the question, and returns it if it has the token's secret. Refuses any other.
+    async fn with_token(
+        &self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<Option<Question>> {
+        let question: Question =
+            in_time(QUESTION_TIMEOUT, wire::read(stream, QUESTION_BYTES)).await?;
+        let generation = self.store.view().join_generation();
+        if self.trust().admits(&question.secret, generation) {
+            return Ok(Some(question));
+        }
+        tokio::time::sleep(WRONG_PAUSE).await;
+        let why = "the token is wrong, or not valid any more: `flotilla manager token`, run where a manager is, prints the valid one";
+        send(stream, &Answer::Refused(why.to_owned())).await?;
+        Ok(None)
     }
 
     async fn answer(&self, question: Question) -> Answer {
-        let generation = self.store.view().join_generation();
-        if !self.trust().admits(&question.secret, generation) {
-            tokio::time::sleep(WRONG_PAUSE).await;
-            return Answer::Refused(
-                "the token is wrong, or not valid any more: `flotilla manager token`, run where a manager is, prints the valid one"
-                    .to_owned(),
-            );
-        }
         if question.level < self.store.view().feature_level() {
             return Answer::Refused(format!(
                 "it would not understand what this cluster does: install version {} or a newer one there",
@@ -122,6 +129,14 @@ impl Managers {
             }
         }
     }
+}
+
+async fn send(stream: &mut (impl AsyncWrite + Unpin), answer: &Answer) -> io::Result<()> {
+    let answering = async {
+        wire::write(stream, answer).await?;
+        stream.shutdown().await
+    };
+    in_time(ANSWER_TIMEOUT, answering).await
 }
 
 /// The endpoint of a node's engine. A machine gets shared TLS files only with the state, so until then it cannot try more than

@@ -167,7 +167,7 @@ async fn ask(address: &str, token: Token, question: &Question) -> Result<Answer,
         let connector = TlsConnector::from(Arc::new(config));
         let mut stream = connector.connect(server_name(None), stream).await?;
         wire::write(&mut stream, question).await?;
-        wire::read(&mut stream).await
+        wire::read(&mut stream, wire::ANSWER_BYTES).await
     };
     in_time(ANSWER_TIMEOUT, asking).await.map_err(|source| {
         let tls = source.get_ref().and_then(|it| it.downcast_ref());

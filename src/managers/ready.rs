@@ -20,6 +20,7 @@ use super::join::{self, Invitation, ask_to_be_added};
 use super::purpose::Purpose;
 use super::stream::in_time;
 use crate::clock;
+use crate::descriptors::as_stranger;
 use crate::tasks::spawn_stream;
 
 /// The time after which the log says that a manager still waits.
@@ -163,7 +164,8 @@ impl Managers {
                 Ok((stream, address)) => {
                     let managers = Arc::clone(self);
                     spawn_stream(tracing::debug_span!("early", %address), async move {
-                        match in_time(HANDSHAKE_TIMEOUT, managers.greet(stream)).await {
+                        let greeting = Box::pin(managers.greet(stream));
+                        match as_stranger(in_time(HANDSHAKE_TIMEOUT, greeting)).await {
                             Ok(()) => {}
                             Err(why) => tracing::debug!(%why, "a connection was turned away"),
                         }

@@ -1,6 +1,6 @@
 //! The questions and answers of a machine that joins: one of each on a connection, as JSON after a length of four bytes.
 //!
-//! **Invariant**: no more than [`LIMIT`] bytes are read, and nothing here is ever logged.
+//! **Invariant**: no more bytes are read than the limit allows, and nothing here is ever logged.
 
 use std::io;
 
@@ -13,8 +13,10 @@ use super::token::PART_BYTES;
 use crate::model::{ClusterId, ManagerId, NodeName};
 use crate::seal::KEY_BYTES;
 
-/// Size limit of a question or an answer.
-const LIMIT: usize = 1 << 20;
+/// Size limit of a question, which anybody can send.
+pub(super) const QUESTION_BYTES: usize = 4 << 10;
+/// Size limit of an answer.
+pub(super) const ANSWER_BYTES: usize = 1 << 20;
 
 /// What a machine asks that wants to become a manager.
 #[derive(Serialize, Deserialize)]
@@ -64,13 +66,14 @@ pub(super) async fn write(
     stream.flush().await
 }
 
-/// Reads a question or an answer.
+/// Reads a question or an answer of at most `limit` bytes.
 pub(super) async fn read<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
+    limit: usize,
 ) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
-    if length > LIMIT {
-        let text = format!("{length} bytes are announced: at most {LIMIT} are read");
+    if length > limit {
+        let text = format!("{length} bytes are announced: at most {limit} are read");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     let mut bytes = vec![0; length];
@@ -94,7 +97,7 @@ mod tests {
             add: Some(ManagerId::from_bytes([1; 16])),
         };
         write(&mut bytes, &question).await.expect("written");
-        let read: Question = read(&mut &bytes[..]).await.expect("read");
+        let read: Question = read(&mut &bytes[..], QUESTION_BYTES).await.expect("read");
         assert_eq!(
             (read.secret, read.address),
             (question.secret, question.address)
@@ -109,7 +112,9 @@ mod tests {
             (&[0, 0, 0, 9, b'{'][..], io::ErrorKind::UnexpectedEof),
             (&[0, 0, 0, 1, b'{'][..], io::ErrorKind::InvalidData),
         ] {
-            let error = read::<Question>(&mut &bytes[..]).await.err();
+            let error = read::<Question>(&mut &bytes[..], QUESTION_BYTES)
+                .await
+                .err();
             assert_eq!(error.map(|error| error.kind()), Some(expected));
         }
     }

@@ -13,7 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::error::ApiError;
 use bytes::BytesMut;
+use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_store::watch;
 use tokio::io::AsyncReadExt as _;
@@ -29,6 +31,7 @@ use super::raw_http;
 use super::rewound::Rewound;
 use super::tls::{self, Met};
 use super::web_pages::Transport;
+use crate::descriptors::{as_stranger, is_one_too_many};
 use crate::engine::{Connection, keep_alive};
 use crate::model::{Caller, ManagerId};
 use crate::tasks::{Stopping, spawn_stream};
@@ -41,6 +44,8 @@ const HEADERS_MAX: usize = 1024;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a failed accept, which mostly means too many open files.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Pause after an accept while open files are scarce. Without it connections come in faster than their tasks refuse them.
+pub(super) const CROWDED_PAUSE: Duration = Duration::from_millis(1);
 
 /// A socket that clients connect to.
 #[derive(Debug)]
@@ -142,16 +147,19 @@ pub async fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) {
         let accepted = tokio::select! {
             biased;
             () = stop.wait() => return,
-            accepted = accept(&listener) => accepted,
+            accepted = accept(&listener, &proxy.open) => accepted,
         };
         match accepted {
-            Ok(client) => {
+            Ok((client, is_too_many)) => {
                 let (proxy, stopping, guard) =
                     (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
                 spawn_stream(tracing::debug_span!("client", peer = %client), async move {
                     let _guard = guard;
-                    client.serve(proxy, stopping).await;
+                    client.serve(is_too_many, proxy, stopping).await;
                 });
+                if is_too_many {
+                    tokio::time::sleep(CROWDED_PAUSE).await;
+                }
             }
             Err(error) => {
                 tracing::warn!(%error, "a client's connection could not be accepted");
@@ -201,14 +209,15 @@ impl fmt::Display for Client {
 }
 
 impl Client {
-    async fn serve(self, proxy: Arc<Proxy>, mut stopping: Stopping) {
+    /// Other managers come in even if there are too many clients.
+    async fn serve(self, is_too_many: bool, proxy: Arc<Proxy>, mut stopping: Stopping) {
         let (connection, peer) = match self {
             Self::Known(connection, peer) => (connection, peer),
             Self::Tls(stream, address) => {
                 let met = tokio::select! {
                     biased;
                     () = stopping.wait() => return,
-                    met = tls::meet(stream, &proxy) => met,
+                    met = as_stranger(Box::pin(tls::meet(stream, &proxy))) => met,
                 };
                 match met {
                     Ok(Met::Client(connection, peer)) => (connection, peer),
@@ -220,11 +229,27 @@ impl Client {
                 }
             }
         };
+        if is_too_many && !peer.is_manager() {
+            return refuse_as_too_many(connection, proxy).await;
+        }
         serve_connection(connection, peer, proxy, stopping).await;
     }
 }
 
-async fn accept(listener: &Listener) -> io::Result<Client> {
+/// Tells a client that the manager has no room for its connection.
+pub(super) async fn refuse_as_too_many(connection: Connection, proxy: Arc<Proxy>) {
+    let error = ApiError::unavailable(
+        "this manager has too many connections: close some, or raise its limit of open files (LimitNOFILE, ulimit -n)",
+    );
+    tracing::info!(why = error.message, "a client was turned away");
+    let identity = proxy.identity();
+    let refusing = Box::pin(raw_hijack::refuse_client(connection, &error, &identity));
+    // If it is pushed out before it has asked, it gets no answer.
+    let _ = as_stranger(refusing.map(Ok)).await;
+}
+
+/// Returns the next client, and true if there is no room for it.
+async fn accept(listener: &Listener, open: &Open) -> io::Result<(Client, bool)> {
     let (stream, address) = match listener {
         Listener::Unix(listener, _) => {
             let (stream, _) = listener.accept().await?;
@@ -234,14 +259,16 @@ async fn accept(listener: &Listener) -> io::Result<Client> {
                 .unwrap_or(u32::MAX);
             let identity = format!("local user {user}");
             let peer = Peer::new(Caller::local(), identity, Transport::Unix);
-            return Ok(Client::Known(Box::new(stream), peer));
+            let is_too_many = is_one_too_many(&stream, open.count());
+            return Ok((Client::Known(Box::new(stream), peer), is_too_many));
         }
         Listener::Tcp(listener) | Listener::Tls(listener) => listener.accept().await?,
     };
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
+    let is_too_many = is_one_too_many(&stream, open.count());
     if matches!(listener, Listener::Tls(_)) {
-        return Ok(Client::Tls(stream, address));
+        return Ok((Client::Tls(stream, address), is_too_many));
     }
     let ip = address.ip().to_canonical();
     let (caller, transport) = match ip.is_loopback() {
@@ -249,7 +276,7 @@ async fn accept(listener: &Listener) -> io::Result<Client> {
         false => (Caller::client_at(ip), Transport::Tcp),
     };
     let peer = Peer::new(caller, ip.to_string(), transport);
-    Ok(Client::Known(Box::new(stream), peer))
+    Ok((Client::Known(Box::new(stream), peer), is_too_many))
 }
 
 async fn serve_connection(

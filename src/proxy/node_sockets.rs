@@ -15,9 +15,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::UnixStream;
 
-use super::listen::{ACCEPT_PAUSE, Listener};
+use super::listen::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
 use super::reply::from_engine;
 use super::{Proxy, raw_hijack, splice};
+use crate::descriptors::is_one_too_many;
 use crate::engine::Host;
 use crate::model::{NodeId, NodeName};
 use crate::tasks::{Stopping, spawn_stream};
@@ -77,6 +78,12 @@ async fn serve_node(pool: &Path, proxy: &Arc<Proxy>, host: Arc<Host>) -> NodeId 
             accepted = socket.accept() => accepted,
         };
         match accepted {
+            // These clients are not counted, so none of them is among the first few.
+            Ok((client, _)) if is_one_too_many(&client, usize::MAX) => {
+                let refusing = refuse_as_too_many(Box::new(client), Arc::clone(proxy));
+                spawn_stream(tracing::debug_span!("client"), refusing);
+                tokio::time::sleep(CROWDED_PAUSE).await;
+            }
             Ok((client, _)) => {
                 let span = tracing::debug_span!("client", node = %host.info.name);
                 spawn_stream(span, pass(Arc::clone(proxy), Arc::clone(&host), client));
