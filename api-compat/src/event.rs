@@ -87,6 +87,10 @@ impl<'a> Event<'a> {
     /// Reads a line, with or without its line feed.
     pub fn parse(line: &'a [u8]) -> Result<Self, Malformed> {
         let root = View::parse(line)?;
+        if !root.is_object() {
+            let error: serde_json::Error = serde::de::Error::custom("an event is no object");
+            return Err(error.into());
+        }
         let actor = root.get("Actor");
         let attributes = actor.and_then(|actor| actor.get("Attributes"));
         let pairs = attributes
@@ -277,6 +281,13 @@ mod tests {
         addr: "192.0.2.7:2375",
         ip: "192.0.2.7",
     };
+
+    #[test]
+    fn only_an_object_is_an_event() {
+        for line in ["0", "null", "[]"] {
+            assert!(Event::parse(line.as_bytes()).is_err(), "{line}");
+        }
+    }
 
     #[test]
     fn an_event_is_made_for_an_engine_that_is_lost() {

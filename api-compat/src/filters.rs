@@ -20,6 +20,9 @@ pub struct Filters {
     fields: BTreeMap<String, BTreeMap<String, bool>>,
 }
 
+/// Memory limit for the compiled patterns of one key together. A dozen bytes of a pattern can take a megabyte.
+const PATTERNS_MAX_BYTES: usize = 16 << 20;
+
 /// Keys of `GET /containers/json`, with our `node`.
 pub const CONTAINERS: &[&str] = &[
     "ancestor",
@@ -216,9 +219,11 @@ impl Filters {
 
     /// The values of `key` as compiled patterns.
     pub fn patterns(&self, key: &str) -> Patterns {
+        let share = PATTERNS_MAX_BYTES / self.get(key).count().max(16);
+        let compile = |value| Pattern::new(value, share);
         Patterns {
             exact: self.values(key).cloned(),
-            inside: self.get(key).filter_map(Pattern::new).collect(),
+            inside: self.get(key).filter_map(compile).collect(),
         }
     }
 
@@ -300,13 +305,13 @@ impl Patterns {
 impl Pattern {
     /// Compiles a value. Returns `None` for an invalid regular expression, which Go skips. Classes such as `\w` are
     /// ASCII, as in Go.
-    fn new(value: &str) -> Option<Self> {
+    fn new(value: &str, max_bytes: usize) -> Option<Self> {
         if !value.contains(|c: char| "\\.+*?()|[]{}^$".contains(c)) {
             return Some(Self::Literal(value.to_owned()));
         }
         RegexBuilder::new(value)
             .unicode(false)
-            .size_limit(1 << 20)
+            .size_limit(max_bytes)
             .build()
             .ok()
             .map(Self::Regex)
@@ -321,6 +326,16 @@ mod tests {
 
     fn filters(json: &str) -> Filters {
         Filters::parse(json).expect("filters")
+    }
+
+    #[test]
+    fn many_patterns_share_the_memory_of_a_few() {
+        let long = "a".repeat(5000);
+        let mut filters = filters(r#"{"name":["a{5000}", "^/web$"]}"#);
+        assert!(filters.pattern_match("name", &long));
+        (0..1000).for_each(|number| filters.add("name", &number.to_string()));
+        assert!(!filters.pattern_match("name", &long));
+        assert!(filters.pattern_match("name", "/web"));
     }
 
     #[track_caller]
