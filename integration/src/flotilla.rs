@@ -89,6 +89,8 @@ pub struct Flotilla {
     authorities: Option<PathBuf>,
     /// Time limit for its first answer.
     patience: Duration,
+    /// The command that runs it, such as valgrind. Empty if it runs by itself.
+    wrapper: Vec<String>,
     port: u16,
     data: PathBuf,
     folder: TempDir,
@@ -165,6 +167,23 @@ impl Flotilla {
         self.patience = patience;
     }
 
+    /// Has this command run it from its next start on. The command must become the manager's process, as `env` does.
+    pub fn run_under(&mut self, wrapper: Vec<String>) {
+        self.wrapper = wrapper;
+    }
+
+    /// The command that starts it, without its arguments.
+    fn command(&self) -> Result<Command> {
+        let entering = self
+            .network_of
+            .map(|pid| ["nsenter", "--net", "--target", &pid.to_string(), "--"].map(str::to_owned));
+        let before = entering.iter().flatten().chain(&self.wrapper);
+        let mut words = before.map(PathBuf::from).chain([binary()?]);
+        let mut command = Command::new(words.next().context("no program")?);
+        command.args(words);
+        Ok(command)
+    }
+
     fn folder() -> Result<TempDir> {
         let mut folder = tempfile::Builder::new();
         let folder = folder.prefix("flotilla").tempdir();
@@ -215,6 +234,7 @@ impl Flotilla {
             clock: None,
             authorities: None,
             patience: START,
+            wrapper: Vec::new(),
             port,
             data,
             folder,
@@ -232,15 +252,7 @@ impl Flotilla {
             .append(true)
             .open(self.log_path())
             .context("cannot write its log")?;
-        let mut command = match self.network_of {
-            None => Command::new(binary()?),
-            Some(pid) => {
-                let mut nsenter = Command::new("nsenter");
-                nsenter.args(["--net", "--target", &pid.to_string(), "--"]);
-                nsenter.arg(binary()?);
-                nsenter
-            }
-        };
+        let mut command = self.command()?;
         if let Some(programs) = &self.programs {
             command.env("PATH", programs);
         }

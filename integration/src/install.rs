@@ -245,6 +245,11 @@ pub fn wrk() -> Result<PathBuf, Unavailable> {
     packaged("wrk")
 }
 
+/// Counts the instructions of a program.
+pub fn valgrind() -> Result<PathBuf, Unavailable> {
+    packaged("valgrind")
+}
+
 /// The program of the package with the same name, which is installed if it is missing.
 fn packaged(name: &str) -> Result<PathBuf, Unavailable> {
     let program = Path::new("/usr/bin").join(name);

@@ -582,6 +582,19 @@ impl Consensus {
     }
 }
 
+/// Returns true if a message of raft can be decoded with its entries and the members of its snapshot.
+pub(crate) fn is_well_formed(message: &Bytes) -> bool {
+    let is_entry = |entry: &eraftpb::Entry| match entry.get_entry_type() {
+        EntryType::EntryNormal => Payload::decode(entry.data.clone()).is_some(),
+        _ => follow_members(&mut Members::default(), &entry.data).is_some(),
+    };
+    eraftpb::Message::parse_from_bytes(message).is_ok_and(|message| {
+        let members = &message.get_snapshot().data;
+        message.entries.iter().all(is_entry)
+            && (members.is_empty() || Members::decode(members.clone()).is_some())
+    })
+}
+
 /// Applies a change of the members, as the log has it. `None` if it cannot be understood.
 pub(crate) fn follow_members(members: &mut Members, change: &Bytes) -> Option<()> {
     let change = eraftpb::ConfChangeV2::parse_from_bytes(change).ok()?;

@@ -1,12 +1,37 @@
-//! A simulated file that loses, tears and flips written data. The same seed gives the same faults.
+//! A simulated file that loses, tears and flips written data. The same seed gives the same faults. And the
+//! decoders of messages, for a fuzzer.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
+use bytes::Bytes;
+
+use crate::consensus;
+use crate::message::Body;
 use crate::sealed::Bytewise;
 
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
+
+/// The kind of a message's body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decoded {
+    /// It cannot be decoded.
+    Malformed,
+    /// It is for raft.
+    Raft,
+    /// It is one of the store's own messages.
+    Own,
+}
+
+/// Decodes a message's body and all that is nested in it, as a member does sooner or later.
+pub fn decode(body: Bytes) -> Decoded {
+    match Body::decode(body) {
+        Some(Body::Raft(message)) if consensus::is_well_formed(&message) => Decoded::Raft,
+        Some(Body::Raft(_)) | None => Decoded::Malformed,
+        Some(_) => Decoded::Own,
+    }
+}
 
 /// A random number generator that depends only on its seed.
 #[derive(Debug, Clone)]

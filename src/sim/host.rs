@@ -712,13 +712,17 @@ impl Body for Told {
 /// How one life of a manager reaches one host.
 #[derive(Debug)]
 pub(super) struct DialHost {
-    pub(super) host: Arc<Host>,
+    /// `None` for an endpoint where nothing listens.
+    pub(super) host: Option<Arc<Host>>,
     pub(super) life: Arc<Life>,
 }
 
 impl Dial for DialHost {
     fn dial(&self) -> Dialling {
-        let (host, life) = (Arc::clone(&self.host), Arc::clone(&self.life));
-        Box::pin(async move { Ok(Box::new(host.dial(life).await?) as Connection) })
+        let (host, life) = (self.host.clone(), Arc::clone(&self.life));
+        Box::pin(async move {
+            let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
+            Ok(Box::new(host.dial(life).await?) as Connection)
+        })
     }
 }

@@ -10,6 +10,7 @@ pub mod checker;
 mod client;
 mod disk;
 pub mod engine;
+mod exposed;
 mod history;
 mod host;
 mod managers;
@@ -23,6 +24,7 @@ mod user;
 mod watching;
 mod world;
 
+pub use exposed::Exposed;
 pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
 pub use seed::{Report, run};

@@ -343,6 +343,12 @@ impl World {
         }
     }
 
+    /// The panics so far, of the hosts and of the manager that leads.
+    pub(super) fn panics(&self) -> Vec<String> {
+        let of_manager = self.at_the_door(|door| door.process.panics());
+        [self.process.panics(), of_manager.unwrap_or_default()].concat()
+    }
+
     fn note_panics(&self, process: &Process) {
         for panic in process.panics() {
             self.steps.break_off(format!("something panicked: {panic}"));
@@ -803,7 +809,7 @@ impl Dials for Reach {
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
         let host = self.hosts.iter().find(|host| host.endpoint() == *endpoint);
         Arc::new(DialHost {
-            host: Arc::clone(host.expect("managers are given the endpoints of hosts")),
+            host: host.cloned(),
             life: Arc::clone(&self.life),
         })
     }

@@ -1,0 +1,29 @@
+//! The name queries that any container can send to its switch.
+
+#![cfg_attr(not(test), no_main)]
+
+use std::net::Ipv4Addr;
+use std::sync::LazyLock;
+
+use flotilla_switch::dns::{self, Decision, UDP_BYTES};
+use flotilla_switch::names::Names;
+
+#[cfg(not(test))]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
+
+const NETWORK: &str = r#"{"format":1,"revision":1,"network":"shop","block":"10.0.0.0/26",
+    "device":{"vni":1,"port":4793,"mtu":1450,"mode":"host"},
+    "members":[{"address":"10.0.0.2","names":["web"],"healthy":true},{"address":"10.0.0.3","names":["web"],"healthy":true}]}"#;
+
+static NAMES: LazyLock<Names> =
+    LazyLock::new(|| Names::new(&serde_json::from_str(NETWORK).expect("a configuration")));
+
+/// A reply fits into a packet, has the query's id, and is not replied to again.
+pub(crate) fn check(packet: &[u8]) {
+    let decide = |packet| dns::decide(&NAMES, packet, Ipv4Addr::new(10, 0, 0, 2), 1, UDP_BYTES);
+    let _ = dns::takes_turn(packet);
+    if let Decision::Reply(reply) = decide(packet) {
+        assert!(reply.len() <= UDP_BYTES && reply[..2] == packet[..2]);
+        assert_eq!(decide(&reply), Decision::Ignore);
+    }
+}
