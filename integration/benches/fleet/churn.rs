@@ -27,8 +27,8 @@ const FILLING_MINUTES: u64 = 11;
 const A_MINUTE: u64 = 600;
 const ALIVE: u64 = 200;
 const TASKS: usize = 50;
-/// Number of minutes whose median stands for the beginning, and for the end.
-const COMPARED: usize = 5;
+/// Number of minutes whose median stands for the beginning, and for the end. Memory rises and falls within them.
+const COMPARED: usize = 15;
 
 pub(crate) fn churn(table: &mut Table) -> Result<()> {
     let minutes = harness::number("MINUTES", 60)?;
