@@ -1,7 +1,7 @@
 //! Gives a secret or a config new data under the same name.
 //!
 //! The data of an object never changes. A new object takes the name, and the specs of services get its id. The retired one stays
-//! for as long as a rollback could need it.
+//! for as long as a rollback or a task could need it.
 //!
 //! **Invariant**: one command changes the name and all services, so no crash leaves a service out.
 
@@ -86,17 +86,26 @@ impl Cluster {
         }
     }
 
-    /// Removes the former data that no service has or can go back to.
+    /// Removes the former data that no service has or can go back to, and that no task may start with.
     pub(super) fn forget_retired_files(&mut self) {
         let is_needed = |id: &FileId| {
             let mut specs = self
                 .services()
                 .flat_map(|one| one.previous.iter().chain([&one.spec]));
-            specs.any(|spec| spec.files.contains(id))
+            specs.any(|spec| spec.files.contains(id)) || self.is_of_old_task(*id)
         };
         let retired = self.files().filter(|one| one.is_retired).map(|one| one.id);
         let unused: Vec<_> = retired.filter(|id| !is_needed(id)).collect();
         unused.into_iter().for_each(|id| self.take_file(id));
+    }
+
+    /// Returns true if a task that no update has replaced yet has the file. It may have yet to start, and a reload reads all its files.
+    fn is_of_old_task(&self, file: FileId) -> bool {
+        let id = quoted(file);
+        self.old_specs.iter().any(|((service, version), text)| {
+            let mut tasks = self.tasks_of(*service);
+            text.contains(&id) && tasks.any(|task| task.spec_version == *version && task.is_live())
+        })
     }
 }
 
@@ -111,10 +120,9 @@ impl Swap {
         !spec.files.is_disjoint(&self.old)
     }
 
-    /// Ids are long and random, so they are found without reading the spec, and alike by managers of any version.
     fn text(&self, text: &str) -> String {
-        let new = format!("\"{}\"", self.new);
-        let swapped = |text: String, old: &FileId| text.replace(&format!("\"{old}\""), &new);
+        let new = quoted(self.new);
+        let swapped = |text: String, old: &FileId| text.replace(&quoted(*old), &new);
         self.old.iter().fold(text.to_owned(), swapped)
     }
 
@@ -139,4 +147,9 @@ impl Swap {
             scaling: spec.scaling,
         })
     }
+}
+
+/// An id as a spec has it. Ids are long and random, so they are found without reading the spec, and alike by managers of any version.
+fn quoted(id: FileId) -> String {
+    format!("\"{id}\"")
 }

@@ -113,10 +113,18 @@ impl Cluster {
         if steps.iter().any(adds) && self.expect_service(id)?.tasks_made != made {
             return Err(Refusal::StaleTasks { service: id });
         }
+        let had_old_tasks = self
+            .old_specs
+            .range((id, 0)..=(id, u64::MAX))
+            .next()
+            .is_some();
         for step in steps {
             self.step(id, step);
         }
         self.forget_old_specs(id);
+        if had_old_tasks {
+            self.forget_retired_files();
+        }
         Ok(Change::Service(id))
     }
 

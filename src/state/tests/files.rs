@@ -1,9 +1,11 @@
 //! Secrets and configs.
 
 use api_compat::swarm::file_spec::Kind;
+use api_compat::swarm::task_state::TaskState;
 
 use super::services::{service, wanted};
 use super::*;
+use crate::model::{Attempts, Slot};
 
 fn file(number: u8) -> FileId {
     FileId::from_number(number.into())
@@ -24,10 +26,21 @@ fn add(number: u8, kind: Kind, name: &str) -> Command {
     })
 }
 
+fn rotate(from: u8, to: u8, rolls: bool) -> Command {
+    let Command::AddFile(new) = add(to, Kind::Secret, "key") else {
+        unreachable!("made above");
+    };
+    Command::RotateFile {
+        from: file(from),
+        new,
+        rolling: rolls.then(|| service(1)).into_iter().collect(),
+    }
+}
+
 fn uses(number: u8) -> WantedService {
     WantedService {
         files: [file(number)].into(),
-        ..wanted("one", 80)
+        ..wanted(&format!("\"{}\"", file(number)), 80)
     }
 }
 
@@ -111,17 +124,6 @@ fn what_a_service_uses_stays() {
 #[test]
 fn former_data_stays_while_a_service_can_go_back_to_it() {
     let mut world = World::with_swarm();
-    let rotate = |from, to, rolls: bool| {
-        let Command::AddFile(new) = add(to, Kind::Secret, "key") else {
-            unreachable!("made above");
-        };
-        let rolling = rolls.then(|| service(1)).into_iter().collect();
-        Command::RotateFile {
-            from: file(from),
-            new,
-            rolling,
-        }
-    };
     world.ok(add(1, Kind::Secret, "key"));
     world.ok(Command::AddService {
         service: service(1),
@@ -150,6 +152,36 @@ fn former_data_stays_while_a_service_can_go_back_to_it() {
         service: service(1),
     });
     assert_eq!(world.released_blobs(), [blob(4)]);
+}
+
+#[test]
+fn former_data_stays_until_the_last_task_with_it_is_replaced() {
+    let mut world = World::with_swarm();
+    world.ok(add(1, Kind::Secret, "key"));
+    world.ok(Command::AddService {
+        service: service(1),
+        name: "web".to_owned(),
+        wanted: uses(1),
+    });
+    for number in [1, 2] {
+        world.steps(vec![TaskStep::Add {
+            slot: Slot::Replica(number),
+            desired: TaskState::Running,
+            not_before: None,
+            attempts: Attempts::default(),
+        }]);
+    }
+    world.apply(rotate(1, 2, true)).expect("accepted");
+    let second = ServiceChange::Tasks(uses(2));
+    world.update(second).expect("accepted");
+    for number in [1, 2] {
+        assert_eq!(world.released_blobs(), []);
+        world.steps(vec![TaskStep::Want {
+            task: TaskId::nth(service(1), number),
+            desired: TaskState::Shutdown,
+        }]);
+    }
+    assert_eq!(world.released_blobs(), [blob(1)]);
 }
 
 #[test]

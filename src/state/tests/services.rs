@@ -53,7 +53,7 @@ impl World {
         })
     }
 
-    fn steps(&mut self, steps: Vec<TaskStep>) {
+    pub(super) fn steps(&mut self, steps: Vec<TaskStep>) {
         let known = self.cluster.service(service(1));
         let made = known.map_or(0, |service| service.tasks_made);
         let step = Command::StepTasks {
