@@ -51,7 +51,10 @@ impl MoreReplicas {
         service: ServiceId,
         image: Option<&Image>,
     ) -> Result<(), String> {
-        let next = self.with_replica(view, service, image);
+        let (cluster, mut waiting) = self.with_task(service).ok_or("the service is gone")?;
+        // The reserve is checked below, where the node at risk is known.
+        waiting.spares_reserve = false;
+        let next = self.with_place(view, &cluster, &waiting, image);
         let next = next.map_err(|why| format!("one more would not fit: {why}"))?;
         if let Some(node) = self.endangered(view, &next) {
             let node = view.node_name(node);
@@ -70,7 +73,10 @@ impl MoreReplicas {
         service: ServiceId,
         image: Option<&Image>,
     ) -> bool {
-        let next = self.with_replica(view, service, image);
+        let Some((cluster, waiting)) = self.with_task(service) else {
+            return false;
+        };
+        let next = self.with_place(view, &cluster, &waiting, image);
         next.map(|next| self.cluster = next).is_ok()
     }
 
@@ -79,15 +85,14 @@ impl MoreReplicas {
         self.has_reserve(view).then_some(first)
     }
 
-    fn with_replica(
+    fn with_place(
         &mut self,
         view: &View<'_>,
-        service: ServiceId,
+        cluster: &Arc<Cluster>,
+        waiting: &Waiting,
         image: Option<&Image>,
     ) -> Result<Arc<Cluster>, String> {
-        self.tried += 1;
-        let (cluster, waiting) = self.with_task(service).ok_or("the service is gone")?;
-        let view = with(view, &cluster);
+        let view = with(view, cluster);
         let random = Random {
             number: 0,
             is_port_avoided: &|_, _| false,
@@ -96,12 +101,13 @@ impl MoreReplicas {
         let by = (self.request(), &self.caller);
         let placed = self
             .scheduler
-            .place_task(&view, &waiting, image, by, &random);
+            .place_task(&view, waiting, image, by, &random);
         let (reservation, _) = placed.map_err(|why| why.to_string())?;
-        self.applied(&cluster, Command::Reserve(reservation))
+        self.applied(cluster, Command::Reserve(reservation))
     }
 
-    fn with_task(&self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
+    fn with_task(&mut self, service: ServiceId) -> Option<(Arc<Cluster>, Waiting)> {
+        self.tried += 1;
         let (made, placed) = (
             self.cluster.service(service)?.tasks_made,
             self.placed(service),

@@ -24,6 +24,8 @@ use crate::model::{
 use crate::state::{Cluster, Reservation};
 use crate::view::{Image, View};
 
+const NEEDS_RESERVE: &str = "autoscaling has added it, and with it the pool could not lose any one node: it waits for more room";
+
 /// A task that needs a node.
 #[derive(Debug)]
 pub struct Waiting {
@@ -35,6 +37,8 @@ pub struct Waiting {
     pub spec: ServiceSpec,
     /// The spec as sent.
     text: String,
+    /// True if it waits rather than use the room that is kept for a lost node.
+    pub(super) spares_reserve: bool,
 }
 
 impl Scheduler {
@@ -72,8 +76,8 @@ impl Scheduler {
         };
         let named = (request, &*name);
         let attempts = waiting.fuller_nodes(view);
-        if waiting.service.spec.autoscaled().is_some()
-            && self.can_lose_any(view)
+        let has_reserve = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
+        if has_reserve
             && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)
         {
             return waiting.on_node(view, choice.reservation(view, &order, named, None));
@@ -81,6 +85,9 @@ impl Scheduler {
         let mut refused = Unplaceable::Conflict("the cluster has no nodes".to_owned());
         for not_on in attempts {
             match self.place_with_headroom(view, &order, image, &not_on, named, random) {
+                Ok(_) if has_reserve && waiting.spares_reserve => {
+                    return Err(Unplaceable::Conflict(NEEDS_RESERVE.to_owned()));
+                }
                 Ok((choice, _)) => {
                     return waiting.on_node(view, choice.reservation(view, &order, named, None));
                 }
@@ -98,8 +105,10 @@ impl Waiting {
             .task(service, task)
             .filter(|task| task.is_waiting())?;
         let text = cluster.spec_of(task)?;
+        let service = cluster.service(service)?;
         Some(Self {
-            service: Arc::clone(cluster.service(service)?),
+            service: Arc::clone(service),
+            spares_reserve: is_growth(cluster, service, task),
             task: Arc::clone(task),
             spec: ServiceSpec::parse(text).ok()?,
             text: text.to_owned(),
@@ -273,6 +282,18 @@ impl Waiting {
         let refused = refused.and_then(|task| task.node);
         view.fuller_nodes(&self.spec.task.placement, &self.counts(view), refused)
     }
+}
+
+/// Returns true if autoscaling has added the task. It saw room for it, but others may have taken that since, or have been placed in
+/// another order. A task that replaces another one is no growth, nor is one within the range's minimum.
+fn is_growth(cluster: &Cluster, service: &Service, task: &Task) -> bool {
+    let Some(scaling) = service.spec.autoscaled().filter(|it| !it.why.is_empty()) else {
+        return false;
+    };
+    let tasks = cluster.tasks_of(service.id);
+    let placed = tasks.filter(|one| one.node.is_some() && one.desired != TaskState::Remove);
+    let slots: BTreeSet<_> = placed.map(|one| one.slot).collect();
+    !slots.contains(&task.slot) && slots.len() as u64 >= scaling.min
 }
 
 /// Does something with what templates can read of a node.

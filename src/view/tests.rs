@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_compat::ApiVersion;
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::overlay::DEFAULT_MTU;
 use super::{Settings, View};
@@ -13,10 +14,12 @@ use crate::inventory::{
 };
 use crate::model::generic::Counts;
 use crate::model::{
-    Caller, ClusterId, ContainerId, NetworkId, NodeId, Overlay, Owner, Placement, Policy,
-    RequestId, Resources, VolumeSpec,
+    ApiRange, Caller, ClusterId, ContainerId, EngineFacts, NetworkId, NodeId, Overlay, Owner,
+    Placement, Platform, Policy, RequestId, Resources, ServiceId, VolumeSpec,
 };
-use crate::state::{Cluster, Command, Envelope, NewVolume, Reservation, Settings as Committed};
+use crate::state::{
+    Cluster, Command, Envelope, FEATURE_LEVEL, NewVolume, Reservation, Settings as Committed,
+};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
 
@@ -71,6 +74,32 @@ pub(crate) fn reservation(
     }
 }
 
+/// The image of the services in a [`World`].
+pub(crate) fn image_of_tasks() -> super::Image {
+    super::Image {
+        id: "it".to_owned(),
+        ids: Vec::new(),
+        tag: None,
+        holders: vec![node(1)],
+        created: 0,
+    }
+}
+
+fn engine(number: u8, capacity: Resources) -> EngineFacts {
+    EngineFacts {
+        engine_id: number.to_string(),
+        capacity,
+        allocatable: None,
+        generic: Default::default(),
+        platform: Platform::asked("linux/amd64").expect("a platform"),
+        engine_version: "28".to_owned(),
+        api: ApiRange {
+            min: ApiVersion::MIN,
+            max: ApiVersion::MAX,
+        },
+    }
+}
+
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
     pub(crate) inventory: Inventory,
@@ -104,6 +133,35 @@ impl World {
             world.adds_node(node(number), &format!("host{number}"), endpoint);
         }
         world
+    }
+
+    /// A swarm with nodes of these sizes.
+    pub(crate) fn swarm(sizes: &[Resources]) -> Self {
+        let mut world = Self::new(sizes.len() as u8);
+        let level = FEATURE_LEVEL;
+        world.apply(Command::RaiseFeatureLevel { level });
+        for (number, size) in (1..).zip(sizes) {
+            let (node, engine) = (node(number), engine(number, *size));
+            world.apply(Command::ReportNode { node, engine });
+        }
+        let (spec, version) = (String::new(), None);
+        world.apply(Command::SetSwarm { spec, version });
+        world
+    }
+
+    /// Adds a service that scales from 0, and whose replicas reserve this much each.
+    pub(crate) fn adds_autoscaled(&mut self, service: ServiceId, each: Resources) {
+        let name = service.to_string();
+        let reserved = json!({"NanoCPUs": each.cpu_nanos, "MemoryBytes": each.memory_bytes});
+        let task =
+            json!({"ContainerSpec": {"Image": "it"}, "Resources": {"Reservations": reserved}});
+        let scaling = json!({"min": 0, "max": 99, "replicas": 0, "is_off": false, "is_advice": false, "why": ""});
+        let wanted = json!({"spec": json!({"Name": name, "TaskTemplate": task}).to_string(), "scaling": scaling});
+        self.apply(Command::AddService {
+            service,
+            name,
+            wanted: serde_json::from_value(wanted).expect("a service"),
+        });
     }
 
     /// Adds a node that is ready.
@@ -159,7 +217,7 @@ impl World {
     pub(crate) fn lists_part(&mut self, number: u8, of: u8) {
         let known = self.cluster.network(network(of)).expect("there");
         let overlay = serde_json::to_string(&known.overlay).expect("JSON");
-        let list = serde_json::json!([{
+        let list = json!([{
             "Id": network(0x80 + number),
             "Name": known.name,
             "Labels": {
@@ -214,7 +272,7 @@ impl World {
         let number = request.as_bytes()[0];
         let container = ContainerId::from_bytes([number; 32]);
         item["Id"] = container.to_string().into();
-        item["Names"] = serde_json::json!([format!("/{}", reserved.name)]);
+        item["Names"] = json!([format!("/{}", reserved.name)]);
         item["State"] = "running".into();
         self.apply(Command::Bind { request, container });
         self.lists_container(node.as_bytes()[0], &item)
@@ -243,7 +301,7 @@ impl World {
 
     /// Has the engine of node `number` list these volumes.
     pub(crate) fn lists_volumes(&mut self, number: u8, list: &Value) {
-        let answer = serde_json::json!({ "Volumes": list }).to_string();
+        let answer = json!({ "Volumes": list }).to_string();
         let volumes = Volumes::read(answer.as_bytes()).expect("a list of volumes");
         self.sees(number, |node| node.volumes = Arc::new(volumes));
     }

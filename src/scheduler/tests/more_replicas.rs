@@ -2,14 +2,9 @@
 
 use std::sync::Arc;
 
-use api_compat::ApiVersion;
-use serde_json::json;
-
-use crate::model::{ApiRange, Caller, EngineFacts, Platform, Resources, ServiceId};
+use crate::model::{Caller, Resources, ServiceId};
 use crate::scheduler::MoreReplicas;
-use crate::state::{Command, FEATURE_LEVEL};
-use crate::view::Image;
-use crate::view::tests::{World, node};
+use crate::view::tests::{World, image_of_tasks};
 
 const CPU: u64 = 1_000_000_000;
 
@@ -31,14 +26,10 @@ fn without_a_reserve_what_fits_is_the_limit() {
 
 fn check(cpus: &[u64], promised: u64, most: u64, words: &str) {
     let service = ServiceId::from_number(1);
-    let image = Image {
-        id: "it".to_owned(),
-        ids: Vec::new(),
-        tag: None,
-        holders: vec![node(1)],
-        created: 0,
-    };
-    world(cpus, service).view(|view| {
+    let sizes = cpus.iter().map(|cpus| Resources::new(cpus * CPU, 1 << 30));
+    let (mut world, image) = (World::swarm(&sizes.collect::<Vec<_>>()), image_of_tasks());
+    world.adds_autoscaled(service, Resources::new(CPU, 0));
+    world.view(|view| {
         let mut pool = MoreReplicas::new(Arc::clone(view.cluster), Caller::local());
         assert!((0..promised).all(|_| pool.add_promised(view, service, Some(&image))));
         let why = (0..20)
@@ -47,48 +38,4 @@ fn check(cpus: &[u64], promised: u64, most: u64, words: &str) {
         assert_eq!(pool.placed(service).len() as u64, most, "{cpus:?}: {why}");
         assert!(why.contains(words), "{cpus:?}: {why}");
     });
-}
-
-/// Nodes with these CPUs, and a service whose replicas reserve one each.
-fn world(cpus: &[u64], service: ServiceId) -> World {
-    let mut world = World::new(cpus.len() as u8);
-    world.apply(Command::RaiseFeatureLevel {
-        level: FEATURE_LEVEL,
-    });
-    for (number, cpus) in (1..).zip(cpus) {
-        world.apply(Command::ReportNode {
-            node: node(number),
-            engine: engine(number, *cpus),
-        });
-    }
-    world.apply(Command::SetSwarm {
-        spec: String::new(),
-        version: None,
-    });
-    let task =
-        json!({"ContainerSpec": {"Image": "it"}, "Resources": {"Reservations": {"NanoCPUs": CPU}}});
-    let scaling =
-        json!({"min": 0, "max": 20, "replicas": 0, "is_off": false, "is_advice": false, "why": ""});
-    let wanted = json!({"spec": json!({"Name": "web", "TaskTemplate": task}).to_string(), "scaling": scaling});
-    world.apply(Command::AddService {
-        service,
-        name: "web".to_owned(),
-        wanted: serde_json::from_value(wanted).unwrap(),
-    });
-    world
-}
-
-fn engine(number: u8, cpus: u64) -> EngineFacts {
-    EngineFacts {
-        engine_id: number.to_string(),
-        capacity: Resources::new(cpus * CPU, 1 << 30),
-        allocatable: None,
-        generic: Default::default(),
-        platform: Platform::asked("linux/amd64").unwrap(),
-        engine_version: "28".to_owned(),
-        api: ApiRange {
-            min: ApiVersion::MIN,
-            max: ApiVersion::MAX,
-        },
-    }
 }

@@ -1,0 +1,177 @@
+//! Services of any sizes grow at once in any pool, and the real scheduler places their tasks in any order. A search through all
+//! packings says whether each node could still be lost. `SEEDS` sets the number of pools.
+
+use std::collections::BTreeSet;
+
+use api_compat::swarm::task_state::TaskState;
+use raft_store::sim::Dice;
+
+use super::*;
+use crate::model::{Attempts, RequestId, Resources, ServiceId, Slot, Task};
+use crate::scheduler::{Random, Scheduler, Waiting};
+use crate::state::{Command, TaskStep};
+use crate::view::tests::{World, image_of_tasks, node};
+
+#[test]
+fn growth_never_costs_the_pool_its_reserve() {
+    let seeds = std::env::var("SEEDS").map_or(100, |text| text.parse().expect("a number"));
+    let (mut refused, mut waiting) = (0, 0);
+    for seed in 0..seeds {
+        let mut pool = Pool::new(seed);
+        (0..3).for_each(|_| pool.grow());
+        pool.place(usize::MAX);
+        assert!(pool.can_lose_any(), "seed {seed}");
+        refused += u64::from(pool.was_refused);
+        waiting += u64::from(!pool.waiting().is_empty());
+    }
+    println!("{seeds} pools: room ran out in {refused}, a granted replica waits in {waiting}");
+    assert!(refused > seeds / 2, "the pools are too large for a test");
+    assert!(waiting <= seeds / 10, "too much is granted");
+}
+
+impl Observed for World {
+    fn look<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
+        self.view(look)
+    }
+
+    fn image_of(&self, _: &Service) -> Option<Arc<Image>> {
+        Some(Arc::new(image_of_tasks()))
+    }
+}
+
+struct Pool {
+    world: World,
+    sizes: Vec<Resources>,
+    scheduler: Scheduler,
+    dice: Dice,
+    was_refused: bool,
+}
+
+impl Pool {
+    fn new(seed: u64) -> Self {
+        let mut dice = Dice::new(seed);
+        let nodes = 0..2 + dice.below(3);
+        let sizes: Vec<_> = nodes.map(|_| size(&mut dice, 3, 8)).collect();
+        let mut world = World::swarm(&sizes);
+        for number in 0..=dice.below(3) {
+            let each = size(&mut dice, 1, 3);
+            world.adds_autoscaled(ServiceId::from_number(number.into()), each);
+        }
+        Self {
+            world,
+            sizes,
+            scheduler: Scheduler::default(),
+            dice,
+            was_refused: false,
+        }
+    }
+
+    /// One look of the autoscaler. Only some of the tasks have a node by the next one.
+    fn grow(&mut self) {
+        let cluster = Arc::new(self.world.cluster.clone());
+        let wishes = cluster.services().map(|one| wish(one, self.dice.below(4)));
+        let mut wishes: Vec<_> = wishes.collect();
+        limit(&self.world, &cluster, Caller::local(), &mut wishes);
+        for wish in &wishes {
+            assert!((wish.replicas..=wish.wanted).contains(&wish.granted));
+            assert!(wish.granted == wish.wanted || wish.room.is_some());
+            self.was_refused |= wish.granted < wish.wanted;
+            self.commit(wish);
+        }
+        let tasks = self.dice.below(8);
+        self.place(tasks as usize);
+    }
+
+    fn commit(&mut self, wish: &Wish) {
+        let service = wish.service.id;
+        self.world.apply(Command::ScaleService {
+            service,
+            version: wish.service.version,
+            replicas: wish.granted,
+            why: wish.reason(),
+        });
+        let steps = (wish.replicas..wish.granted).map(|before| TaskStep::Add {
+            slot: Slot::Replica(before + 1),
+            desired: TaskState::Running,
+            not_before: None,
+            attempts: Attempts::default(),
+        });
+        self.world.apply(Command::StepTasks {
+            service,
+            made: wish.service.tasks_made,
+            steps: steps.collect(),
+        });
+    }
+
+    fn waiting(&self) -> Vec<Waiting> {
+        let cluster = &self.world.cluster;
+        let find = |task: &Arc<Task>| Waiting::find(cluster, task.service, task.id);
+        cluster.tasks().filter_map(find).collect()
+    }
+
+    fn place(&mut self, most: usize) {
+        let mut all = self.waiting();
+        all.sort_by_cached_key(|_| self.dice.roll());
+        all.iter().take(most).for_each(|one| self.place_one(one));
+    }
+
+    fn place_one(&mut self, waiting: &Waiting) {
+        let request = RequestId::from_bytes(u128::from(self.dice.roll()).to_le_bytes());
+        let random = Random {
+            number: self.dice.roll(),
+            is_port_avoided: &|_, _| false,
+        };
+        let placed = self.world.view(|view| {
+            let (image, by) = (image_of_tasks(), (request, &Caller::local()));
+            self.scheduler.refresh(view, BTreeSet::new());
+            self.scheduler
+                .place_task(view, waiting, Some(&image), by, &random)
+        });
+        if let Ok((reservation, _)) = placed {
+            self.world.apply(Command::Reserve(reservation));
+        }
+    }
+
+    fn can_lose_any(&self) -> bool {
+        let claims = |at: usize| -> Vec<_> {
+            let placed = self.world.cluster.placements_on(node(at as u8 + 1));
+            placed.map(|one| one.claim).collect()
+        };
+        let free =
+            |at: usize| (claims(at).into_iter()).fold(self.sizes[at], Resources::saturating_sub);
+        (0..self.sizes.len()).all(|lost| {
+            let others = (0..self.sizes.len()).filter(|at| *at != lost);
+            all_fit(&claims(lost), &others.map(free).collect::<Vec<_>>())
+        })
+    }
+}
+
+fn size(dice: &mut Dice, least: u64, most: u64) -> Resources {
+    let [cpus, gib] = [(); 2].map(|()| least + dice.below(most - least + 1));
+    Resources::new(cpus * 1_000_000_000, gib << 30)
+}
+
+fn wish(service: &Arc<Service>, more: u64) -> Wish {
+    let replicas = service.spec.autoscaled().expect("it scales").replicas;
+    Wish {
+        service: Arc::clone(service),
+        replicas,
+        needed: 0.0,
+        wanted: replicas + more,
+        granted: replicas + more,
+        why: "load".to_owned(),
+        room: None,
+    }
+}
+
+fn all_fit(claims: &[Resources], free: &[Resources]) -> bool {
+    let Some((first, rest)) = claims.split_first() else {
+        return true;
+    };
+    let mut fitting = (0..free.len()).filter(|at| first.fits_in(free[*at]));
+    fitting.any(|at| {
+        let mut left = free.to_vec();
+        left[at] = left[at].saturating_sub(*first);
+        all_fit(rest, &left)
+    })
+}
