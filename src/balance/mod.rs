@@ -62,7 +62,7 @@ use crate::model::{
     ServiceId,
 };
 use crate::state::Cluster;
-use crate::tasks::{Stopping, Tasks};
+use crate::tasks::{Lanes, Stopping, Tasks};
 
 pub use self::taken::TAKEN_PORTS_PATH;
 
@@ -172,6 +172,7 @@ impl EntryPoint {
             web: Arc::new(Web {
                 manager: Arc::clone(&manager),
                 room: Arc::new(Semaphore::new(connections())),
+                lanes: Lanes::default(),
             }),
             counters: Mutex::default(),
             scope,

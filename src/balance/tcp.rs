@@ -12,6 +12,7 @@ use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::Instrument as _;
 
 use super::backends::{Backends, Target};
 use super::book::EntryPort;
@@ -71,13 +72,20 @@ async fn answer(
     metrics: Arc<Metrics>,
     permit: OwnedSemaphorePermit,
 ) {
-    let is_http = behind.sites.load().is_some();
-    let ended = if is_http {
+    if behind.sites.load().is_none() {
+        return note_end(join(client, &behind.backends, &metrics).await);
+    }
+    // The thread that serves the socket has to watch it too.
+    let (client, web) = (client.into_std(), Arc::clone(&behind.web));
+    let serve = async move {
         let _open = metrics.connected();
-        Box::pin(web::serve(client, behind, permit)).await
-    } else {
-        join(client, &behind.backends, &metrics).await
+        Box::pin(web::serve(TcpStream::from_std(client?)?, behind, permit)).await
     };
+    // In a box, so that other connections need no memory for it.
+    Box::pin(web.lanes.start(serve.map(note_end).in_current_span())).await;
+}
+
+fn note_end(ended: io::Result<()>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "the connection broke off");
     }

@@ -44,7 +44,7 @@ use self::body::Body;
 use self::upstream::Lease;
 use super::Behind;
 use crate::control::Manager;
-use crate::tasks::{Connections, spawn_stream};
+use crate::tasks::{Connections, Lanes, spawn_stream};
 
 pub(super) use self::acme::keep_certificates;
 pub(super) use self::sites::{Site, Sites};
@@ -64,6 +64,8 @@ pub(super) struct Web {
     pub(super) manager: Arc<Manager>,
     /// Limits the connections to tasks. One client of HTTP/2 may need many.
     pub(super) room: Arc<Semaphore>,
+    /// The threads that serve clients. A request passes both its connections on one of them.
+    pub(super) lanes: Lanes,
 }
 
 /// The reason why the manager answers a request itself.

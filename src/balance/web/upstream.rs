@@ -4,6 +4,7 @@
 //! keeps no task from stopping.
 
 use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
@@ -36,32 +37,44 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 type Sender = SendRequest<Body>;
 
-/// The idle connections to one task, each with the time of its last use. The latest is last.
+/// The idle connections to one task. The latest is last.
 #[derive(Debug, Default)]
-pub(in crate::balance) struct Idle(Mutex<Vec<(Sender, Instant)>>);
+pub(in crate::balance) struct Idle(Mutex<Vec<Unused>>);
+
+#[derive(Debug)]
+struct Unused {
+    sender: Sender,
+    since: Instant,
+    /// The thread that runs the connection. Any other one would have to wake it for each request.
+    thread: ThreadId,
+}
 
 impl Idle {
     /// Closes those that were idle for long.
     pub(in crate::balance) fn close_old(&self) {
         let now = clock::instant();
-        lock(&self.0).retain(|(sender, since)| !sender.is_closed() && now < *since + KEPT);
+        lock(&self.0).retain(|one| !one.sender.is_closed() && now < one.since + KEPT);
     }
 
     fn take(&self, now: Instant, age: Duration) -> Option<Sender> {
-        let mut all = lock(&self.0);
-        let at = all
-            .iter()
-            .rposition(|(sender, since)| sender.is_ready() && now < *since + age)?;
-        Some(all.remove(at).0)
+        let (thread, mut all) = (thread::current().id(), lock(&self.0));
+        let fits =
+            |one: &Unused| one.thread == thread && one.sender.is_ready() && now < one.since + age;
+        let at = all.iter().rposition(fits)?;
+        Some(all.remove(at).sender)
     }
 
     fn put(&self, sender: Sender) {
-        let now = clock::instant();
+        let unused = Unused {
+            sender,
+            since: clock::instant(),
+            thread: thread::current().id(),
+        };
         let mut all = lock(&self.0);
         if all.len() == IDLE {
             all.remove(0);
         }
-        all.push((sender, now));
+        all.push(unused);
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! **Invariant**: a task in a [`Process`] spawns into the same process, and no task survives its kill.
 
+mod lanes;
+
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,6 +13,8 @@ use futures_util::FutureExt as _;
 use raft_store::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tracing::Instrument as _;
+
+pub use self::lanes::Lanes;
 
 /// The tasks that live as long as the manager. Cheap to clone; all clones share one set.
 #[derive(Debug, Clone)]
