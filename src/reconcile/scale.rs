@@ -12,12 +12,12 @@ use std::time::Duration;
 pub const TICK: Duration = Duration::from_secs(5);
 /// The number of samples whose mean is the present need.
 const RECENT: usize = 3;
-/// A sample that is this many times the mean is a jump, and counts by itself.
-const JUMP: f64 = 1.5;
-/// A service grows once its replicas are above this part of their target.
+/// Two samples above this part of the target are a jump: the mean lags behind, so the latest one counts.
+const JUMP: f64 = 1.2;
+/// Replicas are enough up to this part of their target.
 const HIGH: f64 = 1.1;
-/// It shrinks once they have stayed below this part.
-const LOW: f64 = 0.88;
+/// A service shrinks once they have stayed below this part.
+const LOW: f64 = 0.89;
 /// Most replicas that one decision adds. Each of them has to be planned.
 const STEP: u64 = 50;
 
@@ -46,6 +46,8 @@ pub struct Sample {
 pub enum Why {
     /// The last 15 seconds needed this many.
     Recent(f64),
+    /// They needed this many, which may have been one short burst.
+    Burst(f64),
     /// The highest need of the calm time was this.
     Peak(f64),
     /// Fewer would do for this peak, but they are not worth a change yet.
@@ -63,6 +65,7 @@ pub enum Why {
 pub struct Demand {
     limits: Limits,
     now: Duration,
+    /// The samples of the last 30 seconds. The latest is first.
     recent: VecDeque<Sample>,
     /// The needs that no later one has reached, with their times. The first is the highest.
     peaks: VecDeque<(Duration, f64)>,
@@ -83,18 +86,17 @@ impl Demand {
 
     /// Adds a sample. One with missing figures counts as no less than the one before it.
     pub fn record(&mut self, now: Duration, mut sample: Sample) {
-        if let Some(last) = self.recent.back().filter(|_| !sample.is_complete) {
+        if let Some(last) = self.recent.front().filter(|_| !sample.is_complete) {
             sample.needed = sample.needed.max(last.needed);
         }
-        if self.recent.len() == RECENT {
-            self.recent.pop_front();
-        }
-        self.recent.push_back(sample);
+        self.recent.push_front(sample);
+        self.recent.truncate(2 * RECENT);
         self.now = now;
         let (needed, calm) = (self.needed(), self.limits.calm);
         self.peaks
             .retain(|(at, peak)| *peak > needed && now < *at + calm);
-        self.peaks.push_back((now, needed));
+        // A mean has the time of its middle sample.
+        self.peaks.push_back((now.saturating_sub(TICK), needed));
     }
 
     /// Notes that somebody else has changed the number. More holds for the calm time, and less forgets the past.
@@ -106,42 +108,61 @@ impl Demand {
         }
     }
 
-    /// The need of the last 15 seconds, in replicas: their mean, or the latest sample after a jump.
+    /// The need of the last 15 seconds, in replicas.
     pub fn needed(&self) -> f64 {
-        let sum = self.recent.iter().fold(0.0, |sum, one| sum + one.needed);
-        let mean = sum / self.recent.len().max(1) as f64;
-        let last = self.recent.back().map(|last| last.needed);
-        last.filter(|last| *last > mean * JUMP).unwrap_or(mean)
+        self.mean(0)
     }
 
     /// The number that a service with this many replicas should have.
     pub fn decide(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
-        let needed = self.needed();
-        let (wanted, why) = match needed > replicas as f64 * HIGH {
-            true => (
-                (needed.ceil() as u64).min(replicas + STEP),
-                Why::Recent(needed),
-            ),
+        let (wanted, why) = match self.needed() > replicas as f64 * HIGH {
+            true => self.grow(replicas),
             false => self.shrink(replicas, is_updating),
         };
         (wanted.min(self.limits.max).max(self.limits.min), why)
     }
 
+    fn latest(&self) -> f64 {
+        self.recent.front().map_or(0.0, |one| one.needed)
+    }
+
+    /// The mean of 15 seconds, without so many of the latest samples.
+    fn mean(&self, skipped: usize) -> f64 {
+        let samples = self.recent.iter().skip(skipped).take(RECENT);
+        let count = samples.len().max(1) as f64;
+        samples.fold(0.0, |sum, one| sum + one.needed) / count
+    }
+
+    /// Waits for a second high sample. The first one has only a part of a step, so it would lead to two changes.
+    fn grow(&self, replicas: u64) -> (u64, Why) {
+        let before = self.recent.get(1).filter(|one| one.is_complete);
+        let lasting = before.map_or(self.latest(), |one| one.needed.min(self.latest()));
+        let have = replicas as f64;
+        let needed = match lasting > have * JUMP {
+            true => self.needed().max(self.latest()),
+            false => self.needed(),
+        };
+        let wanted = (needed.ceil() as u64).min(replicas + STEP);
+        match lasting > have || self.mean(RECENT) > have * HIGH {
+            true => (wanted, Why::Recent(needed)),
+            false => (replicas, Why::Burst(needed)),
+        }
+    }
+
     fn shrink(&self, replicas: u64, is_updating: bool) -> (u64, Why) {
         let peak = self.peaks.front().map_or(0.0, |(_, peak)| *peak);
-        let enough = (peak.ceil() as u64).max(self.limits.min);
-        if self.recent.back().is_none_or(|last| !last.is_complete) {
+        if self.recent.front().is_none_or(|last| !last.is_complete) {
             (replicas, Why::Unmeasured)
-        } else if enough >= replicas {
+        } else if (peak.ceil() as u64).max(self.limits.min) >= replicas {
             (replicas, Why::Peak(peak))
-        } else if peak > replicas as f64 * LOW || self.will_fall(peak) {
+        } else if peak.max(self.latest()) > replicas as f64 * LOW || self.will_fall(peak) {
             (replicas, Why::Near(peak))
         } else if is_updating {
             (replicas, Why::Updating)
         } else if self.now < self.held_until {
             (replicas, Why::Unwatched)
         } else {
-            (enough, Why::Peak(peak))
+            (enough_for(peak), Why::Peak(peak))
         }
     }
 
@@ -154,6 +175,11 @@ impl Demand {
             .find(|(at, _)| soon < *at + self.limits.calm);
         next.is_some_and(|(_, next)| *next < peak * LOW)
     }
+}
+
+/// The replicas for a peak. It is rounded to the nearest number, if that carries it without growing again.
+fn enough_for(peak: f64) -> u64 {
+    peak.round().max((peak / HIGH).ceil()) as u64
 }
 
 /// A service that wants more replicas.

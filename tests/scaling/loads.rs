@@ -4,6 +4,13 @@ use std::f64::consts::TAU;
 
 pub(crate) const HOUR: usize = 3600;
 
+/// Real traces of CPU: name, folder, and the seconds between two points.
+const REAL: [(&str, &str, usize); 3] = [
+    ("Alibaba 2018", "alibaba2018", 10),
+    ("Google 2019", "google2019", 300),
+    ("Azure 2019", "azure_v2", 300),
+];
+
 /// Random numbers that a seed repeats (SplitMix64).
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -20,7 +27,7 @@ impl Dice {
     }
 }
 
-/// The synthetic loads, and the real one if `TRACE` names its file.
+/// The synthetic loads, and the real ones if `TRACES` names their folder.
 pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
     let mut all = vec![
         ("flat, 4.5", noisy(6, |_| 4.5)),
@@ -44,8 +51,32 @@ pub(crate) fn all() -> Vec<(&'static str, Vec<f64>)> {
         ("square, 4 min low", pulses(4.3, 3.0, 240, 480)),
         ("square, 6 min low", pulses(4.3, 3.0, 360, 720)),
     ];
-    all.extend(std::env::var("TRACE").map(|path| ("Alibaba 2018", real(&path))));
+    if let Ok(folder) = std::env::var("TRACES") {
+        all.extend(REAL.map(|(name, source, seconds)| {
+            let path = format!("{folder}/{source}/machine_usage_grouped_{seconds}_seconds.csv");
+            (name, real(&path, seconds))
+        }));
+    }
     all
+}
+
+/// Six hours of pulses, a wave, or a random walk, of any size and pace and with any noise up to 25 %.
+pub(crate) fn random(seed: u64) -> Vec<f64> {
+    let mut dice = Dice(seed);
+    let (low, high) = (dice.between(2.0, 10.0), dice.between(12.0, 32.0));
+    let (period, share) = (dice.between(120.0, 5400.0), dice.between(0.02, 0.7));
+    let (noise, mut walk) = (dice.between(0.0, 0.25), share);
+    let at_second = |at: usize| {
+        let phase = (at as f64 / period).fract();
+        walk = (walk + dice.between(-0.03, 0.03)).clamp(0.0, 1.0);
+        let height = match seed % 3 {
+            0 => f64::from(phase > 1.0 - share),
+            1 => 0.5 - 0.5 * (phase * TAU).cos(),
+            _ => walk,
+        };
+        [(low + (high - low) * height) * dice.between(1.0 - noise, 1.0 + noise); 5]
+    };
+    (0..6 * HOUR).step_by(5).flat_map(at_second).collect()
 }
 
 /// A shape that is off by up to 15 %, anew every 5 seconds.
@@ -69,8 +100,8 @@ fn pulses(low: f64, times: f64, length: usize, period: usize) -> Vec<f64> {
     })
 }
 
-/// The first column of a table with a row for every 10 seconds, stretched to 2 to 40 replicas.
-fn real(path: &str) -> Vec<f64> {
+/// The first column of a table with a row for every so many seconds, stretched to 2 to 40 replicas.
+fn real(path: &str, seconds: usize) -> Vec<f64> {
     let text = std::fs::read_to_string(path).expect("the trace");
     let points: Vec<f64> = text
         .lines()
@@ -80,6 +111,6 @@ fn real(path: &str) -> Vec<f64> {
         [f64::min, f64::max].map(|pick| points.iter().copied().reduce(pick).expect("a point"));
     points
         .iter()
-        .flat_map(|point| [2.0 + 38.0 * (point - low) / (high - low); 10])
+        .flat_map(|point| vec![2.0 + 38.0 * (point - low) / (high - low); seconds])
         .collect()
 }

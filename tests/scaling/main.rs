@@ -12,6 +12,9 @@ mod scale;
 use rules::Kind;
 use run::Score;
 
+/// The most that we may have of each measure, as a multiple of what Kubernetes has.
+const AIMS: [(&str, f64); 3] = [("under", 1.0), ("over", 1.15), ("changes", 0.5)];
+
 /// The documentation has the table, so each change of the rule shows there as a diff.
 #[test]
 fn the_documented_comparison_is_true() {
@@ -19,26 +22,62 @@ fn the_documented_comparison_is_true() {
         .iter()
         .map(|(name, load)| row(name, load))
         .collect();
+    is_documented(&rows);
+}
+
+/// No threshold was chosen with these loads.
+#[test]
+#[ignore = "it takes minutes without optimisation"]
+fn the_documented_comparison_on_random_loads_is_true() {
+    let row = |(first, name): (u64, &str)| {
+        let loads = (first..1300).step_by(3).map(loads::random);
+        let both =
+            |load: Vec<f64>| [Kind::Flotilla, Kind::Kubernetes].map(|kind| run::score(kind, &load));
+        let ratios: Vec<_> = loads.map(both).map(|[a, b]| ratios(&a, &b)).collect();
+        let cells =
+            [0, 1, 2].map(|aim| summary(ratios.iter().map(|all| all[aim]).collect(), AIMS[aim].1));
+        format!("| {name} | {} |", cells.join(" | "))
+    };
+    let kinds = [(1002, "pulses"), (1000, "waves"), (1001, "random walks")];
+    is_documented(&kinds.map(row));
+}
+
+fn is_documented(rows: &[String]) {
     println!("{}", rows.join("\n"));
     let page = include_str!("../../docs/scaling.md");
     for row in rows {
-        assert!(page.contains(&row), "docs/scaling.md lacks {row}");
+        assert!(page.contains(row), "docs/scaling.md lacks {row}");
     }
 }
 
 fn row(name: &str, load: &[f64]) -> String {
     let scores = Kind::ALL.map(|kind| run::score(kind, load));
     let cell = |one: &Score| format!("{:.2} / {:.1} / {:.1}", one.under, one.over, one.changes);
-    let [ours, theirs, ..] = &scores;
-    let aims = [
-        ("under", ours.under <= theirs.under),
-        ("over", ours.over <= theirs.over * 1.15),
-        ("changes", ours.changes <= theirs.changes / 2.0),
-    ];
-    let missed: Vec<_> = aims.iter().filter(|aim| !aim.1).map(|aim| aim.0).collect();
+    let aims = AIMS.into_iter().zip(ratios(&scores[0], &scores[1]));
+    let missed = aims.filter(|((_, most), ratio)| ratio > most);
+    let missed: Vec<_> = missed
+        .map(|((aim, _), ratio)| format!("{aim} {ratio:.2}"))
+        .collect();
     format!(
         "| {name} | {} | {} |",
         scores.each_ref().map(cell).join(" | "),
         missed.join(", ")
     )
+}
+
+fn ratios(ours: &Score, theirs: &Score) -> [f64; 3] {
+    let ratio = |ours: f64, theirs: f64| if ours == 0.0 { 0.0 } else { ours / theirs };
+    [
+        ratio(ours.under, theirs.under),
+        ratio(ours.over, theirs.over),
+        ratio(ours.changes, theirs.changes),
+    ]
+}
+
+/// The number of ratios that hold an aim, their median, and the worst.
+fn summary(mut ratios: Vec<f64>, most: f64) -> String {
+    ratios.sort_by(f64::total_cmp);
+    let held = ratios.partition_point(|ratio| *ratio <= most);
+    let (median, worst) = (ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
+    format!("{held} / {median:.2} / {worst:.2}")
 }

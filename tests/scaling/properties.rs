@@ -50,7 +50,7 @@ fn any_load_keeps_the_range_and_shrinks_only_for_a_reason() {
                     "seed {seed}: shrank too early"
                 );
                 assert!(
-                    matches!(why, Why::Peak(peak) if (both[0].needed()..=wanted as f64).contains(&peak)),
+                    matches!(why, Why::Peak(peak) if (both[0].needed()..=wanted as f64 * 1.1).contains(&peak)),
                     "seed {seed}: {why:?}"
                 );
             }
@@ -142,6 +142,18 @@ fn a_step_is_answered_within_15_seconds() {
     }
     println!("from a step to the decision: at most {slowest} s");
     assert!(slowest <= 15);
+}
+
+#[test]
+fn bursts_count_once_they_repeat() {
+    let most = |period: usize| {
+        let is_high = |at: usize| at > 400 && at % period < 5;
+        let load = Vec::from_iter((0..900).map(|at| if is_high(at) { 20.0 } else { 1.0 }));
+        let course = follow(Kind::Flotilla, &load, 5, f64::INFINITY);
+        course.iter().map(|now| now.0).max()
+    };
+    assert_eq!(most(600), Some(2));
+    assert!(most(10) > Some(10));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The rules that are compared. Those of others follow their documented defaults, and get their figures without delay.
+//! The rules that are compared. Those of others follow their defaults, and get their figures without delay.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -82,7 +82,8 @@ fn flotilla() -> Rule {
     })
 }
 
-/// Nothing within 10 %, up by 100 % or 4, down to the highest wish of 5 minutes. Pods that start count as idle.
+/// An autoscaler without the field `behavior`: nothing within 10 %, else the highest wish of 5 minutes, but no more than twice the
+/// pods or 4. Pods that start count as idle.
 fn kubernetes() -> Rule {
     let mut wishes = VecDeque::new();
     Box::new(move |now| {
@@ -96,11 +97,7 @@ fn kubernetes() -> Rule {
         wishes.push_back((now.at, wish));
         wishes.retain(|(at, _)| now.at < at + CALM);
         let highest = wishes.iter().map(|(_, wish)| *wish).max()?;
-        Some(
-            now.replicas
-                .clamp(wish, highest)
-                .min(now.replicas + now.replicas.max(4)),
-        )
+        Some(highest.min((2 * now.replicas).max(4)))
     })
 }
 

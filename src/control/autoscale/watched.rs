@@ -143,6 +143,7 @@ impl Watched {
             Why::Recent(needed) => {
                 format!("the last 15s needed {needed:.1} replicas, at {each} each")
             }
+            Why::Burst(needed) => self.words(Why::Recent(needed)) + "; it grows if that lasts",
             Why::Peak(0.0) => format!("no client came for {calm}"),
             Why::Peak(peak) => {
                 format!("the peak of the last {calm} needed {peak:.1} replicas, at {each} each")
