@@ -10,6 +10,7 @@ mod https;
 mod images;
 mod import;
 mod labels;
+mod leaders;
 mod lost_node;
 mod many;
 mod reached;
@@ -61,6 +62,12 @@ fn cases() -> Vec<Case> {
         ),
         case("updates_lose_no_connection", updates::lose_no_connection),
         case("replicas_follow_the_load", scaling::follows_the_load).long(),
+        case(
+            "replicas_follow_open_connections",
+            scaling::follows_connections,
+        )
+        .long(),
+        case("replicas_follow_http_requests", scaling::follows_requests).long(),
         case("http_requests_follow_their_routes", web::routes),
         case(
             "http_mode_loses_no_request_in_an_update",
@@ -83,6 +90,12 @@ fn cases() -> Vec<Case> {
         case("files_rotate_by_update_or_by_signal", rotation::both_ways),
         case("host_options_follow_the_policy", labels::host_options).long(),
         case("jobs_run_on_their_schedule", labels::schedules).long(),
+        case("a_rotation_outlives_the_leader", leaders::rotation).long(),
+        case(
+            "a_planned_run_happens_once_whoever_leads",
+            leaders::schedule,
+        )
+        .long(),
         case("a_real_swarm_is_imported", import::switches_over).long(),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
         case("the_stock_cli_sees_no_other_swarm", as_swarm_mode::agrees),

@@ -1,15 +1,18 @@
 //! Autoscaling with three managers: clients come by all of them, and none may fail.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use integration::lab::Lab;
 use integration::managers::Managers;
-use integration::{http, wait};
+use integration::{http, images, wait};
 
 use crate::SETTLED;
 use crate::clients::{Clients, Pace, ask};
+use crate::web::{connect, stay};
 
 /// Four clients come in a second, which is 0.8 of one replica's target.
 const PACE: Pace = Pace {
@@ -41,15 +44,7 @@ struct Shop<'a> {
 }
 
 pub(crate) fn follows_the_load(lab: &Lab) -> Result<()> {
-    let addresses = lab
-        .hosts()
-        .iter()
-        .map(|host| format!("tcp://{}:8097", host.address()));
-    let shop = Shop {
-        managers: Managers::start(lab, 3)?,
-        addresses: addresses.collect(),
-    };
-    shop.docker("swarm init")?;
+    let shop = Shop::open(lab)?;
     shop.deploy(FILE)?;
     for address in &shop.addresses {
         answered(address)?;
@@ -60,7 +55,71 @@ pub(crate) fn follows_the_load(lab: &Lab) -> Result<()> {
     (0..rounds).try_for_each(|_| shop.wakes())
 }
 
-impl Shop<'_> {
+/// Silent connections at all managers add up, and count for as long as they are open.
+pub(crate) fn follows_connections(lab: &Lab) -> Result<()> {
+    lab.each(images::nginx)?;
+    let shop = Shop::open(lab)?;
+    shop.serve("-l com.flotilla.scale=1-8 -l com.flotilla.scale.connections=4")?;
+    let addresses = shop.bare_addresses();
+    let open = addresses.iter().cycle().take(15).map(|it| connect(it));
+    let open = open.collect::<Result<Vec<_>>>()?;
+    shop.comes_to("web", 4..=4)?;
+    shop.explains("web", "3.8 replicas, at 4 connections each")?;
+    drop(open);
+    shop.comes_to("web", 1..=1)
+}
+
+/// In HTTP mode requests count, however few connections carry them. The first one wakes the service, and none fails.
+pub(crate) fn follows_requests(lab: &Lab) -> Result<()> {
+    lab.each(images::nginx)?;
+    let shop = Shop::open(lab)?;
+    shop.serve(
+        "-l com.flotilla.http=true -l com.flotilla.scale=0-8 -l com.flotilla.scale.requests=5.5",
+    )?;
+    // These keep no replica.
+    let addresses = shop.bare_addresses();
+    let _idle = connect(&addresses[0])?;
+    shop.comes_to("web", 0..=0)?;
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        // 20 requests a second on three connections.
+        let staying = scope.spawn(|| stay(&addresses, Duration::from_millis(50), &is_over));
+        let grown = shop
+            .explains("web", "It is at 4: the peak of the last 10s needed 3.")
+            .and_then(|()| shop.comes_to("web", 4..=4));
+        is_over.store(true, Ordering::Relaxed);
+        staying.join().map_err(|_| anyhow!("a client panicked"))??;
+        grown
+    })?;
+    shop.comes_to("web", 0..=0)
+}
+
+impl<'a> Shop<'a> {
+    fn open(lab: &'a Lab) -> Result<Self> {
+        let hosts = lab.hosts().iter();
+        let addresses = hosts.map(|host| format!("tcp://{}:8097", host.address()));
+        let shop = Self {
+            managers: Managers::start(lab, 3)?,
+            addresses: addresses.collect(),
+        };
+        shop.docker("swarm init")?;
+        Ok(shop)
+    }
+
+    fn bare_addresses(&self) -> Vec<String> {
+        let all = self.addresses.iter();
+        all.map(|it| it.replace("tcp://", "")).collect()
+    }
+
+    /// Creates the service `web` with these labels, and waits until all managers lead to it.
+    fn serve(&self, labels: &str) -> Result<()> {
+        self.docker(&format!(
+            "service create -d --no-resolve-image --name web --hostname web --stop-signal KILL --reserve-memory 8M -p 8097:80 \
+             -l com.flotilla.scale.calm=10s {labels} nginx"
+        ))?;
+        self.addresses.iter().try_for_each(|it| answered(it))
+    }
+
     fn grows_and_shrinks(&self) -> Result<()> {
         let come = || Clients::come(self.addresses.clone(), PACE);
         let usual = come();

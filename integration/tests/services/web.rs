@@ -146,7 +146,7 @@ fn streams_pass_and_are_counted(pool: &Pool, port: u16) -> Result<()> {
     counts("requests_total", 2)
 }
 
-fn connect(address: &str) -> Result<TcpStream> {
+pub(crate) fn connect(address: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(SETTLED))?;
     Ok(stream)
@@ -210,7 +210,7 @@ pub(crate) fn lose_no_request(lab: &Lab) -> Result<()> {
 }
 
 /// Keeps a connection to each address, and sends requests that no proxy may repeat. Returns their number.
-fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) -> Result<u32> {
+pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) -> Result<u32> {
     let mut streams = addresses
         .iter()
         .map(|it| connect(it))
