@@ -10,33 +10,41 @@ use crate::model::{ContainerId, NetworkId, NodeId};
 
 /// The switches of all nodes.
 #[derive(Debug, Default)]
-pub struct Switches(BTreeMap<ContainerId, Arc<Container>>);
+pub struct Switches {
+    nodes: BTreeMap<ContainerId, NodeId>,
+    by_node: BTreeMap<(NodeId, ContainerId), Arc<Container>>,
+}
 
 impl Switches {
     /// Records a switch's observed state.
     pub fn put(&mut self, switch: Arc<Container>) {
-        self.0.insert(switch.id, switch);
+        self.remove(&switch.id);
+        self.nodes.insert(switch.id, switch.host.id);
+        self.by_node.insert((switch.host.id, switch.id), switch);
     }
 
     /// Removes a switch, and returns its last known state.
     pub fn remove(&mut self, id: &ContainerId) -> Option<Arc<Container>> {
-        self.0.remove(id)
+        let node = self.nodes.remove(id)?;
+        self.by_node.remove(&(node, *id))
     }
 
     /// Records all switches of a node. Others are gone from it.
     pub fn replace(&mut self, node: NodeId, switches: Vec<Arc<Container>>) {
-        self.0.retain(|_, switch| switch.host.id != node);
+        let before: Vec<_> = self.on(node).map(|switch| switch.id).collect();
+        before.iter().for_each(|id| drop(self.remove(id)));
         switches.into_iter().for_each(|switch| self.put(switch));
     }
 
     /// Returns true if the container is a switch.
     pub fn contains(&self, id: &ContainerId) -> bool {
-        self.0.contains_key(id)
+        self.nodes.contains_key(id)
     }
 
     /// The switches of a node.
     pub fn on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Container>> {
-        self.0.values().filter(move |switch| switch.host.id == node)
+        let [first, last] = [0, u8::MAX].map(|byte| (node, ContainerId::from_bytes([byte; 32])));
+        self.by_node.range(first..=last).map(|(_, switch)| switch)
     }
 
     /// The switch of a network on a node.
