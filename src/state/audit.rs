@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::model::{
-    Name, NameHolder, Network, NodeId, Overlay, Owner, Placement, Realised, Residence, Task,
+    Name, NameHolder, Network, Node, NodeId, Overlay, Owner, Placement, Realised, Residence, Task,
     Volume, VolumeOrigin,
 };
 use crate::overlay::Division;
@@ -28,95 +28,103 @@ impl fmt::Display for Broken {
 /// Lists all broken invariants. Scans the whole cluster.
 pub fn audit(cluster: &Cluster) -> Vec<Broken> {
     let mut broken = Vec::new();
-    let mut say = |text: String| broken.push(Broken(text));
-    if cluster.founding.is_none()
-        && *cluster
-            != (Cluster {
-                now: cluster.now,
-                ..Cluster::new()
-            })
-    {
+    let say = &mut |text: String| broken.push(Broken(text));
+    audit_whole(cluster, say);
+    cluster.nodes().for_each(|it| audit_node(cluster, it, say));
+    audit_retired(cluster, say);
+    cluster
+        .networks()
+        .for_each(|it| audit_network(cluster, it, say));
+    audit_tags(cluster, say);
+    cluster
+        .volumes()
+        .for_each(|it| audit_volume(cluster, it, say));
+    audit_volume_moves(cluster, say);
+    audit_deferred(cluster, say);
+    audit_superseded_volumes(cluster, say);
+    cluster
+        .placements()
+        .for_each(|it| audit_placement(cluster, it, say));
+    cluster.tasks().for_each(|it| audit_task(cluster, it, say));
+    broken
+}
+
+fn audit_whole(cluster: &Cluster, say: &mut impl FnMut(String)) {
+    if cluster.founding.is_none() && !is_empty(cluster) {
         say("something exists in a cluster that was never founded".to_owned());
     }
     if cluster.feature_level() > FEATURE_LEVEL {
         say("the cluster is newer than this binary".to_owned());
     }
-    let mut index = Index::default();
-    for node in cluster.nodes() {
-        index.add_node(node);
-    }
-    for network in cluster.networks() {
-        index.add_network(network);
-    }
-    for volume in cluster.volumes() {
-        index.add_volume(volume);
-    }
-    for placement in cluster.placements() {
-        index.add_placement(placement);
-    }
-    for service in cluster.services() {
-        index.add_service(service);
-    }
-    for file in cluster.files() {
-        index.add_file(file);
-    }
-    if index != cluster.index {
+    if index_of(cluster) != cluster.index {
         say(
             "the index is not what follows from nodes, placements, networks, volumes, services, secrets and configs"
                 .to_owned(),
         );
     }
-    for node in cluster.nodes() {
-        if cluster
-            .node_named(&node.name)
-            .is_none_or(|found| found.id != node.id)
-        {
-            say(format!("two nodes are called {}", node.name));
-        }
-        if cluster
-            .node_at(&node.endpoint)
-            .is_none_or(|found| found.id != node.id)
-        {
-            say(format!("two nodes are {}", node.endpoint));
-        }
+    if !cluster.tombstones.is_consistent() || cluster.tombstones.len() > Tombstones::MOST {
+        say("the tombstones are out of order".to_owned());
     }
+}
+
+fn is_empty(cluster: &Cluster) -> bool {
+    let mut empty = Cluster::new();
+    empty.now = cluster.now;
+    *cluster == empty
+}
+
+/// The index that follows from the records.
+fn index_of(cluster: &Cluster) -> Index {
+    let mut index = Index::default();
+    cluster.nodes().for_each(|it| index.add_node(it));
+    cluster.networks().for_each(|it| index.add_network(it));
+    cluster.volumes().for_each(|it| index.add_volume(it));
+    cluster.placements().for_each(|it| index.add_placement(it));
+    cluster.services().for_each(|it| index.add_service(it));
+    cluster.files().for_each(|it| index.add_file(it));
+    index
+}
+
+fn audit_node(cluster: &Cluster, node: &Node, say: &mut impl FnMut(String)) {
+    if cluster.node_named(&node.name).map(|it| it.id) != Some(node.id) {
+        say(format!("two nodes are called {}", node.name));
+    }
+    if cluster.node_at(&node.endpoint).map(|it| it.id) != Some(node.id) {
+        say(format!("two nodes are {}", node.endpoint));
+    }
+}
+
+fn audit_retired(cluster: &Cluster, say: &mut impl FnMut(String)) {
     for endpoint in cluster.retired.keys() {
         if cluster.node_at(endpoint).is_some() {
             say(format!("{endpoint} is a node and retired"));
         }
     }
-    for network in cluster.networks() {
-        if let Realised::On { node, .. } = &network.realised
-            && cluster.node(*node).is_none()
-        {
-            say(format!(
-                "network {} is on a node that is gone",
-                network.name
-            ));
-        }
-        let users = cluster.network_users(network.id);
-        if network.node().is_some() && users == 0 && !network.pinned {
-            say(format!(
-                "network {} is bound and nothing joins it",
-                network.name
-            ));
-        }
-        if let Some(overlay) = &network.overlay {
-            audit_overlay(cluster, &network.name, overlay, &mut say);
-        }
-        if network.pinned && network.node().is_none() {
-            say(format!(
-                "network {} was given a node and has none",
-                network.name
-            ));
-        }
-        if network.deleting && cluster.network_users(network.id) > 0 {
-            say(format!(
-                "network {} is being removed and in use",
-                network.name
-            ));
-        }
+}
+
+fn audit_network(cluster: &Cluster, network: &Network, say: &mut impl FnMut(String)) {
+    let name = &network.name;
+    if let Realised::On { node, .. } = &network.realised
+        && cluster.node(*node).is_none()
+    {
+        say(format!("network {name} is on a node that is gone"));
     }
+    let users = cluster.network_users(network.id);
+    if network.node().is_some() && users == 0 && !network.pinned {
+        say(format!("network {name} is bound and nothing joins it"));
+    }
+    if let Some(overlay) = &network.overlay {
+        audit_overlay(cluster, name, overlay, say);
+    }
+    if network.pinned && network.node().is_none() {
+        say(format!("network {name} was given a node and has none"));
+    }
+    if network.deleting && users > 0 {
+        say(format!("network {name} is being removed and in use"));
+    }
+}
+
+fn audit_tags(cluster: &Cluster, say: &mut impl FnMut(String)) {
     for ((realm, name), tag) in &cluster.tags {
         if (*realm, name) != (tag.realm, &tag.name) {
             say(format!("tag {} is kept as {name}", tag.name));
@@ -127,9 +135,9 @@ pub fn audit(cluster: &Cluster) -> Vec<Broken> {
             ));
         }
     }
-    for volume in cluster.volumes() {
-        audit_volume(cluster, volume, &mut say);
-    }
+}
+
+fn audit_volume_moves(cluster: &Cluster, say: &mut impl FnMut(String)) {
     for one in cluster.volume_moves().filter(|one| one.is_open()) {
         let is_there = |name: &String| {
             let record = cluster.volume(one.realm, name);
@@ -142,44 +150,32 @@ pub fn audit(cluster: &Cluster) -> Vec<Broken> {
             ));
         }
     }
+}
+
+fn audit_deferred(cluster: &Cluster, say: &mut impl FnMut(String)) {
     for (node, job) in &cluster.deferred {
         if cluster.node(*node).is_none() {
             say(format!("{job:?} is due on a node that is gone"));
         }
-        let is_of_something = match job {
-            DeferredJob::Disconnect { request, .. } => cluster.placement(*request).is_some(),
-            DeferredJob::RemoveContainer { .. }
-            | DeferredJob::RemoveVolume { .. }
-            | DeferredJob::RemoveImage { .. }
-            | DeferredJob::RemoveHelpers => true,
-        };
-        if !is_of_something {
+        if let DeferredJob::Disconnect { request, .. } = job
+            && cluster.placement(*request).is_none()
+        {
             say(format!("{job:?} is due for nothing"));
         }
     }
+}
+
+fn audit_superseded_volumes(cluster: &Cluster, say: &mut impl FnMut(String)) {
     for (node, name) in &cluster.superseded_volumes {
         if cluster.node(*node).is_none() {
             say(format!(
                 "volume {name} is superseded on a node that is gone"
             ));
         }
-        if cluster
-            .volumes_on(*node)
-            .any(|volume| volume.spec.name == *name)
-        {
+        if cluster.volumes_on(*node).any(|it| it.spec.name == *name) {
             say(format!("volume {name} is on a node where it is superseded"));
         }
     }
-    for placement in cluster.placements() {
-        audit_placement(cluster, placement, &mut say);
-    }
-    cluster
-        .tasks()
-        .for_each(|task| audit_task(cluster, task, &mut say));
-    if !cluster.tombstones.is_consistent() || cluster.tombstones.len() > Tombstones::MOST {
-        say("the tombstones are out of order".to_owned());
-    }
-    broken
 }
 
 fn audit_overlay(cluster: &Cluster, name: &str, overlay: &Overlay, say: &mut impl FnMut(String)) {
