@@ -247,9 +247,8 @@ impl Manager {
     ) -> Result<EngineReply, Error> {
         let paths = &order.wanted.host_paths;
         if order.paths_must_exist && !paths.is_empty() {
-            let answer = tokio::time::timeout(PATHS_PATIENCE, host.call(paths::question(paths)));
-            let late = |_| Err(host.no_answer(PATHS_PATIENCE));
-            paths::check_answer(&answer.await.unwrap_or_else(late)?, &host.info.name)?;
+            let answer = host.within(PATHS_PATIENCE, host.call(paths::question(paths)));
+            paths::check_answer(&answer.await?, &host.info.name)?;
         }
         if choice.foreign.is_some() {
             self.check_platform(&order.wanted.image, order.query.text("platform"), host)

@@ -167,8 +167,7 @@ impl Upload {
             }
             Ok(())
         };
-        let arrived = tokio::time::timeout(UNTIL_THERE, arriving).await;
-        arrived.unwrap_or_else(|_| Err(host.no_answer(UNTIL_THERE)))
+        host.within(UNTIL_THERE, arriving).await
     }
 
     /// Returns true if an engine's answer about the last file says that it is complete: its times are set last.
@@ -266,8 +265,7 @@ fn container_path(id: impl std::fmt::Display) -> String {
 /// Removes an object of an engine. What is gone need not be removed.
 async fn remove(host: &Host, target: String) -> Result<(), Error> {
     let removal = host.ask(EngineCall::delete(target));
-    let removed = tokio::time::timeout(PATIENCE, removal).await;
-    match removed.unwrap_or_else(|_| Err(host.no_answer(PATIENCE))) {
+    match host.within(PATIENCE, removal).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

@@ -126,7 +126,7 @@ impl Manager {
             Some(container) => {
                 // What has run elsewhere for a while has nothing to finish here.
                 let is_moving = cluster.replacement_of(container).is_some();
-                if is_moving && cluster.node(stone.node).is_some_and(|node| node.is_ready()) {
+                if is_moving && cluster.is_ready(stone.node) {
                     stop(host, container).await;
                 }
                 self.remove_for_good(host, container, true).await
@@ -156,13 +156,12 @@ impl Manager {
     ) -> bool {
         let node = &host.info.name;
         let removal = remove(host, container, force);
-        let removed = tokio::time::timeout(REMOVAL_PATIENCE, removal).await;
-        match removed.unwrap_or_else(|_| Err(host.no_answer(REMOVAL_PATIENCE))) {
-            Err(error) if !error.is_not_found() => {
+        match host.within(REMOVAL_PATIENCE, removal).await {
+            Err(error) => {
                 tracing::warn!(%container, %node, %error, "a removal failed");
                 false
             }
-            _ => {
+            Ok(()) => {
                 tracing::info!(%container, %node, "a container that is not the cluster's any more was removed");
                 self.fleet.inventory.remove(&container);
                 true
@@ -247,18 +246,26 @@ pub(super) async fn stop(host: &Host, container: ContainerId) {
     }
 }
 
-/// Removes a container on its engine. If the engine is already removing it, repeats the request until the container is
-/// gone.
+/// Removes a container on its engine.
 async fn remove(host: &Host, container: ContainerId, force: bool) -> Result<(), engine::Error> {
     let (docker, container) = (host.docker(), container.to_string());
     let options = RemoveContainerOptionsBuilder::new().force(force).build();
+    let removal = || docker.remove_container(&container, Some(options.clone()));
+    until_gone(|| host.answer(REMOVAL_PATIENCE, removal())).await
+}
+
+/// Asks for the removal of a container, again and again while the engine is already removing it. One that is gone counts as removed.
+pub(super) async fn until_gone<T, F>(mut remove: impl FnMut() -> F) -> Result<(), engine::Error>
+where
+    F: Future<Output = Result<T, engine::Error>>,
+{
     loop {
-        let removal = docker.remove_container(&container, Some(options.clone()));
-        match host.answer(REMOVAL_PATIENCE, removal).await {
+        match remove().await.map(drop) {
             Err(engine::Error::Refused {
                 status, message, ..
             }) if is_at_it(status, &message) => tokio::time::sleep(LOOK_AGAIN).await,
-            removed => return removed,
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => return Ok(()),
         }
     }
 }

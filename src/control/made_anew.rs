@@ -338,8 +338,7 @@ impl Manager {
         self.release_ports(host.info.id, &placement.ports).await;
         let change = host.change(id).await;
         let starting = self.ask_to_start(&cluster, placement, host, id);
-        let started = tokio::time::timeout(START_PATIENCE, starting).await;
-        let started = started.unwrap_or_else(|_| Err(host.no_answer(START_PATIENCE).into()));
+        let started = host.within(START_PATIENCE, starting).await;
         let is_started = |reply: &EngineReply| reply.status.is_success();
         let has_event = started.as_ref().is_ok_and(is_started);
         change.finish(has_event.then_some("start")).await;

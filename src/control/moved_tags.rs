@@ -161,8 +161,7 @@ impl Manager {
             Step::Untag => {}
         }
         let change = host.change_images().await;
-        let untagged = tokio::time::timeout(PATIENCE, untag(host, tag)).await;
-        let untagged = untagged.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)));
+        let untagged = host.within(PATIENCE, untag(host, tag)).await;
         change.finish(vec![former.clone()], "delete").await;
         if let Err(error) = untagged {
             tracing::warn!(node = %host.info.name, tag, %error, "a tag that was moved could not be taken from what it meant");

@@ -61,7 +61,7 @@ impl Manager {
     /// what runs there would run elsewhere, too.
     pub(super) async fn note_down(&self, host: &Host) -> Result<(), Error> {
         let node = host.info.id;
-        let is_known = || self.cluster().node(node).is_some_and(|node| node.is_down());
+        let is_known = || self.cluster().is_down(node);
         if is_known() {
             return Ok(());
         }

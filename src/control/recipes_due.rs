@@ -121,8 +121,7 @@ impl Manager {
             return Ok(());
         }
         let call = EngineCall::get(format!("/containers/{container}/json"));
-        let answer = tokio::time::timeout(PATIENCE, host.ask(call)).await;
-        let answer = answer.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)))?;
+        let answer = host.within(PATIENCE, host.ask(call)).await?;
         if term.busy.contains(&request) {
             return Ok(());
         }

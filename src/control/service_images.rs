@@ -82,11 +82,7 @@ impl Manager {
     async fn wait_for_image_lists(&self) {
         let are_read = |view: &View<'_>| {
             let mut nodes = view.cluster.nodes().filter(|node| !node.is_down());
-            nodes.all(|node| {
-                view.inventory
-                    .node(node.id)
-                    .is_some_and(|seen| seen.is_listed)
-            })
+            nodes.all(|node| view.is_listed(node.id))
         };
         while !self.view(are_read) {
             tokio::time::sleep(LOOK_AGAIN).await;

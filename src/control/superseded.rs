@@ -85,8 +85,7 @@ impl Manager {
             change.finish(has_event.then_some(last)).await;
             stopped
         };
-        let stopped = tokio::time::timeout(STOP_PATIENCE, stop).await;
-        match stopped.unwrap_or_else(|_| Err(host.no_answer(STOP_PATIENCE))) {
+        match host.within(STOP_PATIENCE, stop).await {
             // The container may have exited or disappeared by itself.
             Ok(reply) if !reply.status.is_client_error() && !reply.status.is_server_error() => true,
             Ok(reply) if reply.status == StatusCode::NOT_FOUND => true,

@@ -270,6 +270,5 @@ async fn say(one: &Telling) -> Result<Answer, engine::Error> {
     let lines = lines(one);
     let answer = |said: &[u8]| Answer::read(said, one.configuration.revision);
     let saying = one.host.say(one.switch, &lines, answer);
-    let said = tokio::time::timeout(PATIENCE, saying).await;
-    said.unwrap_or_else(|_| Err(one.host.no_answer(PATIENCE)))
+    one.host.within(PATIENCE, saying).await
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api_compat::swarm::task_state::TaskState;
 
 use super::engine_create::{is_name_taken, why_not};
-use super::jobs::{is_at_it, stop};
+use super::jobs::{stop, until_gone};
 use super::task_files::WithFiles;
 use super::term::Term;
 use super::{Error, Manager, file_upload};
@@ -22,8 +22,6 @@ use crate::view::View;
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
 /// Time limit for all switches to take a task out of its services' addresses.
 const LEAVES_WITHIN: Duration = Duration::from_secs(3);
-/// The pause between two requests to an engine that is already removing the container.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Manager {
     /// Ends the task whose container an engine has refused to make or start. Returns false if the container is no task's, or if
@@ -92,8 +90,7 @@ impl Manager {
 
     /// Removes the container of a task, with its volumes that have no name.
     pub(super) async fn remove_task(self: &Arc<Self>, host: &Host, id: ContainerId) -> bool {
-        let removed = tokio::time::timeout(REMOVAL_PATIENCE, remove(host, id)).await;
-        let removed = removed.unwrap_or_else(|_| Err(host.no_answer(REMOVAL_PATIENCE)));
+        let removed = host.within(REMOVAL_PATIENCE, remove(host, id)).await;
         if let Err(error) = removed {
             tracing::warn!(container = %id, node = %host.info.name, %error, "the container of a task was not removed");
             return false;
@@ -124,13 +121,5 @@ impl Manager {
 
 async fn remove(host: &Host, id: ContainerId) -> Result<(), engine::Error> {
     let target = format!("/containers/{id}?force=1&v=1");
-    loop {
-        match host.ask(EngineCall::delete(target.as_str())).await {
-            Err(engine::Error::Refused {
-                status, message, ..
-            }) if is_at_it(status, &message) => tokio::time::sleep(LOOK_AGAIN).await,
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => return Ok(()),
-        }
-    }
+    until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }

@@ -310,9 +310,9 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
     let name = name_on(image, source, host).ok_or_else(gone)?;
     let target = Operation::ImageSave.target(&[&name]);
     let saved = source.send(ApiVersion::MAX, &target, Request::new(empty()));
-    let saved = tokio::time::timeout(SAVE_BEGINS, saved)
+    let saved = source
+        .within(SAVE_BEGINS, saved)
         .await
-        .unwrap_or_else(|_| Err(source.no_answer(SAVE_BEGINS)))
         .map_err(|error| Failure::Source(error.to_string()))?;
     if !saved.status().is_success() {
         return Err(Failure::Source(refusal(saved).await));

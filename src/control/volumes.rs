@@ -203,8 +203,7 @@ impl Manager {
         };
         let body = serde_json::to_vec(&body).map_err(|error| Error::Conflict(error.to_string()))?;
         let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
-        let made = tokio::time::timeout(MAKE_PATIENCE, host.call(call)).await;
-        let reply = made.unwrap_or_else(|_| Err(host.no_answer(MAKE_PATIENCE)))?;
+        let reply = host.within(MAKE_PATIENCE, host.call(call)).await?;
         Ok((!reply.status.is_success()).then_some(reply))
     }
 
@@ -239,9 +238,10 @@ impl Manager {
         let mut unanswered = None;
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
-            let removed =
-                tokio::time::timeout(REMOVE_PATIENCE, host.call(order.call.clone())).await;
-            match removed.unwrap_or_else(|_| Err(host.no_answer(REMOVE_PATIENCE))) {
+            match host
+                .within(REMOVE_PATIENCE, host.call(order.call.clone()))
+                .await
+            {
                 Ok(reply) if reply.status.is_success() => {
                     had_it = true;
                     gone.push(host.info.id);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use api_compat::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bollard::Docker;
+use futures_util::FutureExt as _;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use raft_store::watch;
@@ -359,6 +360,16 @@ impl Host {
             // The sender is gone because the node has left the cluster.
             Err(_) => self.down(&self.health.borrow()),
         }
+    }
+
+    /// Puts a time limit on something that waits for this engine.
+    pub fn within<T, E: From<Error>>(
+        &self,
+        patience: Duration,
+        asking: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        let answer = tokio::time::timeout(patience, asking);
+        answer.map(move |answer| answer.unwrap_or_else(|_| Err(self.no_answer(patience).into())))
     }
 
     /// Creates the error for an engine that did not answer within `patience`.

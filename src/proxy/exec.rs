@@ -133,8 +133,7 @@ pub(super) async fn host(proxy: &Proxy, id: &str) -> Result<Arc<Host>, ApiError>
         .map(|host| {
             let call = EngineCall::get(target.clone());
             async move {
-                let answer = tokio::time::timeout(ASK_PATIENCE, host.call(call)).await;
-                let answer = answer.unwrap_or_else(|_| Err(host.no_answer(ASK_PATIENCE)));
+                let answer = host.within(ASK_PATIENCE, host.call(call)).await;
                 answer.map(|reply| reply.status.is_success().then_some(host))
             }
         })

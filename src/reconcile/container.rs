@@ -1,7 +1,6 @@
 //! Decides what a container of the cluster needs now.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use api_compat::json_view;
 use api_compat::labels;
@@ -46,35 +45,37 @@ pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: Request
     if let Some(made) = made {
         return seen(view, progress, made);
     }
-    if placement.is_none() {
-        let unknown = |it: &&Arc<Container>| {
-            it.request.is_some_and(|request| {
-                view.cluster.placement(request).is_none()
-                    && view.cluster.tombstone(request).is_none()
-            })
-        };
-        let next = view.inventory.named(name);
-        let next = next.iter().find(unknown);
-        return next.map_or_else(Vec::new, |next| seen(view, progress, next));
+    match placement {
+        Some(placement) if view.is_in_sight(placement.node) => vec![unmade(view, placement)],
+        Some(_) => Vec::new(),
+        None => next_holder(view, progress, name),
     }
-    // No manager works on the create any more. If a container still appears, the tombstone identifies it.
-    let is_listed = |placement: &Placement| {
-        let node = view.inventory.node(placement.node);
-        node.is_some_and(|node| node.is_up() && node.is_listed)
-    };
-    match placement.filter(|placement| is_listed(placement)) {
-        Some(placement)
-            if view.waits_for_former(placement)
-                || view.cluster.volumes_leave(placement).is_some() =>
-        {
-            vec![Action::LookAgain(FORMER_AGAIN)]
-        }
-        Some(placement) if placement.is_made_by_cluster() => {
-            vec![Action::Run(placement.node, Job::MakeAnew(request))]
-        }
-        Some(_) => vec![Action::Commit(Command::Release { request })],
-        None => Vec::new(),
+}
+
+/// The action for a reservation that no manager works on any more. If a container still appears, the tombstone identifies it.
+fn unmade(view: &View<'_>, placement: &Placement) -> Action {
+    let (node, request) = (placement.node, placement.request);
+    match placement.is_made_by_cluster() {
+        _ if has_to_wait(view, placement) => Action::LookAgain(FORMER_AGAIN),
+        true => Action::Run(node, Job::MakeAnew(request)),
+        false => Action::Commit(Command::Release { request }),
     }
+}
+
+fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
+    view.waits_for_former(placement) || view.cluster.volumes_leave(placement).is_some()
+}
+
+/// The actions for a container without a record, which could not be adopted as long as another one had its name.
+fn next_holder(view: &View<'_>, progress: &Progress<'_>, name: &str) -> Vec<Action> {
+    let named = view.inventory.named(name);
+    let is_unknown = |request| !has_record(view, request);
+    let next = named.iter().find(|it| it.request.is_some_and(is_unknown));
+    next.map_or_else(Vec::new, |next| seen(view, progress, next))
+}
+
+fn has_record(view: &View<'_>, request: RequestId) -> bool {
+    view.cluster.placement(request).is_some() || view.cluster.tombstone(request).is_some()
 }
 
 /// The actions for a container that has a placement or that a node reports.
@@ -109,66 +110,92 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
             None => found(view, container, request),
         };
     };
-    let node = view.inventory.node(placement.node);
-    let command = match placement.container {
-        None if is_made_for(container, placement) => Some(Command::Bind {
+    match placement.container {
+        Some(its) if its == id => bound(view, container, placement),
+        None if is_made_for(container, placement) => vec![Action::Commit(Command::Bind {
             request,
             container: id,
-        }),
+        })],
         // The container comes from an image that was committed from one of the cluster's containers.
-        None => return vec![Action::MarkUnmanaged(id)],
-        Some(bound) if bound != id => return vec![Action::MarkUnmanaged(id)],
-        // It keeps what it needs to run again, here or with its volumes.
-        Some(_) if has_ended(container) && view.cluster.waits_for_volumes(request).is_some() => {
-            return Vec::new();
-        }
-        Some(_) if placement.holds_resources && has_ended(container) => {
-            if let Some(mut actions) = restart::of_ended(view, container, placement) {
-                if !actions.is_empty() {
-                    actions.extend(renamed(view, container, placement));
-                }
-                return actions;
-            }
-            Some(Command::Exited {
-                request,
-                run: placement.run,
-            })
-        }
-        Some(_) if !placement.holds_resources && container.state.is_up() => {
-            Some(Command::AcquireResources {
-                request,
-                running: true,
-            })
-        }
-        Some(_) if let Some(action) = restart::of_started(view, container, placement) => {
-            return vec![action];
-        }
+        None | Some(_) => vec![Action::MarkUnmanaged(id)],
+    }
+}
+
+/// The actions for a container that is bound to its placement.
+fn bound(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
+    // It keeps what it needs to run again, here or with its volumes.
+    if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
+        return Vec::new();
+    }
+    if has_ended(container) && placement.holds_resources {
+        return ended(view, container, placement);
+    }
+    let action = runs_unreserved(container, placement)
+        .or_else(|| restart::of_started(view, container, placement))
         // Until a node has listed its containers, the inventory shows their placements.
-        Some(_) if !node.is_some_and(|node| node.is_listed) => None,
-        Some(_) => match renamed(view, container, placement) {
-            Some(action) => return vec![action],
-            None if container.state == RunState::Created && placement.is_meant_to_run() => {
-                if view.must_not_start(placement) {
-                    return vec![Action::LookAgain(FORMER_AGAIN)];
-                }
-                return vec![Action::Run(placement.node, Job::Start(id))];
-            }
-            None => {
-                // A node that is down may still carry out its last requests. Its containers' networks are checked once it
-                // is back.
-                let is_up = view.is_up(placement.node);
-                let command = started(container, placement)
-                    .or_else(|| updated(container, placement))
-                    .or_else(|| is_up.then(|| joined(view, container, placement))?);
-                let can_move = view.cluster.feature_level() >= MOVES;
-                if command.is_none() && is_up && can_move && placement.lacks_recipe() {
-                    return vec![Action::ReadRecipe(request)];
-                }
-                command
-            }
-        },
+        .or_else(|| {
+            view.is_listed(placement.node)
+                .then(|| listed(view, container, placement))?
+        });
+    action.into_iter().collect()
+}
+
+/// Frees the resources of a container that has ended, unless the cluster starts it again.
+fn ended(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
+    let Some(mut actions) = restart::of_ended(view, container, placement) else {
+        let (request, run) = (placement.request, placement.run);
+        return vec![Action::Commit(Command::Exited { request, run })];
     };
-    command.into_iter().map(Action::Commit).collect()
+    if !actions.is_empty() {
+        actions.extend(renamed(view, container, placement));
+    }
+    actions
+}
+
+/// Records the resources of a container that its engine has started by itself.
+fn runs_unreserved(container: &Container, placement: &Placement) -> Option<Action> {
+    let (request, running) = (placement.request, container.state.is_up());
+    let acquire = Command::AcquireResources { request, running };
+    (running && !placement.holds_resources).then_some(Action::Commit(acquire))
+}
+
+/// The next step for a container as its node has listed it.
+fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
+    renamed(view, container, placement)
+        .or_else(|| first_start(view, container, placement))
+        .or_else(|| changed(view, container, placement).map(Action::Commit))
+        .or_else(|| recipe(view, placement))
+}
+
+/// Starts a container that the cluster has made.
+fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
+    let is_due = container.state == RunState::Created && placement.is_meant_to_run();
+    is_due.then(|| match view.must_not_start(placement) {
+        true => Action::LookAgain(FORMER_AGAIN),
+        false => Action::Run(placement.node, Job::Start(container.id)),
+    })
+}
+
+/// Records what has become of a container since its create.
+fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
+    // A node that is down may still carry out its last requests. Its containers' networks are checked once it is back.
+    let is_up = view.is_up(placement.node);
+    started(container, placement)
+        .or_else(|| updated(container, placement))
+        .or_else(|| is_up.then(|| joined(view, container, placement))?)
+}
+
+/// Asks the engine how a container is made, so that it can move.
+fn recipe(view: &View<'_>, placement: &Placement) -> Option<Action> {
+    let can_move = view.cluster.feature_level() >= MOVES;
+    let is_due = can_move && view.is_up(placement.node) && placement.lacks_recipe();
+    is_due.then_some(Action::ReadRecipe(placement.request))
+}
+
+/// Returns true if a container of this node can be in the network.
+fn may_join(view: &View<'_>, id: NetworkId, node: NodeId) -> bool {
+    let network = view.cluster.network(id).filter(|it| !it.deleting);
+    network.is_some_and(|network| network.node().is_none_or(|bound| bound == node))
 }
 
 /// Removes a container whose create was given up, if it is certain to be that one. Labels alone prove nothing,
@@ -284,17 +311,10 @@ fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
 /// Updates the placement's networks from those that the container was seen in.
 fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
     let request = placement.request;
-    let may_join = |id: &NetworkId| {
-        let network = view
-            .cluster
-            .network(*id)
-            .filter(|network| !network.deleting);
-        network.is_some_and(|n| n.node().is_none_or(|bound| bound == placement.node))
-    };
     let is_known =
         |id: &NetworkId| placement.networks.contains(id) || view.cluster.is_leaving(placement, *id);
     let mut seen = container.networks.iter();
-    let joined = seen.find(|id| !is_known(id) && may_join(id));
+    let joined = seen.find(|id| !is_known(id) && may_join(view, **id, placement.node));
     if let Some(network) = joined.copied() {
         return Some(Command::JoinNetwork {
             request,
@@ -351,13 +371,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
     let details = container.details.as_ref()?;
     let node = container.host.id;
     let new_volumes = volumes_brought(view, container);
-    let may_join = |id: &&NetworkId| {
-        let network = view
-            .cluster
-            .network(**id)
-            .filter(|network| !network.deleting);
-        network.is_some_and(|network| network.node().is_none_or(|bound| bound == node))
-    };
+    let networks = container.networks.iter().copied();
     Some(Command::Adopt {
         reservation: Reservation {
             request,
@@ -367,12 +381,7 @@ fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Optio
             claim: view.policy().claim(details.claim),
             generic: view.generic_claim(&details.generic, node),
             ports: details.exposed.iter().copied().map(exposed_claim).collect(),
-            networks: container
-                .networks
-                .iter()
-                .filter(may_join)
-                .copied()
-                .collect(),
+            networks: networks.filter(|id| may_join(view, *id, node)).collect(),
             volumes: new_volumes
                 .iter()
                 .map(|new| new.spec.name.clone())

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::Action;
-use crate::model::{Availability, NodeId, OnNodeLoss};
+use crate::model::{NodeId, OnNodeLoss};
 use crate::state::{DeferredJob, MoveReason};
 use crate::view::View;
 
@@ -13,13 +13,9 @@ use crate::view::View;
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 pub(super) fn moving(view: &View<'_>, node: NodeId) -> Vec<Action> {
-    let is_drained = |node| {
-        let node = view.cluster.node(node);
-        node.is_some_and(|node| node.availability == Availability::Drain)
-    };
     let mut there = view.cluster.placements_on(node);
     let mut actions = Vec::new();
-    if is_drained(node) && there.any(|placement| placement.moves(OnNodeLoss::Move)) {
+    if view.cluster.is_drained(node) && there.any(|placement| placement.moves(OnNodeLoss::Move)) {
         actions.push(Action::MoveAway(node, MoveReason::Planned));
     }
     let mut jobs = view.cluster.deferred_on(node);
@@ -35,7 +31,7 @@ pub(super) fn must_run_on(view: &View<'_>, node: NodeId, job: &DeferredJob) -> b
         return false;
     };
     // What a node brings back that was lost has been replaced long ago.
-    let was_there = view.cluster.node(node).is_some_and(|node| node.is_ready());
+    let was_there = view.cluster.is_ready(node);
     let replaced = view.cluster.tombstone(*request);
     let replaced = replaced.and_then(|stone| stone.container);
     let new = replaced.and_then(|old| view.cluster.replacement_of(old));

@@ -54,11 +54,9 @@ pub(super) fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
         return Vec::new();
     };
     let lacks_it = |node: &NodeId| {
-        let is_listed = view
-            .inventory
-            .node(*node)
-            .is_some_and(|node| node.is_listed);
-        is_listed && network.crosses_hosts() && view.network_part(network, *node).is_none()
+        view.is_listed(*node)
+            && network.crosses_hosts()
+            && view.network_part(network, *node).is_none()
     };
     let nodes = view.cluster.network_nodes(id).filter(lacks_it);
     nodes
@@ -86,7 +84,7 @@ pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_need
     let is_joined = joined.iter().any(needs_it);
     // Three cases must wait. Until the node has listed its containers, nobody knows which of them join. Containers of
     // a new node may bring the network back. Containers with a deferred removal still join.
-    let is_listed = view.inventory.node(node).is_some_and(|node| node.is_listed);
+    let is_listed = view.is_listed(node);
     let was_ready = view.cluster.node(node).is_some_and(|node| node.was_ready);
     let nothing_is_due = view.cluster.deferred_removals_on(node).next().is_none();
     is_listed && was_ready && nothing_is_due && !is_needed && !is_joined

@@ -5,7 +5,7 @@ use super::{
     volume_move,
 };
 use crate::inventory::{Facts, Liveness};
-use crate::model::{ApiRange, EngineFacts, NodeId, Placement, Platform, Policy};
+use crate::model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
 use crate::state::{Command, DeferredJob};
 use crate::view::View;
 
@@ -32,28 +32,11 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
     }
     let mut actions = due(view, id);
     if !known.is_ready() {
-        let unconfirmed = view
-            .cluster
-            .placements_on(id)
-            .filter(|one| view.is_gone(one));
-        actions.extend(unconfirmed.filter_map(confirm));
+        actions.extend(unconfirmed(view, id));
     }
-    let is_tried = |action: &Action| match action {
-        Action::Run(node, job) => (progress.was_tried)(*node, job),
-        Action::Commit(_)
-        | Action::MarkUnmanaged(_)
-        | Action::ShowAgain(_)
-        | Action::ReadRecipe(_)
-        | Action::MoveAway(..)
-        | Action::PlaceTasks(..)
-        | Action::LookAgain(_) => false,
-    };
     // A node accepts work once its resource usage is known and its deferred jobs have been tried.
-    if seen.usage_known && actions.iter().all(is_tried) {
-        let engine = engine_facts(&seen.facts, &view.policy());
-        if known.engine.as_ref() != Some(&engine) {
-            actions.push(Action::Commit(Command::ReportNode { node: id, engine }));
-        }
+    if seen.usage_known && actions.iter().all(|action| was_tried(progress, action)) {
+        actions.extend(new_facts(view, known, &seen.facts));
         if !known.is_ready() {
             actions.push(Action::Commit(Command::MarkNodeReady { node: id }));
         }
@@ -103,9 +86,23 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
     actions
 }
 
-fn confirm(placement: &std::sync::Arc<Placement>) -> Option<Action> {
-    let job = Job::ConfirmContainer(placement.container?);
-    Some(Action::Run(placement.node, job))
+/// Asks about the containers that the node should have and does not list.
+fn unconfirmed(view: &View<'_>, id: NodeId) -> impl Iterator<Item = Action> {
+    let placements = view.cluster.placements_on(id);
+    let gone = placements.filter(|one| view.is_gone(one));
+    let gone = gone.filter_map(|placement| placement.container);
+    gone.map(move |container| Action::Run(id, Job::ConfirmContainer(container)))
+}
+
+fn was_tried(progress: &Progress<'_>, action: &Action) -> bool {
+    matches!(action, Action::Run(node, job) if (progress.was_tried)(*node, job))
+}
+
+/// Records the engine's facts if they have changed.
+fn new_facts(view: &View<'_>, known: &Node, facts: &Facts) -> Option<Action> {
+    let (node, engine) = (known.id, engine_facts(facts, &view.policy()));
+    let is_new = known.engine.as_ref() != Some(&engine);
+    is_new.then_some(Action::Commit(Command::ReportNode { node, engine }))
 }
 
 /// The part of an engine's report that the state keeps.

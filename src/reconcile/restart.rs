@@ -26,7 +26,7 @@ pub(super) fn of_ended(
         return None;
     }
     let action = match placement.restarts.due_in(view.now) {
-        _ if !is_listed(view, placement) => return Some(Vec::new()),
+        _ if !view.is_in_sight(placement.node) => return Some(Vec::new()),
         None => step(placement, RestartStep::Ended),
         Some(left) if !left.is_zero() => Action::LookAgain(left),
         Some(_) if view.must_not_start(placement) => Action::LookAgain(super::FORMER_AGAIN),
@@ -42,17 +42,12 @@ pub(super) fn of_started(
     placement: &Placement,
 ) -> Option<Action> {
     placement.restarts.due?;
-    let is_seen = container.state.is_up() && is_listed(view, placement);
+    let is_seen = container.state.is_up() && view.is_in_sight(placement.node);
     is_seen.then(|| match placement.restarts.is_stopped {
         // A client has stopped it while its engine started it. The job sees to that.
         true => start(container, placement),
         false => step(placement, RestartStep::RunsAgain),
     })
-}
-
-fn is_listed(view: &View<'_>, placement: &Placement) -> bool {
-    let node = view.inventory.node(placement.node);
-    node.is_some_and(|node| node.is_up() && node.is_listed)
 }
 
 fn start(container: &Container, placement: &Placement) -> Action {

@@ -204,6 +204,22 @@ impl Cluster {
         self.nodes.get(&id)
     }
 
+    /// Returns true if the node is a member and ready.
+    pub fn is_ready(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_ready())
+    }
+
+    /// Returns true if the node is a member and down.
+    pub fn is_down(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_down())
+    }
+
+    /// Returns true if an operator has the node give its containers away.
+    pub fn is_drained(&self, id: NodeId) -> bool {
+        let node = self.node(id);
+        node.is_some_and(|node| node.availability == Availability::Drain)
+    }
+
     /// The node with this name.
     pub fn node_named(&self, name: &NodeName) -> Option<&Arc<Node>> {
         self.index

@@ -28,9 +28,7 @@ impl View<'_> {
         let Some(container) = placement.container else {
             return false;
         };
-        let node = self.inventory.node(placement.node);
-        node.is_some_and(|node| node.is_up() && node.is_listed)
-            && self.inventory.get(&container).is_none()
+        self.is_in_sight(placement.node) && self.inventory.get(&container).is_none()
     }
 
     /// The host ports whose numbers the cluster chose for a container.

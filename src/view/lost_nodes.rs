@@ -46,7 +46,7 @@ impl View<'_> {
 
     /// The networks that cross hosts and have a node that is down. Whether it [may serve](Self::may_serve) can change without it.
     pub fn networks_without(&self, id: NodeId) -> Vec<NetworkId> {
-        let is_down = self.cluster.node(id).is_some_and(|node| node.is_down());
+        let is_down = self.cluster.is_down(id);
         let networks = self.cluster.networks().filter(|_| is_down);
         let has_it = |network: &&Arc<Network>| {
             let overlay = network.overlay.as_ref();

@@ -86,6 +86,16 @@ impl View<'_> {
         self.inventory.node(node).is_some_and(|node| node.is_up())
     }
 
+    /// Returns true if the inventory has a list of the node's containers. It may be old.
+    pub fn is_listed(&self, node: NodeId) -> bool {
+        self.inventory.node(node).is_some_and(|node| node.is_listed)
+    }
+
+    /// Returns true if the inventory shows the containers that the node has now.
+    pub fn is_in_sight(&self, node: NodeId) -> bool {
+        self.is_up(node) && self.is_listed(node)
+    }
+
     /// All nodes: ready ones first, then suspect ones, then those that are down, each sorted by name.
     pub fn nodes_by_health(&self) -> Vec<Arc<Node>> {
         let mut nodes: Vec<_> = self.inventory.nodes_by_name();

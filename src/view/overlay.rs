@@ -226,7 +226,7 @@ impl View<'_> {
             memberships.any(|its| its.address.is_some() || !seen.state.is_up())
         };
         let is_known = |node: NodeId| {
-            let is_listed = self.inventory.node(node).is_some_and(|node| node.is_listed);
+            let is_listed = self.is_listed(node);
             let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
             is_listed || is_lost
         };

@@ -89,7 +89,7 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
         Some((Cause::RemovalDeferred, on))
             if on == node
                 && cluster.replacement_of(container.id).is_some()
-                && cluster.node(node).is_some_and(|node| node.is_ready()) =>
+                && cluster.is_ready(node) =>
         {
             return Standing::AsLabelled;
         }

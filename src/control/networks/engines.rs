@@ -149,8 +149,7 @@ impl Manager {
         };
         let call = EngineCall::post("/networks/create", Some(Bytes::from(body)));
         host.info.networks.expect(&network.name, network.id);
-        let answer = tokio::time::timeout(PATIENCE, host.call(call)).await;
-        let answer = answer.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)));
+        let answer = host.within(PATIENCE, host.call(call)).await;
         match answer {
             Ok(reply) if reply.status.is_success() => {
                 tracing::info!(network = network.name, node = %host.info.name, "network made");

@@ -19,6 +19,7 @@ use http::{HeaderValue, StatusCode};
 
 use super::PATIENCE;
 use super::engines::refused;
+use crate::control::jobs::until_gone;
 use crate::control::{Error, Manager};
 use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::OwnNetwork;
@@ -59,10 +60,8 @@ impl Manager {
             )));
         }
         let own = self.ensure_network(host, &network, &turn).await?;
-        let switch = tokio::time::timeout(PATIENCE, self.ensure_switch(host, &network));
-        switch
-            .await
-            .unwrap_or_else(|_| Err(host.no_answer(PATIENCE).into()))?;
+        let switch = self.ensure_switch(host, &network);
+        host.within(PATIENCE, switch).await?;
         let is_shown = async {
             while self
                 .view(|view| view.network_part(&network, node))
@@ -192,8 +191,7 @@ impl Manager {
                 false => prune_images(host).await,
             }
         };
-        let removed = tokio::time::timeout(PATIENCE, removal).await;
-        let removed = removed.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)));
+        let removed = host.within(PATIENCE, removal).await;
         if let Err(error) = &removed {
             tracing::warn!(node = %host.info.name, %error, "a switch could not be removed");
         }
@@ -211,7 +209,7 @@ impl Manager {
             }
             Ok::<_, engine::Error>(())
         };
-        matches!(tokio::time::timeout(PATIENCE, removal).await, Ok(Ok(())))
+        host.within(PATIENCE, removal).await.is_ok()
     }
 }
 
@@ -241,17 +239,7 @@ fn no_addresses(host: &Host, network: &Network) -> Error {
 
 async fn remove_switch(host: &Host, network: NetworkId) -> Result<(), engine::Error> {
     let target = format!("/containers/{}?force=1&v=1", switch_name(network));
-    loop {
-        match host.ask(EngineCall::delete(target.as_str())).await {
-            Err(engine::Error::Refused {
-                status, message, ..
-            }) if crate::control::is_at_it(status, &message) => {
-                tokio::time::sleep(LOOK_AGAIN).await;
-            }
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => return Ok(()),
-        }
-    }
+    until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }
 
 /// Has the switch of an internal network join another one. Its engine finds no names from outside for it otherwise, and some of the

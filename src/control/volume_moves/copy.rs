@@ -102,8 +102,7 @@ async fn open(place: &Place<'_>, number: usize) -> Result<Response<Incoming>, St
     let Place { host, helper } = place;
     let target = format!("/containers/{helper}/archive?path=%2F{number}");
     let asked = host.send(ApiVersion::MAX, &target, Request::new(empty()));
-    let reply = tokio::time::timeout(BEGINS, asked).await;
-    let reply = reply.unwrap_or_else(|_| Err(host.no_answer(BEGINS)));
+    let reply = host.within(BEGINS, asked).await;
     succeeded(host, reply.map_err(|error| error.to_string())?).await
 }
 

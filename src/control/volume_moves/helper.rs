@@ -105,6 +105,5 @@ pub(super) async fn in_time<T>(
     host: &Host,
     asking: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let answer = tokio::time::timeout(PATIENCE, asking).await;
-    answer.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)))
+    host.within(PATIENCE, asking).await
 }

@@ -503,8 +503,7 @@ impl Manager {
             for container in left {
                 let change = host.change(container).await;
                 let call = EngineCall::post(format!("/containers/{container}/start"), None);
-                let started = tokio::time::timeout(START_PATIENCE, host.call(call)).await;
-                let started = started.unwrap_or_else(|_| Err(host.no_answer(START_PATIENCE)));
+                let started = host.within(START_PATIENCE, host.call(call)).await;
                 let Ok(reply) = started else {
                     return false;
                 };

@@ -105,8 +105,7 @@ async fn prune_one_by_one(
     until: Option<Timestamp>,
 ) -> Part {
     let removing = remove_stopped(proxy, &host, wanted, until);
-    let removed = tokio::time::timeout(PRUNE_PATIENCE, removing).await;
-    let removed = removed.unwrap_or_else(|_| Err(host.no_answer(PRUNE_PATIENCE)));
+    let removed = host.within(PRUNE_PATIENCE, removing).await;
     let answer = removed.map(|pruned| EngineReply {
         status: StatusCode::OK,
         headers: HeaderMap::new(),

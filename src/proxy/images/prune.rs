@@ -139,7 +139,5 @@ async fn patiently(
     host: &Host,
     answer: impl Future<Output = Result<EngineReply, Error>>,
 ) -> Result<EngineReply, Error> {
-    tokio::time::timeout(PRUNE_PATIENCE, answer)
-        .await
-        .unwrap_or_else(|_| Err(host.no_answer(PRUNE_PATIENCE)))
+    host.within(PRUNE_PATIENCE, answer).await
 }

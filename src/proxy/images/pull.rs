@@ -141,9 +141,8 @@ impl Follow {
         let name = meant::joined(&self.repository, &self.digest);
         let target = with_query(Operation::ImageTag.target(&[&name]), &query.encode());
         let tagged = host.ask(EngineCall::post(target, None));
-        let tagged = tokio::time::timeout(TAG_PATIENCE, tagged).await;
-        tagged
-            .unwrap_or_else(|_| Err(host.no_answer(TAG_PATIENCE)))
+        host.within(TAG_PATIENCE, tagged)
+            .await
             .map(drop)
             .map_err(|error| error.to_string())
     }

@@ -111,8 +111,7 @@ async fn ask(proxy: &Proxy, targets: &[Target], call: &EngineCall) -> Parts {
 /// Has an engine remove the image. Returns once the lists show that.
 async fn remove_on(host: Arc<Host>, image: &str, call: &EngineCall) -> Part {
     let change = host.change_images().await;
-    let answer = tokio::time::timeout(PATIENCE, host.call(call.clone())).await;
-    let answer = answer.unwrap_or_else(|_| Err(host.no_answer(PATIENCE)));
+    let answer = host.within(PATIENCE, host.call(call.clone())).await;
     let part = Part { host, answer };
     if let Some(reply) = part.answer.as_ref().ok().filter(|_| part.is_good()) {
         let records: Vec<Record> = serde_json::from_slice(&reply.body).unwrap_or_default();

@@ -54,10 +54,7 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         task.node
             .map_or_else(String::new, |node| view.node_name(node))
     };
-    let is_down = || {
-        let node = task.node.and_then(|node| view.cluster.node(node));
-        node.is_some_and(|node| node.is_down())
-    };
+    let is_down = || task.node.is_some_and(|node| view.cluster.is_down(node));
     let has_left = || {
         let node = task.node.and_then(|node| view.cluster.node(node));
         node.is_none()

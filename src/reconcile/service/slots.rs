@@ -9,7 +9,6 @@ use api_compat::swarm::task_state::TaskState;
 
 use super::{Next, Scene, Seen, restarts};
 use crate::model::{Availability, Node, NodeId, Slot, Task};
-use crate::state::TaskStep;
 
 pub(super) fn changed(scene: &Scene<'_>, next: &mut Next) {
     match scene.spec.mode {
@@ -137,12 +136,7 @@ fn end_former_runs(scene: &Scene<'_>, has_slot: impl Fn(&Task) -> bool, next: &m
 fn remove(tasks: &[Seen<'_>], next: &mut Next) {
     let tasks = tasks.iter().map(|seen| seen.task);
     let kept = tasks.filter(|task| task.desired < TaskState::Remove);
-    kept.for_each(|task| {
-        next.step(TaskStep::Want {
-            task: task.id,
-            desired: TaskState::Remove,
-        });
-    });
+    kept.for_each(|task| next.want(task.id, TaskState::Remove));
 }
 
 impl<'a> Scene<'a> {
