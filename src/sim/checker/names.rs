@@ -115,7 +115,7 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                 for name in had_by(container) {
                     let known = names.entry(name).or_default();
                     known.after_rename(operation, container, name == new_name);
-                    if may_be_orphan(history, container, operation) {
+                    if is_untold(history, container) {
                         known.may_lose(container, operation.begun);
                     }
                 }
@@ -133,8 +133,7 @@ fn is_held_by_an_attempt(history: &[Operation], refused: &Operation, name: &str)
         matches!(&other.action, Action::Create { name: Some(its), .. } if its == name)
             && other.begun < refused.ended
     };
-    let is_untold = |id| history.iter().all(|other| other.made() != Some(id));
-    holder(refused, name).is_some_and(is_untold) && history.iter().any(has_tried)
+    holder(refused, name).is_some_and(|id| is_untold(history, id)) && history.iter().any(has_tried)
 }
 
 /// The container that a refusal names as the holder of a name.
@@ -146,16 +145,10 @@ fn holder<'a>(refused: &'a Operation, name: &str) -> Option<&'a str> {
     holder.split('"').nth(1)
 }
 
-/// Returns true if no client was told of the container, and a create had failed before this request. What an engine makes too late is
-/// removed, and a client that finds it in a list may rename it while that removal is on its way.
-fn may_be_orphan(history: &[Operation], container: &str, request: &Operation) -> bool {
-    let has_failed = |other: &Operation| {
-        matches!(other.action, Action::Create { .. })
-            && other.made().is_none()
-            && other.may_be_done()
-            && other.begun < request.begun
-    };
-    history.iter().all(|other| other.made() != Some(container)) && history.iter().any(has_failed)
+/// Returns true if no client was told of the container. What an engine makes too late is removed, whether its create has failed or
+/// gone on to another node. A client that finds it in a list may rename it while that removal is on its way.
+fn is_untold(history: &[Operation], container: &str) -> bool {
+    history.iter().all(|other| other.made() != Some(container))
 }
 
 /// The names that each container may have had.
