@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_compat::create::{Create, Joined};
 
 use super::View;
-use crate::inventory::{Container, Node, OwnNetwork};
+use crate::inventory::{Container, Node, OwnNetwork, RunState};
 use crate::model::{Network, NetworkId, NodeId, Placement, Realm, RequestId};
 use crate::state::Cluster;
 
@@ -159,8 +159,8 @@ impl View<'_> {
             .collect()
     }
 
-    /// The placements in a network whose containers do not run. An engine removes a network that has only such
-    /// containers. It then refuses to start them.
+    /// The placements in a network whose containers do not run, and are not about to. An engine removes a network that has only
+    /// such containers. It then refuses to start them.
     pub fn at_rest_in(&self, id: NetworkId) -> BTreeSet<RequestId> {
         let seen = self.seen_in(id).into_iter();
         let at_rest = seen.filter(|container| !container.state.is_up());
@@ -168,7 +168,8 @@ impl View<'_> {
             .filter_map(|container| {
                 let placement = self.cluster.placement(container.request?)?;
                 let is_its = placement.container.is_none_or(|its| its == container.id);
-                (is_its && placement.networks.contains(&id)).then_some(placement.request)
+                let rests = is_its && !is_about_to_start(&container, placement);
+                (rests && placement.networks.contains(&id)).then_some(placement.request)
             })
             .collect()
     }
@@ -198,6 +199,14 @@ impl View<'_> {
         let at_rest = self.at_rest_in(id);
         let mut promised = self.promised_in(id).into_iter();
         promised.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
+    }
+}
+
+/// Returns true if the cluster is going to start a container that does not run: it was made anew, or only the cluster restarts it.
+fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
+    match container.state == RunState::Created {
+        true => placement.is_meant_to_run(),
+        false => placement.starts_again(container.exit_code().unwrap_or(1)),
     }
 }
 
