@@ -10,7 +10,7 @@ use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
 use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
-use crate::reconcile::end_of_rename;
+use crate::reconcile::{end_of_rename, is_made_for};
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
 use crate::view::{Standing, View};
@@ -289,17 +289,24 @@ impl Manager {
     }
 
     /// Releases one of a container's two names after a rename. Reconciliation would do so only when no other change of the
-    /// container is in progress, and a stop may take minutes.
-    pub async fn end_rename(&self, container: &Container, caller: &Caller) {
+    /// container is in progress, and a stop may take minutes. Fails if both names stay taken for now.
+    pub async fn end_rename(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
         let cluster = self.term().log.expected();
         let placement = cluster.placement_of(container.id);
         let seen = self.fleet.inventory.get(&container.id);
         let end = seen
             .zip(placement)
             .and_then(|(seen, placement)| end_of_rename(&seen, placement));
-        if let (Some(end), Some(placement)) = (end, placement) {
-            let ended = self.commit_for(placement.request, caller.clone(), end);
-            self.log_failure(ended.await);
+        let (Some(end), Some(placement)) = (end, placement) else {
+            return Ok(());
+        };
+        match self
+            .commit_for(placement.request, caller.clone(), end)
+            .await
+        {
+            // The container is gone, or its rename has been ended already.
+            Ok(_) | Err(Error::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -349,6 +356,7 @@ impl Manager {
             self.check_gone(placement)?;
         }
         self.note_down(host).await?;
+        self.ensure_bound(container).await?;
         let removed = match self.promised_for(container) {
             Some(request) => Some(self.remove_from_lost(host, request, caller).await?),
             None => None,
@@ -358,6 +366,21 @@ impl Manager {
             // The container has no placement, so nothing would remember the removal.
             _ => Err(host.ready().map_or_else(Error::from, |()| is_back(host))),
         }
+    }
+
+    /// Makes up for a binding that was not committed. Without it, a deferred removal would spare a container that has been started.
+    async fn ensure_bound(&self, container: &Container) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let placement = container.request.and_then(|id| cluster.placement(id));
+        let is_unbound =
+            |it: &&Arc<Placement>| it.container.is_none() && is_made_for(container, it);
+        let Some(request) = placement.filter(is_unbound).map(|it| it.request) else {
+            return Ok(());
+        };
+        let container = container.id;
+        self.commit(Command::Bind { request, container })
+            .await
+            .map(drop)
     }
 
     /// Removes a container that is only [last known](Self::last_known). Its name is free at once, and the engine

@@ -235,7 +235,7 @@ fn has_ended(container: &Container) -> bool {
 }
 
 /// Returns true if the container belongs to the reservation. Labels alone prove nothing.
-fn is_made_for(container: &Container, placement: &Placement) -> bool {
+pub fn is_made_for(container: &Container, placement: &Placement) -> bool {
     container.host.id == placement.node
         && container.names.iter().any(|name| **name == *placement.name)
 }

@@ -35,7 +35,7 @@ use crate::model::{
 use crate::state::{Cluster, Command, DeferredJob, MoveReason};
 use crate::view::View;
 
-pub use container::{end_of_rename, is_late_create};
+pub use container::{end_of_rename, is_late_create, is_made_for};
 pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;

@@ -319,15 +319,29 @@ async fn rename(
     let reply = finish(
         proxy,
         exchange,
-        host,
+        Arc::clone(&host),
         Arc::clone(&container),
         Some("rename"),
     )
     .await;
     // The container's name by now decides which of the two names is released.
-    proxy.manager.end_rename(&container, &caller).await;
+    let ended = proxy.manager.end_rename(&container, &caller).await;
     proxy.manager.changed_by_us(changing).await;
-    reply
+    let now = proxy.fleet.inventory.get(&container.id);
+    let is_as_before = now.is_some_and(|now| now.names == container.names);
+    match reply {
+        Ok(_) if sensible && is_as_before && !host.is_up() => Err(not_shown(&container, &new_name)),
+        Ok(reply) => ended.map(|()| reply).map_err(from_manager),
+        Err(error) => Err(error),
+    }
+}
+
+/// The error for a rename that lists do not show. After a success, clients would look for the new name in vain.
+fn not_shown(container: &Container, new_name: &str) -> ApiError {
+    let (node, name) = (&container.host.name, container.name());
+    ApiError::unavailable(format!(
+        "node {node} was lost while it renamed {name}: the container is called {new_name} once the node is back, if that name is still free"
+    ))
 }
 
 async fn update(
