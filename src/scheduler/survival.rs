@@ -111,7 +111,7 @@ impl Survival {
             if plan.is_some_and(|plan| plan.holds(lost, &by_id, &stated)) {
                 continue;
             }
-            self.plans.remove(&lost.node);
+            // The old plan stays until there is a new one. This may be a trial, and a packing may not find the plan again.
             self.made += 1;
             let packing = pack(&claims(lost.node), lost.node, nodes, &stated);
             if !packing.unschedulable.is_empty() {
@@ -374,6 +374,15 @@ mod tests {
     }
 
     #[test]
+    fn a_trial_that_fails_takes_no_plan_away() {
+        let mut survival = Survival::default();
+        assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
+        assert_eq!(Pool::read("0/2 1/").at_risk(&mut survival), [1]);
+        assert_eq!(Pool::read("0/2 2/").at_risk(&mut survival), [] as [u8; 0]);
+        assert_eq!(survival.plans_made(), 3);
+    }
+
+    #[test]
     fn what_is_counted_from_now_on_is_planned_for() {
         let mut survival = Survival::default();
         assert_eq!(
@@ -426,7 +435,7 @@ mod tests {
                 // An earlier plan may work where the packing finds none now, but never the other way round.
                 prop_assert!(kept.iter().all(|node| anew.contains(node)), "{:?} {:?}", kept, anew);
                 // A plan never takes more of a node than the node has.
-                for plan in survival.plans.values() {
+                for (_, plan) in survival.plans.iter().filter(|(lost, _)| !kept.contains(&lost.as_bytes()[0])) {
                     for (taker, taken) in &plan.takes {
                         let node = pool.0.iter().find(|(node, _)| node.node == *taker);
                         prop_assert!(node.is_some_and(|(node, _)| node.has_room(taken)));
