@@ -63,10 +63,23 @@ fn more_strangers_than_files_keep_nobody_out() -> Result<()> {
     victim.limit_files()?;
     let token = victim.token()?;
     let strangers = (0..2 * FEW_FILES).map(|_| victim.stranger());
-    let _strangers = strangers.collect::<Result<Vec<_>>>()?;
+    let strangers = strangers.collect::<Result<Vec<_>>>()?;
+    // Those that the manager has not accepted yet would be newer than the honest one, and push it out.
+    wait::until_true("a manager that has met all strangers", SOON, || {
+        let open = strangers.iter().filter(|stranger| is_open(stranger));
+        Ok(open.count() as u64 <= FEW_FILES / 8)
+    })?;
     block_on(victim.join(&token))??;
     pinged(victim.connect()?)?;
+    let log = victim.managed.manager.log();
+    ensure!(!log.contains("could not be accepted"), "{log}");
     victim.works()
+}
+
+fn is_open(stream: &TcpStream) -> bool {
+    let waiting = stream.set_nonblocking(true);
+    let read = waiting.and_then(|()| stream.peek(&mut [0]));
+    read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 #[test]
