@@ -3,6 +3,8 @@
 use std::f64::consts::TAU;
 
 pub(crate) const HOUR: usize = 3600;
+/// The most by which a synthetic load is off its shape.
+pub(crate) const NOISE: f64 = 0.15;
 
 /// Real traces of CPU: name, folder, and the seconds between two points.
 const REAL: [(&str, &str, usize); 3] = [
@@ -82,7 +84,7 @@ pub(crate) fn random(seed: u64) -> Vec<f64> {
 /// A shape that is off by up to 15 %, anew every 5 seconds.
 pub(crate) fn noisy(hours: usize, shape: impl Fn(usize) -> f64) -> Vec<f64> {
     let mut dice = Dice(shape(0).to_bits());
-    let noise = (0..hours * HOUR / 5).flat_map(|_| [dice.between(0.85, 1.15); 5]);
+    let noise = (0..hours * HOUR / 5).flat_map(|_| [dice.between(1.0 - NOISE, 1.0 + NOISE); 5]);
     noise
         .enumerate()
         .map(|(at, noise)| shape(at) * noise)

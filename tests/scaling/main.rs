@@ -1,6 +1,7 @@
 //! The rule of autoscaling beside those of others, on simulated loads. It needs the standard library alone, so that
 //! `.ci/scaling` can compile it with optimisation in seconds.
 
+mod fewest;
 mod loads;
 mod properties;
 mod rules;
@@ -40,6 +41,24 @@ fn the_documented_comparison_on_random_loads_is_true() {
     };
     let kinds = [(1002, "pulses"), (1000, "waves"), (1001, "random walks")];
     is_documented(&kinds.map(row));
+}
+
+#[test]
+fn no_rule_that_follows_high_pulses_has_half_the_changes() {
+    let all = loads::all();
+    let row = |(name, low, high): (&str, f64, f64)| {
+        let (_, load) = all.iter().find(|(its, _)| *its == name).expect(name);
+        let [ours, theirs] = [Kind::Flotilla, Kind::Kubernetes].map(|kind| run::score(kind, load));
+        let (half, fewest) = (theirs.changes / 2.0, fewest::changes(load, low, high));
+        assert!(half < fewest && fewest <= ours.changes, "{name}");
+        format!("| {name} | {half:.2} | {fewest:.2} | {:.2} |", ours.changes)
+    };
+    let pulses = [
+        ("step × 5", 4.3, 21.5),
+        ("step × 20", 1.7, 34.0),
+        ("spike of 10 min", 4.3, 21.5),
+    ];
+    is_documented(&pulses.map(row));
 }
 
 fn is_documented(rows: &[String]) {
