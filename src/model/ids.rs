@@ -2,6 +2,7 @@
 //!
 //! **Invariant**: every id is well-formed, since parsing is the only way in from text.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -19,9 +20,26 @@ pub struct BadId {
 macro_rules! hex_id {
     ($(#[$doc:meta])* $name:ident, $bytes:literal, $expected:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
         pub struct $name([u8; $bytes]);
+
+        /// The order of the bytes. Every look-up compares ids, and the first four bytes nearly always decide.
+        impl Ord for $name {
+            fn cmp(&self, other: &Self) -> Ordering {
+                let head = |[a, b, c, d, ..]: [u8; $bytes]| u32::from_be_bytes([a, b, c, d]);
+                match head(self.0).cmp(&head(other.0)) {
+                    Ordering::Equal => self.0.cmp(&other.0),
+                    decided => decided,
+                }
+            }
+        }
+
+        impl PartialOrd for $name {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Creates the id with these bytes.
