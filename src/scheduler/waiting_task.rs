@@ -257,13 +257,11 @@ impl Waiting {
 
     /// The number of the service's live tasks on each node, without those that this one replaces.
     fn counts(&self, view: &View<'_>) -> BTreeMap<NodeId, u64> {
-        let mut counts = BTreeMap::new();
-        let tasks = view.cluster.tasks_of(self.service.id);
-        for node in tasks
-            .filter(|task| task.is_live() && task.slot != self.task.slot)
-            .filter_map(|task| task.node)
-        {
-            *counts.entry(node).or_default() += 1;
+        let mut counts = view.cluster.live_tasks_by_node(self.service.id);
+        let same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
+        let replaced = same_slot.filter(|task| task.is_live());
+        for node in replaced.filter_map(|task| task.node) {
+            counts.entry(node).and_modify(|count| *count -= 1);
         }
         counts
     }
@@ -273,8 +271,7 @@ impl Waiting {
         if view.policy().strategy == Strategy::Binpack {
             return vec![BTreeSet::new()];
         }
-        let same_slot = view.cluster.tasks_of(self.service.id);
-        let same_slot = same_slot.filter(|task| task.slot == self.task.slot);
+        let same_slot = view.cluster.tasks_in(self.service.id, self.task.slot);
         let last = same_slot
             .filter(|task| task.has_ended())
             .max_by_key(|task| task.number);

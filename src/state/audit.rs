@@ -58,7 +58,7 @@ fn audit_whole(cluster: &Cluster, say: &mut impl FnMut(String)) {
     }
     if index_of(cluster) != cluster.index {
         say(
-            "the index is not what follows from nodes, placements, networks, volumes, services, secrets and configs"
+            "the index is not what follows from nodes, placements, networks, volumes, services, tasks, secrets and configs"
                 .to_owned(),
         );
     }
@@ -81,6 +81,7 @@ fn index_of(cluster: &Cluster) -> Index {
     cluster.volumes().for_each(|it| index.add_volume(it));
     cluster.placements().for_each(|it| index.add_placement(it));
     cluster.services().for_each(|it| index.add_service(it));
+    cluster.tasks().for_each(|it| index.put_task(it, None));
     cluster.files().for_each(|it| index.add_file(it));
     index
 }

@@ -1,4 +1,4 @@
-//! The index: lookups that follow from nodes, placements, networks and volumes, so that no query needs a scan.
+//! The index: lookups that follow from the records of the state, so that no query needs a scan.
 //!
 //! **Invariant**: an index that is rebuilt from them is equal to this one.
 
@@ -9,7 +9,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
-    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Volume,
+    Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, Task, TaskId,
+    Volume,
 };
 
 use super::ports::PortBook;
@@ -44,6 +45,9 @@ pub(super) struct Index {
     host_ports: OrdSet<((Protocol, u16), ServiceId)>,
     /// The services with an address of their own in a network.
     pub(super) service_addresses: OrdMap<(NetworkId, Ipv4Addr), ServiceId>,
+    by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
+    /// The number of a service's live tasks on each node.
+    live_tasks: OrdMap<(ServiceId, NodeId), u32>,
 }
 
 /// Sums over the placements on one node.
@@ -171,17 +175,10 @@ impl Index {
             self.names.remove(&name);
         }
         for volume in volumes(placement) {
-            match self.volume_users.get(&volume).copied() {
-                Some(users) if users > 1 => drop(self.volume_users.insert(volume, users - 1)),
-                Some(_) | None => drop(self.volume_users.remove(&volume)),
-            }
+            count_down(&mut self.volume_users, volume);
         }
         for network in &placement.networks {
-            let on_node = (*network, placement.node);
-            match self.network_users.get(&on_node).copied() {
-                Some(users) if users > 1 => drop(self.network_users.insert(on_node, users - 1)),
-                Some(_) | None => drop(self.network_users.remove(&on_node)),
-            }
+            count_down(&mut self.network_users, (*network, placement.node));
         }
         if let Some(mut totals) = self.totals.get(&placement.node).copied() {
             totals.placements -= 1;
@@ -240,6 +237,42 @@ impl Index {
             .map(|(_, service)| *service)
     }
 
+    /// Adds a task, or its next state in place of `old`. Its slot never changes.
+    pub(super) fn put_task(&mut self, task: &Task, old: Option<&Task>) {
+        match old {
+            Some(old) => self.count_out(old),
+            None => drop(self.by_slot.insert((task.service, task.slot, task.id))),
+        }
+        if let Some(node) = task.node.filter(|_| task.is_live()) {
+            *self.live_tasks.entry((task.service, node)).or_default() += 1;
+        }
+    }
+
+    pub(super) fn remove_task(&mut self, task: &Task) {
+        self.by_slot.remove(&(task.service, task.slot, task.id));
+        self.count_out(task);
+    }
+
+    fn count_out(&mut self, task: &Task) {
+        if let Some(node) = task.node.filter(|_| task.is_live()) {
+            count_down(&mut self.live_tasks, (task.service, node));
+        }
+    }
+
+    pub(super) fn tasks_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = TaskId> {
+        self.by_slot
+            .range((service, slot, TaskId::from_number(0))..)
+            .take_while(move |(of, its, _)| (*of, *its) == (service, slot))
+            .map(|(.., task)| *task)
+    }
+
+    pub(super) fn live_tasks(&self, service: ServiceId) -> impl Iterator<Item = (NodeId, u64)> {
+        self.live_tasks
+            .range((service, NodeId::from_bytes([0; 16]))..)
+            .take_while(move |((of, _), _)| *of == service)
+            .map(|((_, node), count)| (*node, u64::from(*count)))
+    }
+
     pub(super) fn add_file(&mut self, file: &ServiceFile) {
         if !file.is_retired {
             self.file_names
@@ -260,6 +293,14 @@ impl Index {
             .take_while(|((on, _), _)| *on == node)
             .map(|((_, name), count)| (name.as_str(), *count))
             .collect()
+    }
+}
+
+/// Takes one off a count. No count of zero is kept.
+fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
+    match counts.get(&key).copied() {
+        Some(count) if count > 1 => drop(counts.insert(key, count - 1)),
+        Some(_) | None => drop(counts.remove(&key)),
     }
 }
 

@@ -124,7 +124,7 @@ pub struct Cluster {
     files: OrdMap<FileId, Arc<ServiceFile>>,
     /// Counts the changes of services and tasks. Their versions come from it.
     changes: u64,
-    /// Follows from the nodes, placements, networks, volumes, services, secrets and configs alone.
+    /// Follows from the nodes, placements, networks, volumes, services, tasks, secrets and configs alone.
     index: Index,
     /// Blobs that became unused since the store last asked.
     released: Vec<BlobId>,

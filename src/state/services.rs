@@ -13,8 +13,8 @@ use imbl::ordmap::DiffItem;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    FileId, JoinedNetwork, Owner, Protocol, Scaling, Sealed, Service, ServiceFile, ServiceId,
-    ServicePort, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
+    FileId, JoinedNetwork, NodeId, Owner, Protocol, Scaling, Sealed, Service, ServiceFile,
+    ServiceId, ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
 };
 
 use super::Cluster;
@@ -125,6 +125,17 @@ impl Cluster {
         let from = self.tasks.range(first..);
         from.take_while(move |((of, _), _)| *of == service)
             .map(|(_, task)| task)
+    }
+
+    /// The tasks of one slot, also those that have ended.
+    pub fn tasks_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = &Arc<Task>> {
+        let ids = self.index.tasks_in(service, slot);
+        ids.filter_map(move |id| self.task(service, id))
+    }
+
+    /// The number of a service's live tasks on each node that has some.
+    pub fn live_tasks_by_node(&self, service: ServiceId) -> BTreeMap<NodeId, u64> {
+        self.index.live_tasks(service).collect()
     }
 
     /// A task of a service.
@@ -369,16 +380,15 @@ impl Cluster {
 
     /// Inserts or replaces a service. Nothing else does, so that the index stays true.
     pub(super) fn put_service(&mut self, service: Service) {
-        if let Some(old) = self.services.get(&service.id).cloned() {
+        let service = Arc::new(service);
+        if let Some(old) = self.services.insert(service.id, Arc::clone(&service)) {
             self.index.remove_service(&old);
             if old.spec.version != service.spec.version {
                 self.keep_old_spec(&old);
+                self.forget_old_specs(old.id);
             }
         }
         self.index.add_service(&service);
-        let id = service.id;
-        self.services.insert(id, Arc::new(service));
-        self.forget_old_specs(id);
     }
 
     /// Changes a service, if it still exists.
@@ -481,8 +491,7 @@ impl Cluster {
             self.services.insert(service.id, Arc::new(service));
         }
         for task in records.tasks {
-            let key = (task.service, task.id);
-            self.tasks.insert(key, Arc::new(task));
+            self.put_task(task);
         }
         for (id, version, text) in records.old_specs {
             self.old_specs.insert((id, version), Arc::new(text));

@@ -165,7 +165,7 @@ impl Cluster {
                     self.count_failure(id, fails_update);
                 }
             }
-            TaskStep::Forget { task } => drop(self.tasks.remove(&(id, task))),
+            TaskStep::Forget { task } => self.take_task(id, task),
             TaskStep::Address { network, address } => self.set_address(id, network, address),
             TaskStep::BeginRun { planned } => self.begin_run(id, planned),
             TaskStep::SkipRun { planned } => {
@@ -341,9 +341,17 @@ impl Cluster {
         }
     }
 
-    fn put_task(&mut self, task: Task) {
-        let key = (task.service, task.id);
-        self.tasks.insert(key, Arc::new(task));
+    /// Inserts or replaces a task. Nothing else does, so that the index stays true.
+    pub(super) fn put_task(&mut self, task: Task) {
+        let (key, task) = ((task.service, task.id), Arc::new(task));
+        let old = self.tasks.insert(key, Arc::clone(&task));
+        self.index.put_task(&task, old.as_deref());
+    }
+
+    fn take_task(&mut self, service: ServiceId, id: TaskId) {
+        if let Some(old) = self.tasks.remove(&(service, id)) {
+            self.index.remove_task(&old);
+        }
     }
 
     fn count_failure(&mut self, id: ServiceId, fails_update: bool) {
