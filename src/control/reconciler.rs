@@ -30,6 +30,14 @@ const REFUSED_AGAIN: Duration = Duration::from_secs(30);
 const STEPS: usize = 32;
 /// Limit for the number of commits in progress.
 const AT_ONCE: usize = 256;
+/// Limit for the jobs that one look at an object begins. Thousands at once would hold up clients and probes.
+const JOBS_AT_ONCE: usize = 128;
+/// The pause before the next of them begin.
+const JOBS_AGAIN: Duration = Duration::from_millis(50);
+/// A look at a service takes time for each of its tasks. One with more than these rests between two looks.
+const MANY_TASKS: u32 = 5000;
+/// The time for which it rests, for each task.
+const REST: Duration = Duration::from_micros(5);
 /// The longest time that a client waits for the commands that follow from observations.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -77,6 +85,9 @@ impl Manager {
         let mut shown = Vec::new();
         for key in keys {
             self.step(term, key, &mut proposed, &mut shown).await;
+            if let Some(rest) = rest_of(&term.log.expected(), key) {
+                term.queue.rest(key, clock::deadline(rest));
+            }
             if proposed.len() >= AT_ONCE {
                 committed(term, std::mem::take(&mut proposed)).await;
             }
@@ -105,6 +116,7 @@ impl Manager {
             }
             Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
         }
+        let mut jobs = 0;
         for _ in 0..STEPS {
             let mut has_more = false;
             for action in self.actions(term, key) {
@@ -119,7 +131,10 @@ impl Manager {
                         }
                         Err(error) => return not_committed(term, key, &error, Some(&command)),
                     },
-                    Action::Run(node, job) => self.run(term, node, job, key),
+                    Action::Run(..) if jobs == JOBS_AT_ONCE => {
+                        term.queue.add_at(key, clock::deadline(JOBS_AGAIN));
+                    }
+                    Action::Run(node, job) => jobs += usize::from(self.run(term, node, job, key)),
                     Action::MarkUnmanaged(id) => self.fleet.inventory.mark_unmanaged(&id),
                     Action::ShowAgain(id) => shown.push(id),
                     Action::ReadRecipe(request) => term.recipes.add(request),
@@ -130,6 +145,9 @@ impl Manager {
             }
             if !has_more {
                 return;
+            }
+            if rest_of(&term.log.expected(), key).is_some() {
+                tokio::task::yield_now().await;
             }
         }
         tracing::warn!(
@@ -171,13 +189,15 @@ impl Manager {
         term.log.submit(place, proposal)
     }
 
-    /// Starts a job on a node, unless the job is already running or has to wait for its next attempt.
-    fn run(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, job: Job, key: Key) {
+    /// Starts a job on a node, unless the job is already running or has to wait for its next attempt. Returns true if it
+    /// has started.
+    fn run(self: &Arc<Self>, term: &Arc<Term>, node: NodeId, job: Job, key: Key) -> bool {
         let turn = term.attempts.lock().begin(node, &job, clock::instant());
-        match turn {
-            Turn::Running => return,
-            Turn::Later(at) => return term.queue.add_at(key, at),
-            Turn::Now => {}
+        if let Turn::Later(at) = turn {
+            term.queue.add_at(key, at);
+        }
+        if turn != Turn::Now {
+            return false;
         }
         let (manager, term) = (Arc::clone(self), Arc::clone(term));
         let mut stopping = term.tasks.stopping();
@@ -205,6 +225,7 @@ impl Manager {
             term.queue.add(services);
             term.queue.add([key, Key::Node(node)]);
         });
+        true
     }
 
     /// Waits until the commands that follow from a container's observed state are committed. So the client's next
@@ -227,6 +248,15 @@ impl Manager {
         let _ = tokio::time::timeout(SETTLE_PATIENCE, drained).await;
         !Arc::ptr_eq(&before, &self.cluster())
     }
+}
+
+/// The pause after a look at a large service. Its tasks change all the time, and would leave none for other objects.
+fn rest_of(cluster: &Cluster, key: Key) -> Option<Duration> {
+    let Key::Service(id) = key else {
+        return None;
+    };
+    let tasks = u32::try_from(cluster.tasks_of(id).count()).unwrap_or(u32::MAX);
+    (tasks > MANY_TASKS).then(|| REST * tasks)
 }
 
 /// Waits for commits. Objects with a failed one are checked again.

@@ -24,6 +24,8 @@ pub(super) struct Due {
     /// Callers of [`WorkQueue::drained`]. They are notified when these are dropped.
     pub(super) waiting: Vec<oneshot::Sender<()>>,
     later: BTreeMap<Key, Instant>,
+    /// Objects that are not taken out before these times.
+    resting: BTreeMap<Key, Instant>,
 }
 
 impl WorkQueue {
@@ -43,6 +45,11 @@ impl WorkQueue {
         let known = due.later.entry(key).or_insert(at);
         *known = at.min(*known);
         self.wake.notify_one();
+    }
+
+    /// Keeps an object in the queue until this time, whenever it is added.
+    pub(super) fn rest(&self, key: Key, until: Instant) {
+        self.due.lock().resting.insert(key, until);
     }
 
     /// Resolves once all objects that are due now have been checked and the resulting commands are committed.
@@ -76,7 +83,7 @@ impl WorkQueue {
         let mut taken = Due {
             keys: std::mem::take(&mut due.keys),
             waiting: std::mem::take(&mut due.waiting),
-            later: BTreeMap::new(),
+            ..Due::default()
         };
         due.later.retain(|key, at| {
             let is_later = *at > now;
@@ -85,6 +92,31 @@ impl WorkQueue {
             }
             is_later
         });
+        let Due { resting, later, .. } = &mut *due;
+        resting.retain(|_, until| *until > now);
+        later.extend(resting.iter().filter(|(key, _)| taken.keys.remove(key)));
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::ServiceId;
+
+    #[test]
+    fn an_object_that_rests_is_due_afterwards_and_holds_up_no_other() {
+        let [large, small] = [1, 2].map(|number| Key::Service(ServiceId::from_number(number)));
+        let (queue, now) = (WorkQueue::default(), crate::clock::instant());
+        let at = |millis| now + Duration::from_millis(millis);
+        queue.rest(large, at(100));
+        queue.add([large, small]);
+        assert_eq!(queue.take(at(0)).keys, [small].into());
+        queue.add_at(large, at(10));
+        assert!(queue.take(at(99)).keys.is_empty());
+        assert_eq!(queue.take(at(100)).keys, [large].into());
+        assert!(queue.take(at(200)).keys.is_empty());
     }
 }

@@ -35,9 +35,12 @@ use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
-use crate::model::{NodeId, Service, ServiceId, Slot, Task, TaskId};
+use crate::model::{Availability, NodeId, Service, ServiceId, Slot, Task, TaskId};
 use crate::state::{Command, TaskStep};
 use crate::view::{Sight, View};
+
+/// Limit for the steps in one command, which must fit into an entry of the log. The others follow from the next look.
+const STEPS_AT_ONCE: usize = 5000;
 
 /// A task, with what is seen of its container.
 #[derive(Debug, Clone, Copy)]
@@ -64,6 +67,8 @@ struct Scene<'a> {
     slots: BTreeMap<Slot, Vec<Seen<'a>>>,
     /// The nodes that do not meet its constraints.
     unfit: BTreeSet<NodeId>,
+    /// The nodes that its tasks leave if they can.
+    unwanted: BTreeSet<NodeId>,
 }
 
 /// What follows.
@@ -140,7 +145,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     }
     if !next.steps.is_empty() {
         let made = service.map_or(0, |service| service.tasks_made);
-        let steps = next.steps;
+        let steps = next.steps.into_iter().take(STEPS_AT_ONCE).collect();
         return vec![Action::Commit(Command::StepTasks {
             service: id,
             made,
@@ -182,38 +187,45 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
 /// Stops what is to run no longer, and removes the containers of tasks whose records go.
 fn jobs(view: &View<'_>, seen: &[Seen<'_>]) -> Vec<Action> {
     let jobs = seen.iter().filter_map(|seen| {
-        let placement = view.placement_of_task(seen.task)?;
-        let container = placement.container?;
         let is_over = seen.task.has_ended() && seen.task.desired == TaskState::Remove;
         let has_stopped = matches!(seen.sight, Sight::Made | Sight::Ended(_));
         let job = if seen.sight.is_up() && !seen.is_live() {
-            Job::StopTask(container)
+            Job::StopTask
         } else if has_stopped && is_over {
-            Job::RemoveTask(container)
+            Job::RemoveTask
         } else {
             return None;
         };
-        Some(Action::Run(placement.node, job))
+        let placement = view.placement_of_task(seen.task)?;
+        Some(Action::Run(placement.node, job(placement.container?)))
     });
     jobs.collect()
+}
+
+fn by_slot<'a>(seen: &[Seen<'a>]) -> BTreeMap<Slot, Vec<Seen<'a>>> {
+    let mut sorted = seen.to_vec();
+    sorted.sort_by_cached_key(|seen| (seen.task.slot, seen.task.number));
+    let slots = sorted.chunk_by(|one, other| one.task.slot == other.task.slot);
+    slots
+        .map(|tasks| (tasks[0].task.slot, tasks.to_vec()))
+        .collect()
 }
 
 impl<'a> Scene<'a> {
     /// `None` if nobody here can read the spec: then the tasks stay as they are.
     fn of(view: &'a View<'a>, service: &'a Service, seen: &[Seen<'a>]) -> Option<Self> {
-        let mut slots: BTreeMap<Slot, Vec<Seen<'_>>> = BTreeMap::new();
-        for one in seen {
-            slots.entry(one.task.slot).or_default().push(*one);
-        }
-        for tasks in slots.values_mut() {
-            tasks.sort_unstable_by_key(|seen| seen.task.number);
-        }
         let spec = service.spec.read().ok()?;
+        let unfit = view.unfit_for(&spec.task.placement);
+        let unwanted = view.cluster.nodes().filter(|node| {
+            node.availability == Availability::Drain
+                || (node.is_ready() && unfit.contains(&node.id))
+        });
         Some(Self {
             view,
             service,
-            slots,
-            unfit: view.unfit_for(&spec.task.placement),
+            slots: by_slot(seen),
+            unwanted: unwanted.map(|node| node.id).collect(),
+            unfit,
             spec,
         })
     }

@@ -450,6 +450,24 @@ fn a_service_has_as_many_tasks_as_it_asks_for() {
 }
 
 #[test]
+fn the_tasks_of_a_huge_service_come_in_commands_that_the_log_takes() {
+    let mut world = World::new(1);
+    world.apply(Command::AddService {
+        service: web(),
+        name: "web".to_owned(),
+        wanted: wanted("100000 it"),
+    });
+    for made_so_far in [0, 5000] {
+        let Some(Action::Commit(command)) = world.actions().pop() else {
+            panic!("no command");
+        };
+        assert!(matches!(command, Command::StepTasks { made, .. } if made == made_so_far));
+        assert!(json!(command).to_string().len() < 1 << 20);
+        world.apply(command);
+    }
+}
+
+#[test]
 fn a_service_has_one_address_in_a_network_for_as_long_as_it_joins_it() {
     let mut world = World::new(1);
     world.apply(Command::AddNetwork {

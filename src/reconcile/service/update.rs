@@ -4,13 +4,14 @@
 //!
 //! **Invariant**: an update ends, or says why it is paused. Slots whose nodes do not answer are replaced later.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::service_spec::{FailureAction, UpdateConfig, UpdateOrder};
 use api_compat::swarm::task_state::TaskState;
 
 use super::{Next, Scene, Seen, after, ends, restarts};
-use crate::model::{Availability, Slot, Task, Update, UpdateState};
+use crate::model::{Placement, Slot, Task, Update, UpdateState};
 use crate::state::{Command, ServiceChange, TaskStep};
 use crate::view::Sight;
 
@@ -246,12 +247,10 @@ fn is_node_there(scene: &Scene<'_>, slot: Slot) -> bool {
 /// Returns true if the task runs on a node that is drained or no longer meets its constraints, and can run elsewhere.
 fn has_to_leave(scene: &Scene<'_>, seen: &Seen<'_>) -> bool {
     let view = scene.view;
-    let placement = view.placement_of_task(seen.task);
-    let movable = placement.filter(|placement| !view.needs_its_node(placement));
-    let node = movable.and_then(|placement| view.cluster.node(placement.node));
-    node.is_some_and(|node| {
-        node.availability == Availability::Drain || (node.is_ready() && !scene.fits(node))
-    })
+    let can_move = |placement: &Arc<Placement>| {
+        scene.unwanted.contains(&placement.node) && !view.needs_its_node(placement)
+    };
+    !scene.unwanted.is_empty() && view.placement_of_task(seen.task).is_some_and(can_move)
 }
 
 /// Gives a slot another task. The old one runs on until that is made, or until it runs.
