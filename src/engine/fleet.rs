@@ -380,6 +380,7 @@ async fn probe_until_stopped(
     let mut monitor = begin(clock::instant());
     let mut pause = PROBE_EVERY;
     loop {
+        let due = clock::deadline(pause);
         tokio::select! {
             biased;
             () = stopping.wait() => return,
@@ -388,13 +389,16 @@ async fn probe_until_stopped(
             () = host.hint.notified() => {}
         }
         let began = clock::instant();
+        monitor.woke(due, began);
         monitor.ask(began);
         // After an absence, another engine may answer at the same endpoint.
         let (mut signal, reason) =
             if monitor.liveness() == Liveness::Down || host.is_another_engine() {
                 recognise(&host, &probe).await
             } else {
-                ping(&probe).await
+                let pinged = ping(&probe).await;
+                monitor.woke(began + PROBE_EVERY, clock::instant());
+                pinged
             };
         if signal == Signal::Answered {
             host.metrics.engine_answered("probe", began);
@@ -404,7 +408,7 @@ async fn probe_until_stopped(
             signal = Signal::Refused;
         }
         pause = match signal {
-            Signal::Answered => probe_pause(*nodes.borrow()),
+            Signal::Answered => probe_pause(*nodes.borrow(), clock::now()),
             Signal::Refused => REFUSALS_APART,
             // The probe itself has waited already.
             Signal::Missed => AFTER_SILENCE,

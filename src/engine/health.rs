@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use jiff::Timestamp;
+
 use crate::inventory::Liveness;
 
 /// The result of one probe.
@@ -28,12 +30,22 @@ pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBE_SELDOM: Duration = Duration::from_millis(2500);
 /// Number of nodes beyond which the pause grows.
 const PROBED_EACH_SECOND: u32 = 400;
+/// The pause between two batches of probes.
+const BATCH_MILLIS: i64 = 50;
+/// Timers of a manager that has enough CPU are not later than this.
+const LATE: Duration = Duration::from_millis(100);
 
 /// The pause between two probes of an engine that answers. Large clusters probe less often: a killed or stopped engine
-/// also breaks its event stream, and that triggers a probe at once.
-pub(super) fn probe_pause(nodes: usize) -> Duration {
+/// also breaks its event stream, and that triggers a probe at once. They also probe in batches, since waking up costs
+/// more than a probe does.
+pub(super) fn probe_pause(nodes: usize, now: Timestamp) -> Duration {
     let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    (PROBE_EVERY * nodes / PROBED_EACH_SECOND).clamp(PROBE_EVERY, PROBE_SELDOM)
+    if nodes <= PROBED_EACH_SECOND {
+        return PROBE_EVERY;
+    }
+    let pause = (PROBE_EVERY * nodes / PROBED_EACH_SECOND).min(PROBE_SELDOM);
+    let due = now.saturating_add(pause).unwrap_or(now).as_millisecond();
+    pause - Duration::from_millis(due.rem_euclid(BATCH_MILLIS).unsigned_abs())
 }
 
 /// The health record of one engine.
@@ -96,6 +108,15 @@ impl Monitor {
         }
     }
 
+    /// Notes that a wait which was to end by `due` has ended. If that is much later, the manager had no CPU, and could not
+    /// have heard the engine meanwhile.
+    pub(super) fn woke(&mut self, due: Instant, now: Instant) {
+        let late = now.saturating_duration_since(due);
+        if late > LATE {
+            self.silent_since = (self.silent_since + late).min(now);
+        }
+    }
+
     /// Takes one probe's result. Returns the new liveness if it changed.
     pub(super) fn observe(
         &mut self,
@@ -154,6 +175,10 @@ mod tests {
                         monitor.ask(at);
                         return "-".to_owned();
                     }
+                    "stalled-3s" => {
+                        monitor.woke(at - Duration::from_secs(3), at);
+                        return "-".to_owned();
+                    }
                     "ok" => Signal::Answered,
                     "miss" => Signal::Missed,
                     "refuse" => Signal::Refused,
@@ -184,9 +209,24 @@ mod tests {
     }
 
     #[test]
+    fn the_time_in_which_the_manager_stalls_is_no_silence() {
+        check("ok@0 ask@1000 miss@5000", "ready - down");
+        check(
+            "ok@0 ask@1000 stalled-3s@5000 miss@5000 miss@6200",
+            "ready - - suspect down",
+        );
+    }
+
+    #[test]
     fn large_clusters_probe_less_often() {
-        let pauses = [1, 400, 600, 1000, 10_000].map(|nodes| probe_pause(nodes).as_millis());
-        assert_eq!(pauses, [1000, 1000, 1500, 2500, 2500]);
+        let check = |millis, expected| {
+            let now = Timestamp::from_millisecond(millis).expect("a time");
+            let pauses = [1, 400, 600, 1000, 10_000].map(|nodes| probe_pause(nodes, now));
+            assert_eq!(pauses.map(|pause| pause.as_millis()), expected);
+        };
+        check(7000, [1000, 1000, 1500, 2500, 2500]);
+        // These go with the same batch.
+        check(7030, [1000, 1000, 1470, 2470, 2470]);
     }
 
     #[test]
