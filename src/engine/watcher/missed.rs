@@ -16,17 +16,30 @@ use crate::inventory::Container;
 use crate::model::{ContainerId, NodeId};
 
 /// The pause between two looks at an engine's lists.
-pub(super) const PAUSE: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_secs(120);
+/// Number of nodes beyond which the pause grows, so that looking costs no more.
+const NODES_IN_A_PAUSE: u32 = 200;
 /// Stands for the event that did not come.
 const MISSED: &str = "missed";
 
+/// The pause between two looks in a cluster of this size.
+pub(super) fn pause(nodes: usize) -> Duration {
+    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+    PAUSE.max(PAUSE * nodes / NODES_IN_A_PAUSE)
+}
+
 /// The pause before the first look. It differs from node to node, since a manager that starts follows all of them at once.
-pub(super) fn first_pause(node: NodeId) -> Duration {
+pub(super) fn first_pause(node: NodeId, nodes: usize) -> Duration {
     let part = u32::from(node.as_bytes()[0]);
-    PAUSE / 2 + PAUSE / 2 * part / 256
+    PAUSE / 2 + (pause(nodes) - PAUSE / 2) * part / 256
 }
 
 impl Watcher {
+    /// The number of nodes in the cluster.
+    pub(super) fn nodes(&self) -> usize {
+        self.inventory.read().nodes().count()
+    }
+
     /// Reads all lists. Containers are compared first, because most of them have not changed.
     pub(super) fn look_for_missed(&mut self) {
         let host = Arc::clone(&self.host);
@@ -89,5 +102,22 @@ impl Watcher {
             None => inventory.get(&listed.id),
         };
         listed.is_helper() || known.is_some_and(|known| known.is_listed_as(listed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_clusters_look_less_often_and_not_all_at_once() {
+        let check = |nodes, expected| {
+            let first = |byte| first_pause(NodeId::from_bytes([byte; 16]), nodes);
+            let pauses = [first(0), first(128), pause(nodes)];
+            assert_eq!(pauses.map(|pause| pause.as_secs()), expected, "{nodes}");
+        };
+        check(2, [60, 90, 120]);
+        check(200, [60, 90, 120]);
+        check(1000, [60, 330, 600]);
     }
 }

@@ -241,7 +241,7 @@ impl Watcher {
         let mut stream = opened.events;
         let mut lines = BytesMut::new();
         self.sync(opened.containers)?;
-        let mut next_look = clock::deadline(missed::first_pause(self.host.info.id));
+        let mut next_look = clock::deadline(missed::first_pause(self.host.info.id, self.nodes()));
         loop {
             self.launch_inspects();
             let overdue = self
@@ -258,7 +258,7 @@ impl Watcher {
                     }
                 }
                 () = sleep_until(Some(next_look.into())) => {
-                    next_look = clock::deadline(missed::PAUSE);
+                    next_look = clock::deadline(missed::pause(self.nodes()));
                     self.look_for_missed();
                 }
                 Some(command) = self.commands.recv() => self.obey(command),
