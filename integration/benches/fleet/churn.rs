@@ -33,9 +33,6 @@ const COMPARED: usize = 15;
 pub(crate) fn churn(table: &mut Table) -> Result<()> {
     let minutes = harness::number("MINUTES", 60)?;
     let mut cluster = Cluster::start(SIZE, MANAGERS)?;
-    cluster
-        .client()?
-        .request("POST", "/swarm/init", b"{}", 200)?;
     services::create(&mut cluster.client()?, TASKS)?;
     table.part(
         &format!("churn, {cluster} (MB)"),

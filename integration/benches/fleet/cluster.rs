@@ -62,6 +62,8 @@ pub(crate) struct Cluster {
     pub(crate) fleet: Fleet,
     pub(crate) raw: Fleet,
     pub(crate) size: Size,
+    /// The time at which the first manager was started.
+    pub(crate) since: Instant,
     /// The first start of the manager that came last.
     pub(crate) started: Start,
     /// The number of times that a manager had reason to find a node down.
@@ -76,6 +78,7 @@ impl Cluster {
             fleet: engines(size.engines, size.each)?,
             raw: engines(1, size.containers())?,
             size,
+            since: Instant::now(),
             started: Start::default(),
             true_losses: 0,
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use integration::bench::{Client, Table, at_once, make};
+use integration::harness;
 
 use crate::cluster::{Cluster, seconds};
 use crate::numbers::in_turns;
@@ -12,7 +13,7 @@ const CLIENTS: usize = 16;
 const ROUNDS: usize = 3;
 /// The containers of one round, and of the long run.
 const FEW: usize = 320;
-const MANY: usize = 10_000;
+const MANY: u64 = 10_000;
 /// Duration of a create and a start. Faster than any engine that really runs containers.
 pub(crate) const ENGINE_TAKES: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(20));
@@ -46,31 +47,34 @@ pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
 /// Creates as fast as managers can: engines take no time. The first error ends the bench.
 pub(crate) fn many(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let endpoint = cluster.endpoint()?;
-    let raw = MANY as f64 / seconds(|| create_all(cluster.raw_endpoint(), MANY))?;
+    let count = usize::try_from(harness::number("CREATES", MANY)?)?;
+    let raw = count as f64 / seconds(|| create_all(cluster.raw_endpoint(), count))?;
     let before = cluster.usage()?;
-    let here = MANY as f64 / seconds(|| create_all(&endpoint, MANY))?;
+    let here = count as f64 / seconds(|| create_all(&endpoint, count))?;
     let after = cluster.usage()?;
-    let what = format!("{MANY} creates + starts, no error (ratio)");
+    let what = format!("{count} creates + starts, no error (ratio)");
     table.row(
         &what,
         &per_second(raw),
         &per_second(here),
         &format!("{:.3}", here / raw),
     );
-    let cpu = (after.cpu_seconds - before.cpu_seconds) / MANY as f64;
+    let cpu = (after.cpu_seconds - before.cpu_seconds) / count as f64;
     table.row(
         "the leader's CPU for each (ms)",
         "",
         "",
         &format!("{:.2}", cpu * 1e3),
     );
-    let grown = (after.resident_bytes as f64 - before.resident_bytes as f64) / MANY as f64;
+    let grown = (after.resident_bytes as f64 - before.resident_bytes as f64) / count as f64;
     table.row(
         "the leader's memory for each (kB)",
         "",
         "",
         &format!("{:.1}", grown / 1e3),
     );
+    let all = format!("{:.0}", cluster.megabytes()?);
+    table.row("memory afterwards (MB)", "", "", &all);
     Ok(())
 }
 

@@ -156,7 +156,10 @@ fn until_read_again(cluster: &Cluster, inspects: u64, most: &mut f64) -> Result<
 }
 
 /// Does `work` while a client asks for short lists. Returns its result, and the seconds of the slowest list.
-fn while_asked<T>(mut client: Client, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+pub(crate) fn while_asked<T>(
+    mut client: Client,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(T, f64)> {
     let is_done = AtomicBool::new(false);
     scope(|scope| {
         let asking = scope.spawn(|| {

@@ -7,6 +7,7 @@
 //! | `SIZES` | engines x containers on each | `10x10,100x100,1000x10,1000x100`; for loads the last of them |
 //! | `MANAGERS` | numbers of managers | `1,3` |
 //! | `KILLS` | kills of the leader at each size | 3 |
+//! | `CREATES` | containers of the part `creates` | 10000 |
 //! | `MINUTES` | duration of the churn | 60 |
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
@@ -29,12 +30,13 @@ use cluster::{Cluster, Size};
 type Part = fn(&mut Table, &mut Cluster) -> Result<()>;
 
 /// The parts in the order in which they run. The second value is true for those that run at every size.
-const PARTS: [(&str, bool, Part); 13] = [
+const PARTS: [(&str, bool, Part); 15] = [
     ("start", true, numbers::start),
-    ("idle", true, numbers::idle),
+    ("memory", true, numbers::memory),
     ("lookups", true, numbers::lookups),
     ("rate", true, creates::rate),
     ("losses", true, faults::losses),
+    ("idle", true, numbers::idle),
     ("leader", true, faults::leader),
     ("restart", true, numbers::restart),
     ("storm", false, faults::storm),
@@ -43,6 +45,7 @@ const PARTS: [(&str, bool, Part); 13] = [
     ("update", false, services::update),
     ("network", false, services::network),
     ("creates", false, creates::many),
+    ("huge", false, services::huge),
 ];
 
 fn main() -> ExitCode {

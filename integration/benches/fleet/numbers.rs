@@ -11,6 +11,8 @@ use crate::cluster::{Cluster, MEGA, Start, seconds};
 
 /// Time until connections that only the start needed are closed.
 const SETTLE: Duration = Duration::from_secs(12);
+/// Time after its start from which a manager reads all lists again and again. That is part of being idle.
+const READS_AGAIN: Duration = Duration::from_secs(62);
 /// Time over which the CPU is measured.
 const IDLE: Duration = Duration::from_secs(10);
 const LOOKUPS: usize = 500;
@@ -51,7 +53,11 @@ fn show_start(table: &mut Table, what: &str, start: Start) {
 }
 
 pub(crate) fn idle(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
-    sleep(SETTLE);
+    sleep(
+        READS_AGAIN
+            .saturating_sub(cluster.since.elapsed())
+            .max(SETTLE),
+    );
     let before = cluster.usages()?;
     sleep(IDLE);
     let after = cluster.usages()?;
@@ -61,7 +67,13 @@ pub(crate) fn idle(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         .map(|(a, b)| b.cpu_seconds - a.cpu_seconds);
     let share = used.fold(0.0, f64::max) / IDLE.as_secs_f64();
     table.at_most("idle CPU (% of a core)", "", "", share * 100.0, 5.0);
-    let peak = after
+    Ok(())
+}
+
+pub(crate) fn memory(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    sleep(SETTLE);
+    let peak = cluster
+        .usages()?
         .iter()
         .map(|one| one.peak_bytes)
         .max()

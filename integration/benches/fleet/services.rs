@@ -1,4 +1,6 @@
-//! A rolling update of a large service, and a network that crosses many hosts.
+//! A rolling update of a large service, a service that is too large, and a network that crosses many hosts.
+
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use integration::bench::{Client, Table, make, time};
@@ -8,16 +10,19 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, PATIENCE, seconds, seldom};
 use crate::creates::{ENGINE_TAKES, remove, shared};
+use crate::faults::while_asked;
 
 const TASKS: usize = 1000;
 /// Number of tasks that are replaced at once.
 const PARALLELISM: usize = 10;
+/// The most tasks that a service may have.
+const HUGE: usize = 100_000;
+const REGRETTED_AFTER: Duration = Duration::from_secs(20);
 /// Number of hosts in the network.
 const PEERS: usize = 100;
 
 pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let mut client = cluster.client()?;
-    client.request("POST", "/swarm/init", b"{}", 200)?;
     cluster.set_create_and_start(ENGINE_TAKES);
     let started = seconds(|| create(&mut client, TASKS))?;
     table.row(
@@ -47,6 +52,38 @@ pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Somebody asks for the largest service that is taken, and regrets it. Other clients must be served meanwhile.
+pub(crate) fn huge(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
+    let mut client = cluster.client()?;
+    let before = cluster.containers();
+    let spec = spec(HUGE, 0).replace("web", "huge");
+    let ((made, slowest_run), slowest_list) = while_asked(cluster.client()?, || {
+        ask_for(&mut client, &spec)?;
+        let begun = Instant::now();
+        let growing = slowest_run(&mut client, || begun.elapsed() > REGRETTED_AFTER)?;
+        let made = cluster.containers() - before;
+        client.request("DELETE", "/services/huge", b"", 200)?;
+        let going = slowest_run(&mut client, || cluster.containers() == before)?;
+        Ok((made, growing.max(going)))
+    })?;
+    let what = format!("a service of {HUGE}: made in {REGRETTED_AFTER:?}");
+    table.row(&what, "", "", &made.to_string());
+    table.at_most("  slowest list meanwhile (s)", "", "", slowest_list, 5.0);
+    table.at_most("  slowest create + start (s)", "", "", slowest_run, 5.0);
+    Ok(())
+}
+
+/// Runs one container after the other until it is enough. Returns the seconds of the slowest.
+fn slowest_run(client: &mut Client, is_enough: impl Fn() -> bool) -> Result<f64> {
+    let mut slowest = 0.0_f64;
+    seldom("the service", || {
+        slowest = slowest.max(seconds(|| make(client, "beside", None))?);
+        remove(client, "beside")?;
+        Ok(is_enough())
+    })?;
+    Ok(slowest)
+}
+
 /// Seconds that one engine needs to replace as many containers.
 fn by_hand(endpoint: &str) -> Result<f64> {
     let name = |number| format!("task-{number}");
@@ -72,9 +109,17 @@ fn spec(tasks: usize, run: u64) -> String {
     spec.to_string()
 }
 
+fn ask_for(client: &mut Client, spec: &str) -> Result<()> {
+    if client.json::<Value>("/info")?["Swarm"]["LocalNodeState"] != "active" {
+        client.request("POST", "/swarm/init", b"{}", 200)?;
+    }
+    let created = client.request("POST", "/services/create", spec.as_bytes(), 201);
+    created.map(drop)
+}
+
 /// Creates the service and waits until all its tasks run.
 pub(crate) fn create(client: &mut Client, tasks: usize) -> Result<()> {
-    client.request("POST", "/services/create", spec(tasks, 0).as_bytes(), 201)?;
+    ask_for(client, &spec(tasks, 0))?;
     seldom("all tasks to run", || {
         let all: Value = client.json("/services?status=true")?;
         Ok(all[0]["ServiceStatus"]["RunningTasks"] == tasks)
