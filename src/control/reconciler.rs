@@ -31,13 +31,13 @@ const STEPS: usize = 32;
 /// Limit for the number of commits in progress.
 const AT_ONCE: usize = 256;
 /// Limit for the jobs that one look at an object begins. Thousands at once would hold up clients and probes.
-const JOBS_AT_ONCE: usize = 128;
+const JOBS_AT_ONCE: usize = 512;
 /// The pause before the next of them begin.
 const JOBS_AGAIN: Duration = Duration::from_millis(50);
-/// A look at a service takes time for each of its tasks. One with more than these rests between two looks.
+/// A look at a service takes time for each of its tasks. One with more than these rests after two looks.
 const MANY_TASKS: u32 = 5000;
 /// The time for which it rests, for each task.
-const REST: Duration = Duration::from_micros(5);
+const REST: Duration = Duration::from_micros(10);
 /// The longest time that a client waits for the commands that follow from observations.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -117,7 +117,7 @@ impl Manager {
             Key::ContainersOf(_) | Key::Container(_) | Key::Request(_) | Key::Service(_) => {}
         }
         let mut jobs = 0;
-        for _ in 0..STEPS {
+        for look in 0..STEPS {
             let mut has_more = false;
             for action in self.actions(term, key) {
                 match action {
@@ -143,11 +143,9 @@ impl Manager {
                     Action::LookAgain(pause) => term.queue.add_at(key, clock::deadline(pause)),
                 }
             }
-            if !has_more {
+            // A large service nearly always has more. Its commit brings it back into the queue.
+            if !has_more || (look > 0 && rest_of(&term.log.expected(), key).is_some()) {
                 return;
-            }
-            if rest_of(&term.log.expected(), key).is_some() {
-                tokio::task::yield_now().await;
             }
         }
         tracing::warn!(
