@@ -31,13 +31,13 @@ const STEPS: usize = 32;
 /// Limit for the number of commits in progress.
 const AT_ONCE: usize = 256;
 /// Limit for the jobs that one look at an object begins. Thousands at once would hold up clients and probes.
-const JOBS_AT_ONCE: usize = 512;
+const JOBS_AT_ONCE: usize = 256;
 /// The pause before the next of them begin.
 const JOBS_AGAIN: Duration = Duration::from_millis(50);
 /// A look at a service takes time for each of its tasks. One with more than these rests after two looks.
-const MANY_TASKS: u32 = 5000;
+const MANY_TASKS: u32 = 500;
 /// The time for which it rests, for each task.
-const REST: Duration = Duration::from_micros(10);
+const REST: Duration = Duration::from_micros(3);
 /// The longest time that a client waits for the commands that follow from observations.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -248,7 +248,7 @@ impl Manager {
     }
 }
 
-/// The pause after a look at a large service. Its tasks change all the time, and would leave none for other objects.
+/// The pause after a look at a large service. Its tasks change all the time, and no observation is recorded during a look.
 fn rest_of(cluster: &Cluster, key: Key) -> Option<Duration> {
     let Key::Service(id) = key else {
         return None;

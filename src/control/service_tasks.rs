@@ -32,8 +32,8 @@ use crate::state::{Cluster, Command};
 
 /// The pause before tasks are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_millis(500);
-/// The number of tasks of one service that get their nodes at once.
-const AT_ONCE: usize = 32;
+/// The number of tasks of one service that get their nodes at once. Other clients wait for their decisions.
+const AT_ONCE: usize = 8;
 
 /// The time for which the same reason is given again. Lists of tasks are often read many times a second.
 const VALID: Duration = Duration::from_secs(1);
