@@ -85,7 +85,7 @@ impl Manager {
         let mut shown = Vec::new();
         for key in keys {
             self.step(term, key, &mut proposed, &mut shown).await;
-            if let Some(rest) = rest_of(&term.log.expected(), key) {
+            if let Some(rest) = rest_of(term, key) {
                 term.queue.rest(key, clock::deadline(rest));
             }
             if proposed.len() >= AT_ONCE {
@@ -144,7 +144,7 @@ impl Manager {
                 }
             }
             // A large service nearly always has more. Its commit brings it back into the queue.
-            if !has_more || (look > 0 && rest_of(&term.log.expected(), key).is_some()) {
+            if !has_more || (look > 0 && rest_of(term, key).is_some()) {
                 return;
             }
         }
@@ -249,11 +249,12 @@ impl Manager {
 }
 
 /// The pause after a look at a large service. Its tasks change all the time, and no observation is recorded during a look.
-fn rest_of(cluster: &Cluster, key: Key) -> Option<Duration> {
+fn rest_of(term: &Term, key: Key) -> Option<Duration> {
     let Key::Service(id) = key else {
         return None;
     };
-    let tasks = u32::try_from(cluster.tasks_of(id).count()).unwrap_or(u32::MAX);
+    let tasks = term.log.expected().tasks_of(id).count();
+    let tasks = u32::try_from(tasks).unwrap_or(u32::MAX);
     (tasks > MANY_TASKS).then(|| REST * tasks)
 }
 
