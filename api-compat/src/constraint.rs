@@ -14,7 +14,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
+
+use crate::regular_expression;
 
 /// A condition on a node.
 #[derive(Debug, Clone)]
@@ -333,12 +335,9 @@ pub(crate) fn pattern(value: &str, any_case: bool) -> Result<Pattern, String> {
     })
 }
 
-/// Compiles a regular expression. Classes such as `\w` are ASCII, as in Go.
 fn compile(pattern: &str, any_case: bool) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(pattern)
-        .unicode(false)
+    regular_expression::builder(pattern, PATTERN_MAX_BYTES)
         .case_insensitive(any_case)
-        .size_limit(PATTERN_MAX_BYTES)
         .build()
 }
 

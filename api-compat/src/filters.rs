@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 
 use crate::error::ApiError;
+use crate::regular_expression;
 
 /// Parsed filters: the requested values for each key.
 ///
@@ -303,15 +304,12 @@ impl Patterns {
 }
 
 impl Pattern {
-    /// Compiles a value. Returns `None` for an invalid regular expression, which Go skips. Classes such as `\w` are
-    /// ASCII, as in Go.
+    /// Compiles a value. Returns `None` for an invalid regular expression, which Go skips.
     fn new(value: &str, max_bytes: usize) -> Option<Self> {
         if !value.contains(|c: char| "\\.+*?()|[]{}^$".contains(c)) {
             return Some(Self::Literal(value.to_owned()));
         }
-        RegexBuilder::new(value)
-            .unicode(false)
-            .size_limit(max_bytes)
+        regular_expression::builder(value, max_bytes)
             .build()
             .ok()
             .map(Self::Regex)

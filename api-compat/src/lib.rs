@@ -47,6 +47,7 @@ pub mod progress;
 pub mod published;
 pub mod query;
 pub mod recreate;
+mod regular_expression;
 pub mod restart_policy;
 pub mod route;
 mod shorthand;
