@@ -43,7 +43,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let id = id_of(proxy, &exchange)?;
     let mut not_pinned = None;
     let order = match query.text("rollback") {
-        "" => {
+        "" | "none" => {
             let spec = changed_spec_in(proxy, &mut exchange, id).await?;
             let given = exchange.headers().get(REGISTRY_AUTH).cloned();
             let (text, warning) = pinned(proxy, spec, exchange.version, given).await?;
