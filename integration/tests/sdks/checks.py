@@ -3,23 +3,28 @@
 import sys
 import time
 import traceback
+from collections.abc import Callable
+from typing import TypeVar
 
 from docker.errors import APIError
 
-CHECKS = []
+Check = Callable[..., None]
+Found = TypeVar("Found")
+
+CHECKS: list[Check] = []
 SOON = 60
 
 
-def check(function):
+def check(function: Check) -> Check:
     CHECKS.append(function)
     return function
 
 
-def equal(found, wanted):
+def equal(found: object, wanted: object) -> None:
     assert found == wanted, f"found {found!r}, wanted {wanted!r}"
 
 
-def refused(status, text, function, *arguments, **named):
+def refused(status: int, text: str, function: Callable[..., object], *arguments: object, **named: object) -> APIError:
     """The API's error that this call must end with."""
     try:
         found = function(*arguments, **named)
@@ -30,7 +35,7 @@ def refused(status, text, function, *arguments, **named):
     raise AssertionError(f"{found!r} instead of {status}")
 
 
-def until(what, probe):
+def until(what: str, probe: Callable[[], Found]) -> Found:
     end = time.monotonic() + SOON
     while True:
         found = probe()
@@ -40,7 +45,7 @@ def until(what, probe):
         time.sleep(0.05)
 
 
-def run(give=tuple, mend=lambda *_: None):
+def run(give: Callable[[], tuple[object, ...]] = tuple, mend: Check = lambda *_: None) -> None:
     """Runs each check with what `give` makes for it; after one that failed `mend` removes what it left."""
     failed = 0
     for function in CHECKS:

@@ -8,9 +8,12 @@ import json
 import tarfile
 import threading
 import time
+from collections.abc import Iterable, Iterator
+from typing import IO, Any
 
 import docker
 from docker.errors import BuildError, ContainerError, ImageNotFound
+from docker.models.containers import Container
 from docker.types import EndpointConfig, Healthcheck, IPAMConfig, IPAMPool, Mount
 from docker.utils.socket import consume_socket_output, demux_adaptor, frames_iter
 
@@ -22,7 +25,7 @@ MINE = {"label": "made-by=docker-py"}
 SOON = 20
 
 
-def archive(files):
+def archive(files: dict[str, str]) -> bytes:
     """A tar archive of these texts by their names."""
     whole = io.BytesIO()
     with tarfile.open(fileobj=whole, mode="w") as tar:
@@ -33,14 +36,21 @@ def archive(files):
     return whole.getvalue()
 
 
-def unpacked(chunks, folder):
+def member(tar: tarfile.TarFile, entry: str | tarfile.TarInfo) -> IO[bytes]:
+    """The content of a regular file in an archive."""
+    content = tar.extractfile(entry)
+    assert content is not None, f"{entry} is not a regular file"
+    return content
+
+
+def unpacked(chunks: Iterable[bytes], folder: str) -> dict[str, str]:
     """The texts below one folder of an archive by their names."""
     with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
         files = [entry for entry in tar if entry.isfile() and entry.name.startswith(folder)]
-        return {entry.name: tar.extractfile(entry).read().decode() for entry in files}
+        return {entry.name: member(tar, entry).read().decode() for entry in files}
 
 
-def sleeper(client, **named):
+def sleeper(client: docker.DockerClient, **named: object) -> Container:
     return client.containers.run(IMAGE, ["sleep", "600"], detach=True, labels=MARK, init=True, **named)
 
 
@@ -48,7 +58,7 @@ def sleeper(client, **named):
 
 
 @check
-def the_endpoint_says_what_it_is(client):
+def the_endpoint_says_what_it_is(client: docker.DockerClient) -> None:
     assert client.ping()
     version = client.version()
     equal(version["Os"], "linux")
@@ -63,7 +73,7 @@ def the_endpoint_says_what_it_is(client):
 
 
 @check
-def run_gives_the_output(client):
+def run_gives_the_output(client: docker.DockerClient) -> None:
     equal(client.containers.run(IMAGE, "echo hello", remove=True), b"hello\n")
     line = ["sh", "-c", "echo good; echo bad >&2"]
     equal(client.containers.run(IMAGE, line, remove=True, stdout=False, stderr=True), b"bad\n")
@@ -71,7 +81,7 @@ def run_gives_the_output(client):
 
 
 @check
-def run_tells_of_failures(client):
+def run_tells_of_failures(client: docker.DockerClient) -> None:
     try:
         client.containers.run(IMAGE, ["sh", "-c", "echo bad >&2; exit 3"], remove=True)
         raise AssertionError("it succeeded")
@@ -85,7 +95,7 @@ def run_tells_of_failures(client):
 
 
 @check
-def a_container_lives_and_ends(client):
+def a_container_lives_and_ends(client: docker.DockerClient) -> None:
     it = client.containers.create(
         IMAGE,
         ["sh", "-c", "trap 'exit 7' TERM; echo $WORD; while :; do sleep 0.1; done"],
@@ -127,12 +137,12 @@ def a_container_lives_and_ends(client):
 
 
 @check
-def lists_are_filtered(client):
+def lists_are_filtered(client: docker.DockerClient) -> None:
     runs = sleeper(client, name="py-runs")
     ended = client.containers.run(IMAGE, ["sh", "-c", "exit 5"], detach=True, name="py-ended", labels=MARK | {"kind": "x"})
     ended.wait()
 
-    def names(**named):
+    def names(**named: object) -> list[str]:
         return sorted(it.name for it in client.containers.list(**named))
 
     # An engine answers who waits a little before its lists show the end.
@@ -152,7 +162,7 @@ def lists_are_filtered(client):
 
 
 @check
-def logs_are_followed(client):
+def logs_are_followed(client: docker.DockerClient) -> None:
     it = client.containers.run(
         IMAGE, ["sh", "-c", "for n in 1 2 3; do echo $n; sleep 0.1; echo e$n >&2; sleep 0.1; done"], detach=True, labels=MARK
     )
@@ -167,7 +177,7 @@ def logs_are_followed(client):
 
 
 @check
-def attach_carries_input_and_output(client):
+def attach_carries_input_and_output(client: docker.DockerClient) -> None:
     it = client.containers.create(IMAGE, ["sh", "-c", "cat; echo bad >&2; exit 4"], stdin_open=True, labels=MARK)
     socket = client.api.attach_socket(it.id, {"stdin": 1, "stdout": 1, "stderr": 1, "stream": 1})
     it.start()
@@ -189,7 +199,7 @@ def attach_carries_input_and_output(client):
 
 
 @check
-def files_come_and_go(client):
+def files_come_and_go(client: docker.DockerClient) -> None:
     it = client.containers.create(IMAGE, "true", labels=MARK)
     assert it.put_archive("/tmp", archive({"one": "first", "dir/two": "second"}))
     chunks, stat = it.get_archive("/tmp/dir")
@@ -203,7 +213,7 @@ def files_come_and_go(client):
 
 
 @check
-def exec_runs_in_a_container(client):
+def exec_runs_in_a_container(client: docker.DockerClient) -> None:
     it = sleeper(client)
     equal(it.exec_run("echo hello"), (0, b"hello\n"))
     line = ["sh", "-c", "echo $WORD; pwd; echo bad >&2; exit 3"]
@@ -233,7 +243,7 @@ def exec_runs_in_a_container(client):
 
 
 @check
-def terminals_have_a_size(client):
+def terminals_have_a_size(client: docker.DockerClient) -> None:
     it = client.containers.run(IMAGE, "sh", detach=True, tty=True, stdin_open=True, labels=MARK)
     it.resize(height=33, width=111)
     socket = it.attach_socket(params={"stdin": 1, "stdout": 1, "stream": 1})
@@ -250,7 +260,7 @@ def terminals_have_a_size(client):
 
 
 @check
-def stats_are_told_once_and_again(client):
+def stats_are_told_once_and_again(client: docker.DockerClient) -> None:
     it = sleeper(client)
     once = it.stats(stream=False)
     assert once["memory_stats"]["usage"] > 0, once
@@ -262,11 +272,11 @@ def stats_are_told_once_and_again(client):
 
 
 @check
-def wait_waits_for_what_is_asked(client):
+def wait_waits_for_what_is_asked(client: docker.DockerClient) -> None:
     it = client.containers.create(IMAGE, ["sh", "-c", "exit 9"], labels=MARK)
     results = {}
 
-    def waiter(condition):
+    def waiter(condition: str) -> None:
         own = docker.from_env()
         results[condition] = own.containers.get(it.id).wait(condition=condition, timeout=SOON)
         own.close()
@@ -286,7 +296,7 @@ def wait_waits_for_what_is_asked(client):
 
 
 @check
-def health_is_checked(client):
+def health_is_checked(client: docker.DockerClient) -> None:
     test = Healthcheck(test=["CMD-SHELL", "test -f /healthy"], interval=100_000_000, retries=50)
     it = sleeper(client, healthcheck=test)
     it.reload()
@@ -298,7 +308,7 @@ def health_is_checked(client):
 
 
 @check
-def ports_are_published(client):
+def ports_are_published(client: docker.DockerClient) -> None:
     it = sleeper(client, ports={"80/tcp": None, "53/udp": 15353})
     it.reload()
     assert int(it.ports["80/tcp"][0]["HostPort"]) > 0, it.ports
@@ -308,7 +318,7 @@ def ports_are_published(client):
 
 
 @check
-def events_are_told_as_they_happen_and_afterwards(client):
+def events_are_told_as_they_happen_and_afterwards(client: docker.DockerClient) -> None:
     begun = client.api.events(decode=True, filters=MINE | {"type": "container"})
     since = time.time()
     it = client.containers.run(IMAGE, "true", detach=True, labels=MARK, name="py-events")
@@ -316,7 +326,7 @@ def events_are_told_as_they_happen_and_afterwards(client):
     it.remove()
     wanted = ["create", "start", "die", "destroy"]
 
-    def told(events):
+    def told(events: Iterable[dict[str, Any]]) -> Iterator[str]:
         """The actions of the container up to its last."""
         for event in events:
             equal((event["Actor"]["ID"], event["Actor"]["Attributes"]["name"]), (it.id, "py-events"))
@@ -332,7 +342,7 @@ def events_are_told_as_they_happen_and_afterwards(client):
 
 
 @check
-def ended_containers_are_pruned(client):
+def ended_containers_are_pruned(client: docker.DockerClient) -> None:
     stays = sleeper(client)
     gone = [client.containers.run(IMAGE, "true", detach=True, labels=MARK) for _ in range(4)]
     for it in gone:
@@ -348,7 +358,7 @@ def ended_containers_are_pruned(client):
 
 
 @check
-def an_image_is_built(client):
+def an_image_is_built(client: docker.DockerClient) -> None:
     context = archive({"Dockerfile": f"FROM {IMAGE}\nARG WORD\nCOPY it /it\nRUN echo $WORD >>/it\nCMD cat /it\n", "it": "begun\n"})
     image, lines = client.images.build(
         fileobj=io.BytesIO(context),
@@ -373,7 +383,7 @@ def an_image_is_built(client):
 
 
 @check
-def tags_name_images(client):
+def tags_name_images(client: docker.DockerClient) -> None:
     it = client.images.get(IMAGE)
     assert it.tag("py/tagged", "1") and it.tag("py/tagged", "2")
     it.reload()
@@ -389,14 +399,14 @@ def tags_name_images(client):
 
 
 @check
-def images_are_saved_and_loaded(client):
+def images_are_saved_and_loaded(client: docker.DockerClient) -> None:
     it = client.containers.run(IMAGE, ["sh", "-c", "echo kept >/kept"], detach=True, labels=MARK)
     it.wait()
     image = it.commit("py/saved", "1", changes='CMD ["cat", "/kept"]')
     it.remove()
     saved = b"".join(image.save(named=True))
     with tarfile.open(fileobj=io.BytesIO(saved)) as tar:
-        equal(json.load(tar.extractfile("manifest.json"))[0]["RepoTags"], ["py/saved:1"])
+        equal(json.load(member(tar, "manifest.json"))[0]["RepoTags"], ["py/saved:1"])
     client.images.remove("py/saved:1")
     refused(404, "No such image", client.images.get, image.id)
     [loaded] = client.images.load(saved)
@@ -410,7 +420,7 @@ def images_are_saved_and_loaded(client):
 
 
 @check
-def an_archive_becomes_an_image(client):
+def an_archive_becomes_an_image(client: docker.DockerClient) -> None:
     told = client.api.import_image_from_data(archive({"it": "x"}), repository="py/imported", tag="1")
     assert "sha256:" in told, told
     equal(client.images.get("py/imported:1").tags, ["py/imported:1"])
@@ -418,7 +428,7 @@ def an_archive_becomes_an_image(client):
 
 
 @check
-def a_pull_that_fails_says_so(client):
+def a_pull_that_fails_says_so(client: docker.DockerClient) -> None:
     for name in ("127.0.0.1:1/nosuch", "nosuch.invalid/it:1"):
         refused(500, "", client.images.pull, name)
     try:
@@ -430,7 +440,7 @@ def a_pull_that_fails_says_so(client):
 
 
 @check
-def images_without_a_name_are_pruned(client):
+def images_without_a_name_are_pruned(client: docker.DockerClient) -> None:
     for number in range(2):
         text = f"FROM {IMAGE}\nLABEL made-by=docker-py number={number}\nRUN echo {number} >/number\n"
         client.images.build(fileobj=io.BytesIO(text.encode()), tag="py/pruned", rm=True)
@@ -443,7 +453,7 @@ def images_without_a_name_are_pruned(client):
 
 
 @check
-def volumes_keep_what_is_written(client):
+def volumes_keep_what_is_written(client: docker.DockerClient) -> None:
     volume = client.volumes.create("py-data", labels=MARK, driver="local")
     equal((volume.name, volume.attrs["Driver"], volume.attrs["Labels"]), ("py-data", "local", MARK))
     equal(client.volumes.create("py-data").name, "py-data")
@@ -463,7 +473,7 @@ def volumes_keep_what_is_written(client):
 
 
 @check
-def a_volume_without_a_name_goes_with_its_container(client):
+def a_volume_without_a_name_goes_with_its_container(client: docker.DockerClient) -> None:
     it = client.containers.create(IMAGE, "true", mounts=[Mount("/data", None)], labels=MARK)
     [mount] = client.containers.get(it.id).attrs["Mounts"]
     client.volumes.get(mount["Name"])
@@ -478,7 +488,7 @@ def a_volume_without_a_name_goes_with_its_container(client):
 
 
 @check
-def networks_carry_names(client):
+def networks_carry_names(client: docker.DockerClient) -> None:
     pool = IPAMPool(subnet="10.211.0.0/24", gateway="10.211.0.1")
     network = client.networks.create(
         "py-net", driver="bridge", labels=MARK, ipam=IPAMConfig(pool_configs=[pool]), check_duplicate=True
@@ -514,7 +524,7 @@ def networks_carry_names(client):
 
 
 @check
-def networks_are_pruned(client):
+def networks_are_pruned(client: docker.DockerClient) -> None:
     made = [client.networks.create(f"py-prune-{number}", labels=MARK) for number in range(3)]
     used = sleeper(client, network="py-prune-0")
     equal(sorted(client.networks.prune(filters=MINE)["NetworksDeleted"]), ["py-prune-1", "py-prune-2"])
@@ -523,14 +533,14 @@ def networks_are_pruned(client):
 
 
 @check
-def nothing_is_left(client):
+def nothing_is_left(client: docker.DockerClient) -> None:
     equal(client.containers.list(all=True), [])
     equal(client.volumes.list(), [])
     equal(sorted(it.name for it in client.networks.list()), ["bridge", "host", "none"])
     equal([it.tags for it in client.images.list()], [["busybox:latest"]])
 
 
-def mend(client):
+def mend(client: docker.DockerClient) -> None:
     for it in client.containers.list(all=True, ignore_removed=True):
         it.remove(force=True, v=True)
 

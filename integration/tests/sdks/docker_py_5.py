@@ -15,7 +15,7 @@ client = docker.DockerClient.from_env(version="1.39")
 
 
 @check
-def a_container_shares_its_memory():
+def a_container_shares_its_memory() -> None:
     container = client.containers.create(IMAGE, "true", labels=MARK)
     try:
         equal(container.attrs["HostConfig"]["IpcMode"], "shareable")
@@ -24,7 +24,7 @@ def a_container_shares_its_memory():
 
 
 @check
-def a_container_has_its_hardware_address():
+def a_container_has_its_hardware_address() -> None:
     container = client.containers.run(
         IMAGE, "sleep 600", detach=True, labels=MARK, mac_address=ADDRESS
     )
@@ -38,13 +38,13 @@ def a_container_has_its_hardware_address():
 
 
 @check
-def an_image_has_a_virtual_size():
+def an_image_has_a_virtual_size() -> None:
     for image in [client.images.get(IMAGE).attrs, client.df()["Images"][0]]:
         equal(image["VirtualSize"], image["Size"])
 
 
 @check
-def a_prune_takes_volumes_that_have_a_name():
+def a_prune_takes_volumes_that_have_a_name() -> None:
     client.volumes.create("of-2021", labels=MARK)
     pruned = client.volumes.prune(filters={"label": "made-by=docker-py-5"})
     equal(pruned["VolumesDeleted"], ["of-2021"])

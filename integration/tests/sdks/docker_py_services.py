@@ -1,25 +1,28 @@
 """What programs do with docker-py in swarm mode. The checks build on each other, from the swarm's start to its end."""
 
+from typing import Any
+
 import docker
+from docker.models.services import Service
 from docker.types import ConfigReference, SecretReference, ServiceMode
 
 from checks import check, equal, refused, run, until
 
 
-def running(service, count):
-    def probe():
+def running(service: Service, count: int) -> list[dict[str, Any]]:
+    def probe() -> list[dict[str, Any]]:
         tasks = [it for it in service.tasks({"desired-state": "running"}) if it["Status"]["State"] == "running"]
-        return len(tasks) == count and tasks
+        return tasks if len(tasks) == count else []
 
     return until(f"{count} running tasks", probe)
 
 
-def has_logged(service, text):
+def has_logged(service: Service, text: bytes) -> None:
     until(f"{text!r} in the log", lambda: text in b"".join(service.logs(stdout=True)))
 
 
 @check
-def a_swarm_begins(client):
+def a_swarm_begins(client: docker.DockerClient) -> None:
     refused(503, "not a swarm manager", client.services.list)
     own = client.swarm.init(advertise_addr="127.0.0.1", default_addr_pool=["10.192.0.0/12"], task_history_retention_limit=3)
     equal(client.swarm.attrs["DefaultAddrPool"], ["10.192.0.0/12"])
@@ -28,7 +31,7 @@ def a_swarm_begins(client):
 
 
 @check
-def a_service_runs_with_its_files_on_a_labelled_node(client):
+def a_service_runs_with_its_files_on_a_labelled_node(client: docker.DockerClient) -> None:
     node = (client.nodes.list(filters={"role": "worker"}) or client.nodes.list())[0]
     node.update({**node.attrs["Spec"], "Labels": {"tier": "one"}})
     secret = client.secrets.create(name="key", data=b"hush")
@@ -51,7 +54,7 @@ def a_service_runs_with_its_files_on_a_labelled_node(client):
 
 
 @check
-def a_service_is_scaled_updated_and_removed(client):
+def a_service_is_scaled_updated_and_removed(client: docker.DockerClient) -> None:
     (service,) = client.services.list(filters={"name": "web"})
     service.scale(1)
     refused(500, "update out of sequence", service.scale, 3)
@@ -64,7 +67,7 @@ def a_service_is_scaled_updated_and_removed(client):
 
 
 @check
-def the_swarm_ends(client):
+def the_swarm_ends(client: docker.DockerClient) -> None:
     client.swarm.leave(force=True)
     equal(client.info()["Swarm"]["LocalNodeState"], "inactive")
 

@@ -33,22 +33,22 @@ IMAGE = "busybox"
 WEB = "echo hello > /index.html; echo it serves; exec httpd -f -p 8080 -h /"
 
 
-def web():
+def web() -> DockerContainer:
     container = DockerContainer(IMAGE).with_command(["sh", "-c", WEB]).with_exposed_ports(8080)
     return container.waiting_for(HttpWaitStrategy(8080, "/index.html").for_status_code(200))
 
 
-def fetch(container):
+def fetch(container: DockerContainer) -> str:
     """What the container says at the address that the library gives."""
     return said(container.get_exposed_port(8080), container.get_container_host_ip())
 
 
-def said(port, host=HOST):
+def said(port: int, host: str = HOST) -> str:
     with urllib.request.urlopen(f"http://{host}:{port}/index.html", timeout=10) as answer:
         return answer.read().decode().strip()
 
 
-def gone(container_id):
+def gone(container_id: str) -> bool:
     try:
         docker.from_env().containers.get(container_id)
     except docker.errors.NotFound:
@@ -57,7 +57,7 @@ def gone(container_id):
 
 
 @check
-def a_mapped_port_answers_where_the_library_looks():
+def a_mapped_port_answers_where_the_library_looks() -> None:
     with web() as container:
         equal(fetch(container), "hello")
         made = container.get_wrapped_container().id
@@ -65,8 +65,8 @@ def a_mapped_port_answers_where_the_library_looks():
 
 
 @check
-def many_at_once_have_ports_of_their_own():
-    def one(number):
+def many_at_once_have_ports_of_their_own() -> None:
+    def one(number: int) -> str:
         with web() as container:
             container.exec(["sh", "-c", f"echo {number} > /index.html"])
             return fetch(container)
@@ -76,7 +76,7 @@ def many_at_once_have_ports_of_their_own():
 
 
 @check
-def it_waits_for_logs_and_health():
+def it_waits_for_logs_and_health() -> None:
     talks = DockerContainer(IMAGE).with_command(["sh", "-c", "sleep 1; echo now; sleep 600"])
     with talks.waiting_for(LogMessageWaitStrategy("now")) as container:
         stdout, stderr = container.get_logs()
@@ -88,7 +88,7 @@ def it_waits_for_logs_and_health():
 
 
 @check
-def files_go_in_and_out():
+def files_go_in_and_out() -> None:
     with tempfile.TemporaryDirectory() as folder:
         sent, back = pathlib.Path(folder, "sent"), pathlib.Path(folder, "back")
         sent.write_text("from the client")
@@ -100,7 +100,7 @@ def files_go_in_and_out():
 
 
 @check
-def containers_of_a_network_find_each_other():
+def containers_of_a_network_find_each_other() -> None:
     with Network() as network, web().with_network(network).with_network_aliases("web") as server:
         asks = DockerContainer(IMAGE).with_network(network).with_command(["sleep", "600"])
         with asks as client:
@@ -110,7 +110,7 @@ def containers_of_a_network_find_each_other():
 
 
 @check
-def an_image_is_built_and_run():
+def an_image_is_built_and_run() -> None:
     with tempfile.TemporaryDirectory() as folder:
         pathlib.Path(folder, "Dockerfile").write_text(f"FROM {IMAGE}\nRUN echo built > /made\n")
         with DockerImage(path=folder, tag="testcontainers-python:built") as image:
@@ -120,7 +120,7 @@ def an_image_is_built_and_run():
 
 
 @check
-def compose_is_brought_up_and_down():
+def compose_is_brought_up_and_down() -> None:
     services = f"""
 services:
   web:
@@ -142,7 +142,7 @@ services:
 
 
 @check
-def the_reaper_is_told_of_the_session():
+def the_reaper_is_told_of_the_session() -> None:
     """The image of the reaper is not at hand; what takes its place says what it is told, and that it has the socket."""
     listens = "ls /var/run/docker.sock; echo ' Started!'; exec nc -ll -p 8080 -e cat"
     with tempfile.TemporaryDirectory() as folder:
@@ -166,7 +166,7 @@ def the_reaper_is_told_of_the_session():
 
 
 @check
-def nothing_is_left():
+def nothing_is_left() -> None:
     client = docker.from_env()
     equal(client.containers.list(all=True), [])
     equal(sorted(it.name for it in client.networks.list()), ["bridge", "host", "none"])
