@@ -98,7 +98,7 @@ impl Output {
 }
 
 impl Docker {
-    /// The CLI of the current engine for `tcp://…` or `unix://…`.
+    /// The CLI of [`install::clients`] for `tcp://…` or `unix://…`.
     pub fn new(endpoint: &str) -> Result<Self> {
         let config = tempfile::Builder::new().prefix("docker-config").tempdir();
         Self::configured(
@@ -115,7 +115,7 @@ impl Docker {
     }
 
     fn configured(endpoint: &str, config: Config) -> Result<Self> {
-        let engine = install::engine(EngineVersion::Current)?;
+        let engine = install::clients()?;
         let settings = serde_json::json!({ "cliPluginsExtraDirs": engine.plugins() });
         std::fs::write(config.path().join("config.json"), settings.to_string())
             .context("cannot write the CLI's config")?;

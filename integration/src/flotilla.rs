@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::client::Docker;
 use crate::clock::Clock;
-use crate::lab::{Host, tail};
+use crate::lab::{self, Host, tail};
 use crate::process::{self, Process};
 use crate::{http, wait};
 
@@ -83,6 +83,8 @@ pub struct Flotilla {
     programs: Option<PathBuf>,
     /// A process whose network it uses; `None` uses ours.
     network_of: Option<i32>,
+    /// The words before its command that make it use the lab's name server.
+    name_server: Vec<String>,
     /// The clock that it follows; `None` uses the machine's.
     clock: Option<Clock>,
     /// The file with the authorities that it trusts; `None` uses the machine's.
@@ -128,9 +130,9 @@ impl Flotilla {
     }
 
     /// Starts a manager as a program of a lab host: in its network, and with its files in a folder that its engine sees too.
-    pub fn start_as_program_of(host: &Host, shared: &Path, engines: &[String]) -> Result<Self> {
+    pub fn start_as_program_of(host: &Host, engines: &[String]) -> Result<Self> {
         let mut folder = tempfile::Builder::new();
-        let folder = folder.prefix("manager").tempdir_in(shared);
+        let folder = folder.prefix("manager").tempdir_in(host.folder());
         let folder = folder.context("no folder for a manager")?;
         let data = folder.path().join("data");
         let mut flotilla = Self::new_in(folder, data, engines, &[])?;
@@ -177,7 +179,8 @@ impl Flotilla {
         let entering = self
             .network_of
             .map(|pid| ["nsenter", "--net", "--target", &pid.to_string(), "--"].map(str::to_owned));
-        let before = entering.iter().flatten().chain(&self.wrapper);
+        let before = entering.iter().flatten().chain(&self.name_server);
+        let before = before.chain(&self.wrapper);
         let mut words = before.map(PathBuf::from).chain([binary()?]);
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
@@ -231,6 +234,7 @@ impl Flotilla {
             arguments: all,
             programs: None,
             network_of: None,
+            name_server: lab::with_name_server(),
             clock: None,
             authorities: None,
             patience: START,

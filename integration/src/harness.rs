@@ -18,6 +18,7 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 use crate::flotilla;
+use crate::install::is_required;
 use crate::lab::{self, ClientNetwork, Lab, Spec, Unavailable, tail};
 
 /// Number of slowest cases to print at the end.
@@ -159,6 +160,7 @@ impl Shared {
             Err(Trouble::Unavailable(reason)) => return Ok(Completion::ignored_with(reason)),
         };
         let lab = &place.lab;
+        lab.enter();
         drop(flotilla::take_logs());
         let before: Vec<usize> = lab.hosts().iter().map(|host| host.log().len()).collect();
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| work(lab)));
@@ -251,10 +253,6 @@ fn broken(error: &anyhow::Error) -> Trouble {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn is_required() -> bool {
-    std::env::var_os("FLOTILLA_LAB").is_some_and(|value| value == "required")
 }
 
 fn message(panic: &(dyn std::any::Any + Send)) -> String {

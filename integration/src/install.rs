@@ -6,6 +6,7 @@
 //!
 //! **Invariant**: a folder with its final name is complete; an incomplete folder has another name.
 
+mod clients;
 mod sources;
 
 use std::fmt;
@@ -17,6 +18,8 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+
+pub use clients::clients;
 
 use crate::lab::network;
 use crate::process;
@@ -109,6 +112,11 @@ pub fn folder() -> PathBuf {
 pub fn impossible() -> Option<Unavailable> {
     static ANSWER: OnceLock<Option<Unavailable>> = OnceLock::new();
     ANSWER.get_or_init(examine).clone()
+}
+
+/// Returns true if a missing lab or client is a failure: `FLOTILLA_LAB=required`.
+pub(crate) fn is_required() -> bool {
+    std::env::var_os("FLOTILLA_LAB").is_some_and(|value| value == "required")
 }
 
 fn examine() -> Option<Unavailable> {

@@ -3,8 +3,12 @@
 //! ```text
 //!  this machine          a switch                 a host: namespaces for processes, mounts, network, name
 //!  flotillaN ──────────── bridge ── port1 ─────── eth0  dockerd, containerd, containers
-//!  10.N.0.1                  └───── port2 …       10.N.0.11
+//!  10.N.0.1               │  └───── port2 …       10.N.0.11
+//!                        name server, 10.N.0.2
 //! ```
+//!
+//! Hosts are as separate as real machines: each has its own file system, and none has a route out of the lab. Managers
+//! know every second host by its DNS name.
 //!
 //! The lab changes nothing on this machine except one link, one folder and one control group per lab, and a limit on
 //! inotify that ten engines need. The machine's firewall sees only traffic between the machine and the lab.
@@ -16,10 +20,13 @@ mod authority;
 mod claim;
 mod host;
 mod leavings;
+mod name_server;
 pub(crate) mod network;
+mod resolver;
 mod ssh;
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +38,9 @@ pub use authority::Authority;
 pub use claim::sweep;
 pub use host::Host;
 pub(crate) use host::tail;
+pub use name_server::{DOMAIN, NameServer};
 pub use network::ClientNetwork;
+pub use resolver::with_name_server;
 pub use ssh::Ssh;
 
 pub use crate::install::{EngineVersion, Unavailable};
@@ -189,6 +198,7 @@ pub struct Lab {
     keep: bool,
     authority: Authority,
     ssh: Option<Ssh>,
+    name_server: NameServer,
 }
 
 impl Lab {
@@ -204,21 +214,29 @@ impl Lab {
         let wants_ssh = spec.hosts.iter().any(|host| host.ssh);
         let ssh = wants_ssh.then(install::ssh).transpose()?;
         raise_inotify()?;
+        install::clients()?;
+        let authority = Authority::new()?;
         let claim = Arc::new(Claim::take()?);
+        let (child, switch, name_server) = start_switch(&claim).inspect_err(|_| {
+            // The first error is the one to report.
+            drop(claim.release(false));
+        })?;
         // From here on, dropping the lab cleans up.
         let mut lab = Self {
             hosts: Vec::new(),
             claim,
-            switch: Mutex::new(None),
+            switch: Mutex::new(Some(child)),
             keep: spec.keep,
-            authority: Authority::new()?,
+            authority,
             ssh: None,
+            name_server,
         };
+        fs::write(lab.resolv_conf(), lab.name_server.resolv_conf())?;
         lab.authority.write_client(&lab.tls())?;
         if let Some(programs) = ssh {
             lab.ssh = Some(Ssh::new(programs, lab.claim.folder.join("ssh"))?);
         }
-        let switch = lab.connect()?;
+        lab.connect(switch)?;
         for (index, (host, engine)) in spec.hosts.iter().zip(engines).enumerate() {
             let host = Host::new(
                 &lab.claim,
@@ -228,14 +246,18 @@ impl Lab {
                 engine,
                 lab.ssh.as_ref().map(|ssh| ssh.root().to_owned()),
             )?;
+            fs::copy(lab.resolv_conf(), host.folder().join("resolv.conf"))?;
+            let names = [host.address(), host.name(), &host.dns_name()];
             if host.spec().tls {
-                host.certify(&lab.authority, &[host.address(), host.name()])?;
+                host.certify(&lab.authority, &names)?;
             }
             if let Some(ssh) = lab.ssh.as_ref().filter(|_| host.spec().ssh) {
-                ssh.prepare_host(host.folder(), host.address())?;
+                ssh.prepare_host(host.folder(), &names.join(","))?;
             }
             lab.hosts.push(host);
         }
+        lab.reset_name_server();
+        lab.enter();
         lab.each(|host| {
             host.power_on()?;
             if host.spec().bare {
@@ -273,6 +295,26 @@ impl Lab {
         format!("10.{}.0.1", self.claim.number)
     }
 
+    /// The name server that hosts and managers use.
+    #[must_use]
+    pub fn name_server(&self) -> &NameServer {
+        &self.name_server
+    }
+
+    /// Makes the managers that this thread creates use the lab's name server. [`Self::start`] does it for its own thread.
+    pub fn enter(&self) {
+        resolver::enter(self.resolv_conf());
+    }
+
+    fn resolv_conf(&self) -> PathBuf {
+        self.claim.folder.join("resolv.conf")
+    }
+
+    fn reset_name_server(&self) {
+        let record = |host: &Host| (host.dns_name(), host.ip());
+        self.name_server.reset(self.hosts.iter().map(record));
+    }
+
     /// The folder with the files of a client that all engines with TLS accept, as for `DOCKER_CERT_PATH`.
     #[must_use]
     pub fn tls(&self) -> PathBuf {
@@ -290,10 +332,10 @@ impl Lab {
         self.ssh.as_ref().context("no host of this lab has `sshd`")
     }
 
-    /// The engines' endpoints over the network.
+    /// The engines' endpoints for a manager: see [`Host::endpoint`].
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.hosts.iter().map(Host::tcp).collect()
+        self.hosts.iter().map(Host::endpoint).collect()
     }
 
     /// The lab's folder. Has a folder per host with `dockerd.log` and `data`.
@@ -326,6 +368,7 @@ impl Lab {
 
     /// Undoes every fault and removes the leftovers of cases on the hosts.
     pub fn recover(&self) -> Result<()> {
+        self.reset_name_server();
         self.each(|host| {
             host.recover()?;
             host.clean()
@@ -380,17 +423,10 @@ impl Lab {
         self.claim.release(self.keep)
     }
 
-    /// Starts the switch, a network with only a bridge, and connects this machine.
-    fn connect(&mut self) -> Result<Process> {
-        let (child, process) = network::start()?;
-        *self
-            .switch
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner) = Some(child);
-        self.claim.remember(process)?;
+    /// Connects this machine to the switch.
+    fn connect(&self, process: Process) -> Result<()> {
         let pid = process.pid;
         let (link, address) = (self.claim.link(), format!("{}/24", self.gateway()));
-        ip_at(process, &["link", "add", BRIDGE, "up", "type", "bridge"])?;
         ip(&[
             "link",
             "add",
@@ -405,8 +441,7 @@ impl Lab {
         ])?;
         ip_at(process, &["link", "set", "machine", "master", BRIDGE, "up"])?;
         ip(&["address", "add", &address, "dev", &link])?;
-        ip(&["link", "set", &link, "up"])?;
-        Ok(process)
+        ip(&["link", "set", &link, "up"]).map(drop)
     }
 }
 
@@ -416,6 +451,26 @@ impl Drop for Lab {
             eprintln!("lab: {error:#}; `lab clean` tries again");
         }
     }
+}
+
+/// Starts the switch: a network with only a bridge and the name server. It ends when the returned child is dropped.
+fn start_switch(claim: &Claim) -> Result<(Child, Process, NameServer)> {
+    let (child, process) = network::start()?;
+    claim.remember(process)?;
+    // Without a MAC address of its own, a bridge takes the lowest of its ports, which changes as hosts come and go.
+    let hardware = format!("02:f1:07:{:02x}:01:00", claim.number);
+    ip_at(
+        process,
+        &[
+            "link", "add", BRIDGE, "address", &hardware, "up", "type", "bridge",
+        ],
+    )?;
+    let address = Ipv4Addr::new(10, claim.number, 0, 2);
+    ip_at(
+        process,
+        &["address", "add", &format!("{address}/24"), "dev", BRIDGE],
+    )?;
+    Ok((child, process, NameServer::start(process, address)?))
 }
 
 fn ip(arguments: &[&str]) -> Result<String> {

@@ -7,6 +7,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,11 @@ fn main() -> ExitCode {
                 "no_host_shows_the_files_of_another_or_of_this_machine",
                 private_files,
             ),
+            case(
+                "the_name_server_knows_the_hosts_and_records_queries",
+                name_server,
+            ),
+            case("no_route_leads_out_of_the_lab", no_route_out),
             case("an_image_nobody_has_is_refused_at_once", fast_refusal),
             case("an_image_travels_through_a_registry", registry),
             case("input_and_terminals_work", input_and_terminals),
@@ -143,28 +149,76 @@ fn neighbours(lab: &Lab) -> Result<()> {
 }
 
 fn private_files(lab: &Lab) -> Result<()> {
-    for folder in ["/home", "/root", "/srv", "/tmp"] {
-        let name = format!("flotilla-lab-{}", std::process::id());
+    let sees = |host: &Host, path: &Path| -> Result<bool> {
+        Ok(host
+            .command("test")?
+            .arg("-e")
+            .arg(path)
+            .status()?
+            .success())
+    };
+    let name = format!("flotilla-lab-{}", std::process::id());
+    for folder in [
+        "/",
+        "/etc",
+        "/home",
+        "/opt",
+        "/root",
+        "/srv",
+        "/tmp",
+        "/usr/local",
+        "/var/lib",
+        "/var/tmp",
+    ] {
+        let bind = format!("--volume={folder}:/it");
         run(
             lab.host(0),
-            &[
-                "-v",
-                &format!("{folder}:/it"),
-                "busybox",
-                "touch",
-                &format!("/it/{name}"),
-            ],
+            &[&bind, "busybox", "touch", &format!("/it/{name}")],
         )?;
-        let seen = run(
-            lab.host(1),
-            &["-v", &format!("{folder}:/it"), "busybox", "ls", "/it"],
-        )?;
-        ensure!(!seen.contains(&name), "{folder} is shared among hosts");
-        ensure!(
-            !std::path::Path::new(folder).join(&name).exists(),
-            "{folder} is this machine's"
-        );
+        let file = Path::new(folder).join(&name);
+        ensure!(sees(lab.host(0), &file)?, "{folder} does not keep files");
+        ensure!(!sees(lab.host(1), &file)?, "{folder} is shared among hosts");
+        ensure!(!file.exists(), "{folder} is this machine's");
     }
+    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
+    ensure!(
+        !sees(lab.host(0), &project)?,
+        "a host sees the client's files"
+    );
+    ensure!(
+        !sees(lab.host(0), lab.host(1).folder())?,
+        "a host sees another one's disk"
+    );
+    Ok(())
+}
+
+fn name_server(lab: &Lab) -> Result<()> {
+    let (host, neighbour) = (lab.host(0), lab.host(1));
+    let found = run(host, &["busybox", "ping", "-c1", "-W5", neighbour.name()])?;
+    ensure!(found.contains(neighbour.address()), "{found}");
+    let unknown = [
+        "run",
+        "--rm",
+        "busybox",
+        "nslookup",
+        "-type=a",
+        "unknown.example",
+    ];
+    let refusal = host.client().run(&unknown)?.refusal()?;
+    ensure!(refusal.contains("NXDOMAIN"), "{refusal}");
+    let queries = lab.name_server().queries();
+    for name in [neighbour.dns_name(), "unknown.example".to_owned()] {
+        ensure!(queries.contains(&name), "{name} is not among {queries:?}");
+    }
+    Ok(())
+}
+
+fn no_route_out(lab: &Lab) -> Result<()> {
+    // This only reads the routing table, and sends nothing.
+    let mut route = lab.host(0).command("ip")?;
+    let found = route.args(["route", "get", "192.0.2.1"]).output()?;
+    let error = String::from_utf8_lossy(&found.stderr);
+    ensure!(error.contains("Network is unreachable"), "{found:?}");
     Ok(())
 }
 
@@ -430,14 +484,9 @@ fn killed_owner(_: &Lab) -> Result<()> {
     let begun = Instant::now();
     let number = folder.rsplit('/').next().context("a number")?;
     let link = format!("/sys/class/net/flotilla{number}");
-    wait::until_true("the link to go", SOON, || {
-        Ok(!std::path::Path::new(&link).exists())
-    })?;
+    wait::until_true("the link to go", SOON, || Ok(!Path::new(&link).exists()))?;
     ensure!(begun.elapsed() < SOON);
     lab::sweep()?;
-    ensure!(
-        !std::path::Path::new(&folder).exists(),
-        "the folder is left"
-    );
+    ensure!(!Path::new(&folder).exists(), "the folder is left");
     Ok(())
 }

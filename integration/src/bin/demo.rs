@@ -17,7 +17,7 @@ use integration::client::Docker;
 use integration::flotilla::Flotilla;
 use integration::http;
 use integration::install;
-use integration::lab::{EngineVersion, Lab, Spec};
+use integration::lab::{Lab, Spec};
 use integration::managers::Managers;
 use integration::wait;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -73,7 +73,7 @@ fn run(arguments: &Arguments) -> Result<()> {
         println!(
             "  {}  {}  docker {}",
             host.name(),
-            host.tcp(),
+            host.endpoint(),
             host.version()?
         );
     }
@@ -305,7 +305,7 @@ fn typed(arguments: &[&str]) -> String {
 
 /// Prints the commands to type in another terminal.
 fn stay(endpoint: &str) -> Result<()> {
-    let programs = install::engine(EngineVersion::Current)?;
+    let programs = install::clients()?;
     println!("\n── Your turn, in another terminal ──");
     println!("export DOCKER_HOST={endpoint}");
     println!("docker run --rm busybox hostname");

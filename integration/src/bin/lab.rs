@@ -147,9 +147,10 @@ fn up(spec: &Spec) -> Result<()> {
             println!("{:8} {}", host.name(), host.ssh());
         }
     }
-    println!("\nlogs and data: {}", lab.folder().display());
+    println!("\nname server: {}", lab.name_server().address());
+    println!("logs and data: {}", lab.folder().display());
     if let Some(host) = lab.hosts().first() {
-        let programs = install::engine(EngineVersion::Current)?.program("docker")?;
+        let programs = install::clients()?.program("docker")?;
         println!(
             "try: export DOCKER_HOST={}; {} run --rm busybox hostname",
             host.tcp(),
@@ -185,6 +186,10 @@ fn prepare() -> Result<()> {
             install::engine(version)?.root().display()
         );
     }
+    println!(
+        "clients: programs below {}",
+        install::clients()?.root().display()
+    );
     println!("ssh: programs below {}", install::ssh()?.root().display());
     println!("image: {}", install::busybox()?.display());
     Ok(())

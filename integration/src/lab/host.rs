@@ -8,7 +8,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -20,7 +20,7 @@ use rustix::process::Signal;
 
 use super::authority::Authority;
 use super::claim::{Claim, QUICK};
-use super::{BRIDGE, HostSpec};
+use super::{BRIDGE, DOMAIN, HostSpec};
 use crate::client::Docker;
 use crate::install::Engine;
 use crate::process::{self, Process};
@@ -113,7 +113,31 @@ impl Host {
         &self.address
     }
 
-    /// The engine's endpoint: `tcp://10.N.0.x:2375`; with TLS the port is 2376.
+    /// The same address, parsed.
+    #[must_use]
+    pub fn ip(&self) -> Ipv4Addr {
+        self.address
+            .parse()
+            .expect("the lab assigns valid addresses")
+    }
+
+    /// Its name at the lab's name server: `host1.lab.test`.
+    #[must_use]
+    pub fn dns_name(&self) -> String {
+        format!("{}.{DOMAIN}", self.name)
+    }
+
+    /// The engine's endpoint for a manager. That of every second host has its DNS name, which this process cannot resolve.
+    #[must_use]
+    pub fn endpoint(&self) -> String {
+        if self.number.is_multiple_of(2) {
+            format!("tcp://{}:{}", self.dns_name(), self.port_of_engine())
+        } else {
+            self.tcp()
+        }
+    }
+
+    /// The engine's endpoint by address: `tcp://10.N.0.x:2375`; with TLS the port is 2376.
     #[must_use]
     pub fn tcp(&self) -> String {
         format!("tcp://{}:{}", self.address, self.port_of_engine())
@@ -152,7 +176,8 @@ impl Host {
         &self.spec
     }
 
-    /// The folder that acts as the host's disk: `data` is its `/var/lib/docker`.
+    /// The folder that acts as the host's disk: `data` is its `/var/lib/docker`. Of this machine's files, the host sees
+    /// only this folder, under the same path.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder

@@ -6,8 +6,9 @@ use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
+use std::thread;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::claim::QUICK;
@@ -75,6 +76,17 @@ impl ClientNetwork {
 pub(crate) fn leave() -> Result<()> {
     let first = format!("/proc/{}/ns/net", std::process::id());
     enter(&File::open(first).context("cannot open this program's network")?)
+}
+
+/// Runs `work` in the network of another process. Sockets that it opens stay in that network.
+pub(super) fn within<T: Send>(
+    process: Process,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
+    let network = File::open(format!("/proc/{}/ns/net", process.pid))?;
+    let inside = || enter(&network).and_then(|()| work());
+    thread::scope(|scope| scope.spawn(inside).join())
+        .unwrap_or_else(|_| Err(anyhow!("a thread panicked")))
 }
 
 fn enter(network: &File) -> Result<()> {

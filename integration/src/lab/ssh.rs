@@ -114,13 +114,13 @@ impl Ssh {
     }
 
     /// Writes the files that `sshd` needs into the folder `ssh` of the host's own folder, and adds the host to the
-    /// known hosts. Their paths are those that the host itself sees.
-    pub(super) fn prepare_host(&self, host: &Path, address: &str) -> Result<()> {
+    /// known hosts under these comma-separated names. The paths are those that the host itself sees.
+    pub(super) fn prepare_host(&self, host: &Path, names: &str) -> Result<()> {
         let folder = host.join("ssh");
         fs::create_dir_all(&folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
         let key = self.make_key(&folder.join("host_key"))?;
-        self.add_known_host(&format!("{address} {key}"))?;
+        self.add_known_host(&format!("{names} {key}"))?;
         let write = |name: &str, content: &str| {
             let path = folder.join(name);
             fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))

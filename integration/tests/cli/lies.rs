@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use integration::client::Docker;
 use integration::harness::{self, Case, case};
-use integration::lab::Lab;
+use integration::lab::{Host, Lab};
 use integration::liar::Liar;
 use integration::pool::Pool;
 use integration::wait;
@@ -60,7 +60,7 @@ pub(crate) fn cases() -> Vec<Case> {
 }
 
 fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
-    let engines = lab.endpoints();
+    let engines: Vec<_> = lab.hosts().iter().map(Host::tcp).collect();
     let liars = engines
         .iter()
         .zip(seed * 10..)

@@ -36,7 +36,7 @@ fn info(lab: &Lab) -> Result<()> {
     let shown = pool.ok("info")?;
     contains(&shown, " Nodes: 3\n")?;
     for host in lab.hosts() {
-        contains(&shown, &format!("{}: {}\n", host.name(), host.tcp()))?;
+        contains(&shown, &format!("{}: {}\n", host.name(), host.endpoint()))?;
     }
     contains(&shown, "└ Status: Ready\n")?;
     contains(&shown, "└ Reserved CPUs: 0.5 / ")?;

@@ -27,7 +27,7 @@ const FILE: &str = "services:
 ";
 
 pub(crate) fn lead_to_the_manager(lab: &Lab) -> Result<()> {
-    let manager = Flotilla::start_as_program_of(lab.host(0), lab.folder(), &lab.endpoints())?;
+    let manager = Flotilla::start_as_program_of(lab.host(0), &lab.endpoints())?;
     let mut pool = Pool::behind(manager, 3)?;
     pool.ok("swarm init")?;
     for (index, host) in lab.hosts().iter().enumerate() {
