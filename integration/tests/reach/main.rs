@@ -1,6 +1,8 @@
 //! Engines reached without encryption, by TLS and by ssh, in one cluster. All of them support everything, each error
 //! says what to do, and broken connections recover without leaving anything behind.
 
+mod quick_start;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -39,6 +41,10 @@ fn main() -> ExitCode {
 fn cases() -> Vec<Case> {
     vec![
         case("all_of_it_works_by_each_way", all_of_it),
+        case(
+            "the_quick_start_of_the_readme_works",
+            quick_start::works_as_written,
+        ),
         case("many_at_once_share_a_few_logins", many_at_once),
         case("an_engine_that_restarts_is_taken_back", restarts),
         case("a_login_that_was_killed_is_made_anew", login_killed),
@@ -426,7 +432,7 @@ fn another_name(lab: &Lab) -> Result<()> {
     let address = host.address();
     let told = format!("the server's certificate is not for `{address}` but for");
     let outcome = comes_to_say(&manager, &[&told, "elsewhere.example", "subjectAltName"]);
-    host.certify(lab.authority(), &[address, host.name()])?;
+    host.certify(lab.authority(), &[address, host.name(), &host.dns_name()])?;
     host.kill_engine()?;
     host.start_engine()?;
     outcome?;
