@@ -33,6 +33,7 @@ pub mod json_edit;
 pub mod json_view;
 pub mod labels;
 pub mod last_known;
+pub mod lenient;
 pub mod lines;
 pub mod list_filter;
 pub mod network_create;
