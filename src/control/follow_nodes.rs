@@ -58,7 +58,7 @@ impl Manager {
             host.give_up(node.confirmed_lost);
         }
         let is_as_known = |cluster: &Cluster| match (cluster.node(id), self.fleet.host(&id)) {
-            (Some(node), Some(host)) => node.address == host.info.address,
+            (Some(node), Some(host)) => node.address == host.info.configured_address,
             (None, None) => true,
             _ => false,
         };
@@ -95,9 +95,13 @@ impl Manager {
             address: None,
             assumed: false,
         };
-        let met = tokio::time::timeout(START_PATIENCE, self.meet(&member)).await;
+        let (met, address) = tokio::join!(
+            biased;
+            tokio::time::timeout(START_PATIENCE, self.meet(&member)),
+            self.resolve_address(&member.endpoint, node.address.as_deref(), None),
+        );
         let met = met.unwrap_or_else(|_| Err("no answer".to_owned()));
-        self.resume(node.id, &member, met);
+        self.resume(node.id, &member, met, address);
         self.fleet.note_joining(&member.endpoint, None);
     }
 }

@@ -42,6 +42,7 @@ mod name_in_use;
 mod network_checks;
 mod networks;
 mod new_node;
+mod node_addresses;
 mod node_change;
 mod node_reach;
 mod nodes;

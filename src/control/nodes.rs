@@ -1,6 +1,7 @@
 //! Adds engines to the cluster: first contact, a name, a node in the state, and the tasks that watch it.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,12 +38,19 @@ impl Manager {
             tracing::warn!("{notice}");
         }
         let contacts = contacts.into_iter().map(|contact| async move {
-            let meeting =
-                async { tokio::time::timeout(START_PATIENCE, self.meet(&contact.member)).await };
-            let met = self.fleet.turns.take(Box::pin(meeting)).await;
-            (contact, met)
+            let member = &contact.member;
+            let meeting = async {
+                let address = member.address.as_deref();
+                tokio::join!(
+                    biased;
+                    tokio::time::timeout(START_PATIENCE, self.meet(member)),
+                    self.resolve_address(&member.endpoint, address, None),
+                )
+            };
+            let (met, address) = self.fleet.turns.take(Box::pin(meeting)).await;
+            (contact, met, address)
         });
-        for (contact, met) in futures_util::future::join_all(contacts).await {
+        for (contact, met, address) in futures_util::future::join_all(contacts).await {
             if let Ok(Err(reason)) = &met
                 && contact.member.assumed
             {
@@ -59,7 +67,7 @@ impl Manager {
             let silent = |_| Err(format!("no answer within {}ms", START_PATIENCE.as_millis()));
             let met = met.unwrap_or_else(silent);
             match contact.node {
-                Some(node) => self.resume(node, &contact.member, met),
+                Some(node) => self.resume(node, &contact.member, met, address),
                 None => self.join(contact.member, met).await,
             }
         }
@@ -70,6 +78,9 @@ impl Manager {
         let span = tracing::info_span!("nodes");
         let following = following.follow_nodes(self.tasks.stopping());
         self.tasks.spawn(span, following);
+        let span = tracing::info_span!("node addresses");
+        let resolving = Arc::clone(self).follow_addresses(self.tasks.stopping());
+        self.tasks.spawn(span, resolving);
         let span = tracing::info_span!("tls files");
         let sharing = Arc::clone(self).share_tls_files(self.tasks.stopping());
         self.tasks.spawn(span, sharing);
@@ -176,16 +187,28 @@ impl Manager {
         }
         if let Some(address) = change.address
             && let Some(host) = self.fleet.host(&node)
-            && host.info.address.as_ref() != Some(&address)
+            && host.info.configured_address.as_ref() != Some(&address)
         {
             self.watch_anew(&host, Some(address)).await;
         }
         Ok(())
     }
 
+    /// Applies a change of a node's configured address.
+    pub(super) async fn watch_anew(self: &Arc<Self>, host: &Host, address: Option<String>) {
+        let resolving = self.resolve_address(&host.info.endpoint, address.as_deref(), None);
+        let resolved = resolving.await;
+        self.watch_at(host, address, resolved).await;
+    }
+
     /// Replaces the node's entry in the fleet and lists everything again, because all listed objects contain the
     /// node's address.
-    pub(super) async fn watch_anew(self: &Arc<Self>, host: &Host, address: Option<String>) {
+    pub(super) async fn watch_at(
+        self: &Arc<Self>,
+        host: &Host,
+        address: Option<String>,
+        resolved: Option<IpAddr>,
+    ) {
         let tag = NodeInfo::new(
             host.info.id,
             host.info.name.clone(),
@@ -193,7 +216,8 @@ impl Manager {
             host.info.endpoint.clone(),
             self.settings.cluster,
             self.settings.prefix_names,
-        );
+        )
+        .resolved_to(resolved);
         let health = host.health();
         let absence = (health.liveness == Liveness::Down)
             .then(|| absence(&self.cluster(), tag.id, health.last_seen, health.reason));
@@ -211,6 +235,7 @@ impl Manager {
         id: NodeId,
         member: &Member,
         met: Result<Facts, String>,
+        resolved: Option<IpAddr>,
     ) {
         let cluster = self.cluster();
         let Some(node) = cluster.node(id) else { return };
@@ -221,7 +246,8 @@ impl Manager {
             member.endpoint.clone(),
             self.settings.cluster,
             self.settings.prefix_names,
-        );
+        )
+        .resolved_to(resolved);
         let known = node.engine.as_ref();
         let met = met.and_then(|facts| match known {
             Some(known) if known.engine_id != facts.engine_id => {
@@ -342,6 +368,8 @@ impl Manager {
             .address
             .clone()
             .or_else(|| member.endpoint.published_address().map(str::to_owned));
+        let resolving = self.resolve_address(&member.endpoint, address.as_deref(), None);
+        let resolved = resolving.await;
         self.commit(Command::AddNode {
             node,
             name: name.clone(),
@@ -365,7 +393,8 @@ impl Manager {
             member.endpoint.clone(),
             self.settings.cluster,
             self.settings.prefix_names,
-        );
+        )
+        .resolved_to(resolved);
         self.fleet.add(tag, facts, None);
         Ok(node)
     }

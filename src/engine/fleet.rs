@@ -15,7 +15,7 @@ use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::client::{Client, empty};
-use super::dial::Dials;
+use super::dial::{Dials, Resolving};
 use super::error::Error;
 use super::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
 use super::host::Host;
@@ -212,6 +212,11 @@ impl Fleet {
                     ),
                 })
             })
+    }
+
+    /// Returns the IP addresses for a host name of the machine with this endpoint.
+    pub fn resolve(&self, endpoint: &Endpoint, name: &str) -> Resolving {
+        self.dials.resolve(endpoint, name)
     }
 
     /// Adds an engine and begins to watch it. `absence` describes one that cannot be reached yet.

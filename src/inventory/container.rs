@@ -41,8 +41,10 @@ pub struct NodeInfo {
     pub id: NodeId,
     /// The node's name.
     pub name: NodeName,
-    /// The address at which its published ports can be reached, if known.
+    /// The IP address at which its published ports can be reached, if known. Never a host name: clients parse it.
     pub address: Option<String>,
+    /// That address as the state has it: an IP address or a host name.
+    pub configured_address: Option<String>,
     /// The address of its engine.
     pub endpoint: Endpoint,
     /// [`Self::id`] and [`Self::endpoint`] as events show them.
@@ -79,13 +81,34 @@ impl NodeInfo {
         Self {
             id,
             name,
-            address,
+            address: address
+                .clone()
+                .filter(|text| text.parse::<IpAddr>().is_ok()),
+            configured_address: address,
             endpoint,
             text,
             cluster,
             prefix_names,
             networks: OwnNetworks::default(),
         }
+    }
+
+    /// Sets the IP address that the configured address resolves to.
+    #[must_use]
+    pub fn resolved_to(mut self, address: Option<IpAddr>) -> Self {
+        self.address = address.map(|address| address.to_string());
+        self
+    }
+
+    /// The node's IP address, if known.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.address.as_deref()?.parse().ok()
+    }
+
+    /// Returns true if the configured address is a host name.
+    pub fn is_known_by_name(&self) -> bool {
+        let configured = self.configured_address.as_deref();
+        configured.is_some_and(|text| text.parse::<IpAddr>().is_err())
     }
 
     /// The node as events name it.

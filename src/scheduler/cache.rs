@@ -196,7 +196,7 @@ fn traits(node: &model::Node, seen: &inventory::Node) -> Traits {
     Traits {
         hostname: seen.facts.hostname.clone(),
         is_manager: node.is_manager(),
-        address: node.address.clone(),
+        address: seen.info.address.clone().or_else(|| node.address.clone()),
         node_labels: node.labels.clone(),
         engine_labels: seen.facts.labels.clone(),
         says: seen.facts.says.clone(),

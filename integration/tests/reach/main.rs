@@ -45,6 +45,7 @@ fn cases() -> Vec<Case> {
             "the_quick_start_of_the_readme_works",
             quick_start::works_as_written,
         ),
+        case("a_node_known_by_name_shows_its_ip_address", known_by_name),
         case("many_at_once_share_a_few_logins", many_at_once),
         case("an_engine_that_restarts_is_taken_back", restarts),
         case("a_login_that_was_killed_is_made_anew", login_killed),
@@ -421,6 +422,17 @@ fn no_ssh(lab: &Lab) -> Result<()> {
         &manager,
         &["the program `ssh` is not on this machine: install an OpenSSH client"],
     )
+}
+
+fn known_by_name(lab: &Lab) -> Result<()> {
+    let (host, ssh) = (lab.host(SSH), lab.ssh()?);
+    let address = host.address();
+    ssh.put_settings(&format!("Host an-alias\n  HostName {address}"))?;
+    let pool = Pool::behind(manager(lab, &["ssh://an-alias".to_owned()])?, 1)?;
+    pool.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
+    pool.says("port web 80", &format!("{address}:8080"))?;
+    pool.says("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
+    pool.says("inspect --format {{.Node.IP}} web", address)
 }
 
 fn another_name(lab: &Lab) -> Result<()> {

@@ -8,6 +8,7 @@
 //! | `ssh.rs` | `docker system dial-stdio` at the other end of an `ssh` process |
 //! | `ssh_link.rs` | an ssh login to a host, shared by several such processes |
 //! | `ssh_process.rs` | the command line of `ssh`, and its messages when it ends |
+//! | `resolve.rs` | the IP addresses of a node that is known by host name |
 //! | `advice.rs` | explanations of failures, and what to do about them |
 //!
 //! **Invariant**: every attempt ends in time, and its error says what to do. Processes started for a connection end with
@@ -15,6 +16,7 @@
 
 mod advice;
 mod plain;
+mod resolve;
 mod ssh;
 mod ssh_link;
 mod ssh_process;
@@ -23,6 +25,7 @@ mod tls;
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +50,9 @@ pub type Connection = Box<dyn Stream>;
 /// The future that [`Dial::dial`] returns.
 pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
 
+/// The future that [`Dials::resolve`] returns.
+pub type Resolving = Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
+
 /// Opens connections to one engine.
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection. Fails after the transport's own time limit.
@@ -62,6 +68,11 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
 pub trait Dials: fmt::Debug + Send + Sync + 'static {
     /// Returns the transport to this engine.
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial>;
+
+    /// Returns the IP addresses for a host name of this engine's machine. Transports without a network know none.
+    fn resolve(&self, _endpoint: &Endpoint, _name: &str) -> Resolving {
+        Box::pin(std::future::ready(Vec::new()))
+    }
 }
 
 /// Finds the TLS files that managers have shared for an engine.
@@ -86,6 +97,10 @@ impl Transports {
 }
 
 impl Dials for Transports {
+    fn resolve(&self, endpoint: &Endpoint, name: &str) -> Resolving {
+        Box::pin(resolve::resolve(endpoint.clone(), name.to_owned()))
+    }
+
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
         match endpoint {
             Endpoint::Unix(path) => Arc::new(plain::UnixDial::new(path.clone())),

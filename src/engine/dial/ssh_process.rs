@@ -81,14 +81,8 @@ fn command(target: &SshTarget, purpose: &Purpose<'_>) -> Command {
         "-oLogLevel=INFO",
     ]);
     command.args(purpose.options());
-    if let Some(user) = &target.user {
-        command.args(["-l", user]);
-    }
-    if let Some(port) = target.port {
-        command.args(["-p", &port.to_string()]);
-    }
-    // After `--` nothing is read as an option.
-    command.arg("--").arg(&target.host).arg(purpose.remote());
+    add_destination(&mut command, target);
+    command.arg(purpose.remote());
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -97,6 +91,28 @@ fn command(target: &SshTarget, purpose: &Purpose<'_>) -> Command {
         .process_group(0)
         .kill_on_drop(true);
     command
+}
+
+fn add_destination(command: &mut Command, target: &SshTarget) {
+    if let Some(user) = &target.user {
+        command.args(["-l", user]);
+    }
+    if let Some(port) = target.port {
+        command.args(["-p", &port.to_string()]);
+    }
+    // After `--` nothing is read as an option.
+    command.arg("--").arg(&target.host);
+}
+
+/// Returns the host that `ssh` connects to for `target`, after applying `ssh_config`. Opens no connection.
+pub(super) async fn host_name(target: &SshTarget) -> Option<String> {
+    let mut command = Command::new("ssh");
+    add_destination(command.arg("-G"), target);
+    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = running.await.ok()?;
+    let settings = String::from_utf8_lossy(&output.stdout);
+    let mut lines = settings.lines();
+    lines.find_map(|line| Some(line.strip_prefix("hostname ")?.to_owned()))
 }
 
 /// A running `ssh`, and its messages so far.

@@ -78,13 +78,12 @@ fn tasks(
     let shown = |task: &Task| {
         let container = view.container_of_task(task)?;
         let host = container.host.address.as_deref();
-        let host = host.or_else(|| container.host.endpoint.published_address());
         view.takes_connections(container).then_some(())?;
         Some(ShownTask {
             name: container.name(),
             endpoint: endpoint(container).unwrap_or_default(),
             address: address_in(network, container)?.to_string(),
-            info: BTreeMap::from([("Host IP", host.unwrap_or_default().to_owned())]),
+            info: BTreeMap::from([("Host IP", host.unwrap_or("0.0.0.0").to_owned())]),
         })
     };
     tasks.filter_map(|task| shown(task)).collect()

@@ -6,6 +6,7 @@
 //! **Invariant**: each manager finds itself in this list, by the id that it gives as its own in `docker info`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
@@ -28,6 +29,9 @@ use crate::engine::Host;
 use crate::inventory::Liveness;
 use crate::managers::{self, Known};
 use crate::model::{self, NodeId};
+
+/// Shown for a node whose IP address is not known, as swarm mode does.
+const UNKNOWN_ADDRESS: &str = "0.0.0.0";
 
 /// The version that nodes without an engine show.
 const OURSELVES: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));
@@ -129,11 +133,14 @@ fn host_of(manager: &Known) -> Option<String> {
     Some(host.trim_matches(['[', ']']).to_owned())
 }
 
-/// The address at which an engine's host is reached.
+/// The IP address at which an engine's host is reached.
 fn address_of(host: &Host) -> String {
-    let address = host.info.address.as_deref();
-    let address = address.or_else(|| host.info.endpoint.published_address());
-    address.unwrap_or("127.0.0.1").to_owned()
+    let fallback = match host.info.endpoint.published_address() {
+        Some(address) if address.parse::<IpAddr>().is_ok() => address,
+        Some(_) => UNKNOWN_ADDRESS,
+        None => "127.0.0.1",
+    };
+    host.info.address.as_deref().unwrap_or(fallback).to_owned()
 }
 
 fn list(all: &[Entry], exchange: &Exchange) -> Outcome {
@@ -223,10 +230,14 @@ impl Entry {
         manager.unwrap_or_default()
     }
 
-    /// The address of its host.
+    /// The IP address of its host.
     pub(super) fn host(&self) -> String {
         let engine = self.engine.as_ref().map(|(_, host)| address_of(host));
-        engine.unwrap_or_else(|| self.name.clone())
+        let manager =
+            || host_of(self.manager.as_ref()?).filter(|host| host.parse::<IpAddr>().is_ok());
+        engine
+            .or_else(manager)
+            .unwrap_or_else(|| UNKNOWN_ADDRESS.to_owned())
     }
 
     /// Returns true if it is a manager.
@@ -369,7 +380,7 @@ impl Entry {
                     false => NodeState::Down,
                 },
                 message: "",
-                address: &self.name,
+                address: &self.host(),
             },
             manager_status: self.manager_status(),
         })
