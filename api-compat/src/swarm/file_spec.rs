@@ -147,7 +147,8 @@ impl FileSpec {
             "golang" => true,
             other => return Err(unknown("template driver", other, "golang")),
         };
-        let data = STANDARD.decode(spec.text("Data")?);
+        // Go's decoder skips line breaks, which `base64` inserts every 76 characters.
+        let data = STANDARD.decode(spec.text("Data")?.replace(['\r', '\n'], ""));
         Ok(Self {
             name: spec.text("Name")?,
             labels: spec.map("Labels")?,

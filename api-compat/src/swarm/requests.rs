@@ -56,7 +56,10 @@ pub fn init(body: &str) -> Result<Init, ApiError> {
     if asked.count("DataPathPort")? != 0 {
         return refusal("--data-path-port");
     }
-    if !matches!(&*asked.text("Availability")?, "" | "active") {
+    if !matches!(
+        &*asked.text("Availability")?.to_ascii_lowercase(),
+        "" | "active"
+    ) {
         return refusal("--availability (`docker node update --availability` does it)");
     }
     Ok(Init {
@@ -164,8 +167,14 @@ pub struct NodeUpdate {
 impl NodeUpdate {
     /// Reads the body.
     pub fn parse(body: &str) -> Result<Self, ApiError> {
+        Self::parse_for(body, "")
+    }
+
+    /// Reads the body of an update of the node called `name`. The body may repeat that name.
+    pub fn parse_for(body: &str, name: &str) -> Result<Self, ApiError> {
         let spec = Fields::parse(body, "NodeSpec")?;
-        if !spec.text("Name")?.is_empty() {
+        let new_name = spec.text("Name")?;
+        if !new_name.is_empty() && new_name != name {
             return Err(ApiError::not_implemented(
                 "a node cannot be renamed: its name is the one of its host, or the one with which it was added",
             ));
@@ -173,18 +182,19 @@ impl NodeUpdate {
         let invalid = |what: &str, value: &str| {
             ApiError::bad_parameter(format!("invalid {what}: \"{value}\""))
         };
+        let (availability, role) = (spec.text("Availability")?, spec.text("Role")?);
         Ok(Self {
             labels: spec.map("Labels")?,
-            availability: match &*spec.text("Availability")? {
+            availability: match &*availability.to_ascii_lowercase() {
                 "active" => Availability::Active,
                 "pause" => Availability::Pause,
                 "drain" => Availability::Drain,
-                other => return Err(invalid("Availability", other)),
+                _ => return Err(invalid("Availability", &availability)),
             },
-            role: match &*spec.text("Role")? {
+            role: match &*role.to_ascii_lowercase() {
                 "worker" => Role::Worker,
                 "manager" => Role::Manager,
-                other => return Err(invalid("Role", other)),
+                _ => return Err(invalid("Role", &role)),
             },
         })
     }
@@ -256,6 +266,10 @@ mod tests {
             read(r#"{"Role":"worker","Availability":"x"}"#),
             Err("invalid Availability: \"x\"".to_owned())
         );
-        assert!(read(r#"{"Name":"x"}"#).is_err());
+        let named = r#"{"name":"x","role":"Manager","availability":"ACTIVE"}"#;
+        let node = NodeUpdate::parse_for(named, "x").expect("accepted");
+        assert_eq!(node.role, Role::Manager);
+        assert_eq!(node.availability, Availability::Active);
+        assert!(NodeUpdate::parse_for(named, "y").is_err());
     }
 }
