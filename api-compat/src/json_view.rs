@@ -229,7 +229,7 @@ impl<'a> View<'a> {
 }
 
 /// Folds the case of field names as Go does: ASCII letters, and the two other characters that fold to one.
-fn fold(key: &str) -> String {
+pub(crate) fn fold(key: &str) -> String {
     key.chars()
         .map(|c| match c {
             '\u{17f}' => 's',

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api_compat::swarm::normalize;
 use askama::Template;
 use serde_json::Value;
 
@@ -35,7 +36,8 @@ pub(super) struct Versions(Table);
 impl Versions {
     pub(super) fn of(service: &Service, role: Role) -> Self {
         let before = service.previous.as_ref().unwrap_or(&service.spec);
-        let changes = changes(&before.text, &service.spec.text, role);
+        let [before, now] = [before, &service.spec].map(|spec| normalize::service_spec(&spec.text));
+        let changes = changes(&before, &now, role);
         let columns = &["Setting", "Previous version", "This version"];
         Self(Table::of(
             "What the last update changed",

@@ -14,6 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 use super::fields::Fields;
+use super::normalize;
 use crate::error::ApiError;
 use crate::go_text::quote;
 use crate::image_ref::ImageRef;
@@ -145,7 +146,7 @@ impl ContainerSpec {
         if container.value("Init").is_some() {
             host.insert("Init".to_owned(), json!(container.switch("Init")?));
         }
-        let isolation = container.text("Isolation")?;
+        let isolation = container.text("Isolation")?.to_ascii_lowercase();
         if !matches!(&*isolation, "" | "default") {
             host.insert("Isolation".to_owned(), json!(isolation));
         }
@@ -366,7 +367,11 @@ impl Mount {
             target: mount.text("Target")?,
             labels: volume.map("Labels")?,
             driver_options: driver.map("Options")?,
-            json: mount.compact(),
+            json: match normalize::mount(mount.view()) {
+                Some(normalized) => Fields::parse(&normalized, "Mount")?.compact(),
+                // An earlier release has stored it. The engine reports what is invalid.
+                None => mount.compact(),
+            },
         })
     }
 }

@@ -45,6 +45,11 @@ impl<'a> Fields<'a> {
         self.object.is_some()
     }
 
+    /// The object itself.
+    pub(super) fn view(&self) -> Option<View<'a>> {
+        self.object
+    }
+
     /// The value of a field, whatever it is.
     pub(super) fn value(&self, field: &str) -> Option<View<'a>> {
         self.object?.get_folded(field)
@@ -201,7 +206,7 @@ fn compacted(value: Value) -> Option<Value> {
     }
 }
 
-fn wrong_type(value: View<'_>, place: &str, kind: &str) -> ApiError {
+pub(super) fn wrong_type(value: View<'_>, place: &str, kind: &str) -> ApiError {
     let is_whole = kind.contains("int");
     let found = match kind_of(value) {
         "number" if is_whole => format!("number {}", value.as_json()),

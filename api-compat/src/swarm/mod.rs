@@ -1,7 +1,7 @@
 //! Swarm mode's objects as one engine answers or accepts them: services, tasks, nodes, secrets, configs and the swarm.
 //!
-//! A spec is kept as the JSON text that the client sent, and read through the types here. So no field is lost, also none that
-//! only a newer client knows.
+//! A spec is stored as the JSON text that the client sent and read through the types here. Clients get it back in an engine's
+//! form, see [`normalize`].
 //!
 //! Source: Engine 28.5.2 (API 1.51), observed; swarmkit `manager/controlapi`, moby `daemon/cluster`.
 //!
@@ -16,8 +16,10 @@ pub mod file_spec;
 pub mod filter;
 pub mod kept;
 pub mod names;
+pub mod normalize;
 pub mod requests;
 pub mod schedule;
+mod schema;
 pub mod service_spec;
 pub mod show;
 pub mod task_archive;

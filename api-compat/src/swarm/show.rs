@@ -1,7 +1,7 @@
 //! Services, tasks, nodes, secrets, configs and the swarm as clients see them.
 //!
-//! Each type here has the fields of one reply, with plain values; [`json`] writes it. Specs go in as the text that the client
-//! sent, and come out as the same text.
+//! Each type here has the fields of one reply, with plain values; [`json`] writes it. Specs are JSON texts; callers
+//! [`normalize`] those of a service.
 //!
 //! Source: Engine 28.5.2, observed.
 //!
@@ -14,9 +14,9 @@ use serde::ser::SerializeSeq;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::normalize;
 use super::service_spec::{PortConfig, PublishMode};
 use super::task_state::TaskState;
-use crate::json_view::View;
 
 /// Writes one object.
 pub fn json(object: &impl Serialize) -> String {
@@ -47,7 +47,7 @@ pub struct Service<'a> {
     /// Id, version and times.
     #[serde(flatten)]
     pub meta: Meta<'a>,
-    /// Its spec as sent.
+    /// Its spec.
     #[serde(serialize_with = "text")]
     pub spec: &'a str,
     /// The spec before the last update.
@@ -495,12 +495,22 @@ fn ports<S: Serializer>(ports: &[PortConfig], to: S) -> Result<S::Ok, S::Error> 
 
 impl Serialize for Task<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let spec = View::parse(self.service_spec.as_bytes()).ok();
-        let template = spec.and_then(|spec| spec.get_folded("TaskTemplate"));
+        let spec = normalize::task_spec(self.service_spec);
+        self.shown(&spec).serialize(to)
+    }
+}
+
+impl Task<'_> {
+    /// Writes the task with the result of [`normalize::task_spec`], which a list computes once for all tasks of a service.
+    pub fn json_with_spec(&self, spec: &str) -> String {
+        json(&self.shown(spec))
+    }
+
+    fn shown<'a>(&'a self, spec: &'a str) -> Shown<'a> {
         Shown {
             meta: self.meta,
             labels: BTreeMap::new(),
-            spec: template.map_or("{}", |template| template.as_json()),
+            spec,
             service: self.service,
             slot: self.slot,
             node: self.node,
@@ -511,7 +521,6 @@ impl Serialize for Task<'_> {
             job_iteration: self.job_iteration.map(|index| Index { index }),
             volumes: None,
         }
-        .serialize(to)
     }
 }
 

@@ -10,6 +10,7 @@ use api_compat::network_members::Change;
 use api_compat::network_overlay::AskedAddresses;
 use api_compat::policies::Policies;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
+use api_compat::swarm::normalize;
 use api_compat::swarm::schedule::Schedule;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::template::{Context, Facts, Payloads};
@@ -73,6 +74,8 @@ fn check_service(text: &str) {
         kept::completed(text, &spec, "web"),
         kept::with_defaults(text),
     );
+    let normalized = normalize::service_spec(text);
+    View::parse(normalized.as_bytes()).expect("a normalized spec");
     let since = Timestamp::UNIX_EPOCH;
     let _ = Schedule::of(&spec).map(|it| it.due(since, since + SignedDuration::from_hours(1)));
 }

@@ -86,8 +86,6 @@ fn result(output: &Output) -> String {
             false => shown.push_str(word),
         }
     }
-    // An engine names the isolation of Windows containers on Linux too.
-    let shown = shown.replace(",\"Isolation\":\"default\"", "");
     shown.replace("rpc error: code = ", "")
 }
 

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use api_compat::error::ApiError;
 use api_compat::filters::{self, Filters};
 use api_compat::route::Operation;
+use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
-use api_compat::swarm::{filter, kept};
 use http::StatusCode;
 
 use super::super::Proxy;
 use super::super::exchange::Exchange;
 use super::super::reply::{self, Outcome};
 use super::find::{Named, find};
-use super::shown;
+use super::nodes;
+use super::shown::{self, TaskSpecs};
 use crate::model::{Service, ServiceId, Slot, Task};
 use crate::view::View;
 
@@ -86,25 +87,20 @@ pub(super) fn handle(proxy: &Proxy, exchange: &Exchange) -> Outcome {
             });
             let task = found?;
             let waiting = Waiting::of(proxy, [&task].into_iter());
-            let shown = |view: &View<'_>| shown::task(view, &task, waiting.why(&task));
+            let shown = |view: &View<'_>| {
+                shown::task(view, &task, waiting.why(&task), &mut TaskSpecs::new())
+            };
             proxy.manager.view(shown)
         }
         _ => proxy.manager.view(|view| {
             let service = find_service(view, exchange.name())?;
             match query.bool("insertDefaults") {
-                true => Ok(shown::service(view, &with_defaults(service)?, false)),
+                true => Ok(shown::service_with_defaults(view, service)),
                 false => Ok::<_, ApiError>(shown::service(view, service, false)),
             }
         })?,
     };
     Ok(reply::json(StatusCode::OK, body))
-}
-
-/// The service, with swarm mode's defaults in its spec.
-fn with_defaults(service: &Service) -> Result<Service, ApiError> {
-    let mut service = service.clone();
-    service.spec.text = kept::with_defaults(&service.spec.text)?;
-    Ok(service)
 }
 
 /// Finds a service by id, name, or the beginning of its id.
@@ -147,20 +143,22 @@ fn name_of(view: &View<'_>, task: &Task) -> String {
 
 fn tasks(proxy: &Proxy, filters: &Filters) -> Result<String, ApiError> {
     filters.validate(filters::TASKS)?;
-    let found = proxy.manager.view(|view| matching(view, filters))?;
+    let filters = with_node_ids(proxy, filters)?;
+    let found = proxy.manager.view(|view| matching(view, &filters))?;
     // The scheduler is asked, which has a view of its own.
     let waiting = Waiting::of(proxy, found.iter());
     let shown = proxy.manager.view(|view| {
         let found = found.iter();
         let there = found.filter_map(|task| view.cluster.task(task.service, task.id));
-        let shown = there.map(|task| shown::task(view, task, waiting.why(task)));
+        let mut specs = TaskSpecs::new();
+        let shown = there.map(|task| shown::task(view, task, waiting.why(task), &mut specs));
         shown.collect::<Vec<_>>()
     });
     Ok(format!("[{}]", shown.join(",")))
 }
 
 fn matching(view: &View<'_>, filters: &Filters) -> Result<Vec<Arc<Task>>, ApiError> {
-    let filters = with_ids(view, filters)?;
+    let filters = with_service_ids(view, filters)?;
     let wanted = filter::Tasks::parse(&filters)?;
     // Tasks of one spec have the same labels.
     let mut labels: BTreeMap<(String, u64), BTreeMap<String, String>> = BTreeMap::new();
@@ -206,25 +204,37 @@ fn labels_of(spec: ServiceSpec) -> BTreeMap<String, String> {
     labels
 }
 
-/// The filters with ids in place of the names of services and nodes.
-fn with_ids(view: &View<'_>, filters: &Filters) -> Result<Filters, ApiError> {
-    let mut with_ids = filters.clone();
-    let services = filters.get("service");
-    let services = services.map(|service| Ok(find_service(view, service)?.id.to_string()));
-    let services: Result<Vec<_>, ApiError> = services.collect();
-    let nodes = filters.get("node").map(|node| {
-        let named = node
-            .parse()
-            .ok()
-            .and_then(|name| view.cluster.node_named(&name));
-        named.map_or_else(|| node.to_owned(), |node| node.id.to_string())
-    });
-    let nodes: Vec<_> = nodes.collect();
-    for (key, ids) in [("service", services?), ("node", nodes)] {
-        if !ids.is_empty() {
-            with_ids.remove(key);
-            ids.iter().for_each(|id| with_ids.add(key, id));
+/// Resolves the services of the filters to IDs.
+fn with_service_ids(view: &View<'_>, filters: &Filters) -> Result<Filters, ApiError> {
+    resolved(filters, "service", |service| {
+        Ok(find_service(view, service)?.id.to_string())
+    })
+}
+
+/// Resolves the nodes of the filters to IDs. An unknown node matches no task.
+fn with_node_ids(proxy: &Proxy, filters: &Filters) -> Result<Filters, ApiError> {
+    let cluster = proxy.manager.cluster();
+    resolved(filters, "node", |reference| {
+        let by_id = reference.parse().ok().and_then(|id| cluster.node(id));
+        let by_name = || cluster.node_named(&reference.parse().ok()?);
+        if let Some(node) = by_id.or_else(by_name) {
+            return Ok(node.id.to_string());
         }
+        let all = nodes::entries(proxy);
+        let by_prefix = find("node", reference, all.iter());
+        Ok(by_prefix.map_or_else(|_| reference.to_owned(), |node| Named::id(&node)))
+    })
+}
+
+fn resolved(
+    filters: &Filters,
+    key: &str,
+    resolve: impl Fn(&str) -> Result<String, ApiError>,
+) -> Result<Filters, ApiError> {
+    let mut resolved = filters.clone();
+    resolved.remove(key);
+    for reference in filters.get(key) {
+        resolved.add(key, &resolve(reference)?);
     }
-    Ok(with_ids)
+    Ok(resolved)
 }

@@ -2,23 +2,38 @@
 //!
 //! **Invariant**: nothing here decides. What a client reads is what the cluster decides by.
 
+use std::collections::BTreeMap;
+
 use api_compat::container_item::Head;
+use api_compat::swarm::normalize;
 use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::show::{self, Attachment, Endpoint, Meta};
 use api_compat::version::ApiVersion;
 use api_compat::{json_view, swarm::task_state::TaskState};
 
 use crate::inventory::Container;
-use crate::model::{NetworkId, Service, Slot, Task, UpdateState};
+use crate::model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
 use crate::view::View;
 
 /// A service. `with_status` adds the numbers of its tasks.
 pub(super) fn service(view: &View<'_>, service: &Service, with_status: bool) -> String {
-    let spec = json_view::View::parse(service.spec.text.as_bytes()).ok();
-    let endpoint = spec.and_then(|spec| spec.get_folded("EndpointSpec"));
+    let spec = normalize::service_spec(&service.spec.text);
+    service_with_spec(view, service, &spec, with_status)
+}
+
+/// A service, with swarm mode's defaults in its spec.
+pub(super) fn service_with_defaults(view: &View<'_>, service: &Service) -> String {
+    let spec = normalize::service_spec_with_defaults(&service.spec.text);
+    service_with_spec(view, service, &spec, false)
+}
+
+fn service_with_spec(view: &View<'_>, service: &Service, spec: &str, with_status: bool) -> String {
+    let parsed = json_view::View::parse(spec.as_bytes()).ok();
+    let endpoint = parsed.and_then(|spec| spec.get("EndpointSpec"));
+    let previous = service.previous.as_ref();
+    let previous = previous.map(|spec| normalize::service_spec(&spec.text));
     let read = service.spec.read().ok();
     let ports = ports(service, read.as_ref());
-    // A spec with all defaults has some that no client may send for a job.
     let is_job = is_job(&service.spec.text);
     show::json(&show::Service {
         meta: Meta {
@@ -27,8 +42,8 @@ pub(super) fn service(view: &View<'_>, service: &Service, with_status: bool) -> 
             created_at: service.created_at,
             updated_at: service.updated_at,
         },
-        spec: &service.spec.text,
-        previous_spec: service.previous.as_ref().map(|spec| spec.text.as_str()),
+        spec,
+        previous_spec: previous.as_deref(),
         endpoint: Endpoint {
             spec: endpoint.as_ref().map(|endpoint| endpoint.as_json()),
             ports: &ports,
@@ -115,8 +130,16 @@ fn is_job(spec: &str) -> bool {
     })
 }
 
+/// Normalized task specs by service and spec version, so that a list normalizes each only once.
+pub(super) type TaskSpecs = BTreeMap<(ServiceId, u64), String>;
+
 /// A task. `why_it_waits` says why it has no node yet.
-pub(super) fn task(view: &View<'_>, task: &Task, why_it_waits: Option<&str>) -> String {
+pub(super) fn task(
+    view: &View<'_>,
+    task: &Task,
+    why_it_waits: Option<&str>,
+    specs: &mut TaskSpecs,
+) -> String {
     let shown = view.shown_task(task);
     let container = view.container_of_task(task);
     let container = container.map(AsRef::as_ref);
@@ -128,7 +151,9 @@ pub(super) fn task(view: &View<'_>, task: &Task, why_it_waits: Option<&str>) -> 
     let ports = ports.map_or_else(Vec::new, |container| host_ports(spec, container));
     let networks = attachments(view, container);
     let is_job = is_job(spec);
-    show::json(&show::Task {
+    let normalized = specs.entry((task.service, task.spec_version));
+    let normalized = normalized.or_insert_with(|| normalize::task_spec(spec));
+    show::Task {
         meta: Meta {
             id: &task.id.to_string(),
             version: task.version,
@@ -168,7 +193,8 @@ pub(super) fn task(view: &View<'_>, task: &Task, why_it_waits: Option<&str>) -> 
             .collect(),
         generic: Vec::new(),
         job_iteration: is_job.then_some(task.job_iteration),
-    })
+    }
+    .json_with_spec(normalized)
 }
 
 /// The ports that a task has on its node for clients, as its engine lists them.
