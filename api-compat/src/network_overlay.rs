@@ -22,6 +22,48 @@ const MAC_OF_ENDPOINT: ApiVersion = ApiVersion::new(1, 44);
 /// The beginning of the options of the driver `bridge`.
 const OF_BRIDGE: &str = "com.docker.network.bridge.";
 
+/// The field of a stored create body that records a request for a swarm-scoped bridge network.
+const SWARM_BRIDGE: &str = "FlotillaSwarmScopedBridge";
+
+/// Returns true if the body of a create names the overlay driver, even if it is invalid otherwise.
+pub fn names_overlay_driver(body: &[u8]) -> bool {
+    let root = View::parse(body).ok();
+    let driver = root.and_then(|root| root.get_folded("Driver")?.str());
+    driver.is_some_and(|driver| driver == DRIVER)
+}
+
+/// Rewrites the create of a swarm-scoped bridge network to that of an overlay network, which services can use on every node.
+/// Returns `None` for other creates, and an error for other drivers with that scope.
+pub fn from_swarm_scope(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
+    let Ok(mut edit) = Edit::new(body) else {
+        return Ok(None);
+    };
+    let root = edit.root();
+    let scope = root.get_folded("Scope").and_then(|scope| scope.str());
+    if scope.as_deref() != Some("swarm") {
+        return Ok(None);
+    }
+    let unsupported = |what: &str| {
+        Err(ApiError::not_implemented(format!(
+            "swarm-scoped networks with {what} are not supported: use the overlay driver, or remove --scope for a network on one node"
+        )))
+    };
+    let driver = root.get_folded("Driver").map(|driver| driver.str());
+    match driver.unwrap_or(Some("".into())).as_deref() {
+        // `Create::read` reports a driver that is not a string.
+        Some(DRIVER) | None => return Ok(None),
+        Some("" | "bridge") if has_bridge_options(body) => return unsupported("bridge options"),
+        Some("" | "bridge") => {}
+        Some(other) => return unsupported(&format!("the driver {}", quote(other))),
+    }
+    match root.member_folded("Driver") {
+        Some(member) => edit.replace(member.value, quote(DRIVER)),
+        None => edit.add(root, "Driver", &quote(DRIVER)),
+    }
+    edit.set(&[SWARM_BRIDGE], "true");
+    Ok(Some(edit.finish()))
+}
+
 /// The addresses that a client asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AskedAddresses {
@@ -183,7 +225,9 @@ pub fn shown_crossing(
         format!(",\"IPRange\":{}", quote(&range))
     });
     edit.set(&["Scope"], "\"swarm\"");
-    edit.set(&["Driver"], &quote(DRIVER));
+    let is_bridge = View::parse(spec)?.get(SWARM_BRIDGE).is_some();
+    let driver = if is_bridge { "bridge" } else { DRIVER };
+    edit.set(&["Driver"], &quote(driver));
     edit.set(
         &["IPAM", "Config"],
         &format!("[{{\"Subnet\":\"{subnet}\"{range}}}]"),

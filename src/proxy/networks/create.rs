@@ -2,6 +2,7 @@
 
 use api_compat::labels;
 use api_compat::network_create::Create;
+use api_compat::network_overlay::{from_swarm_scope, names_overlay_driver};
 use api_compat::route::Operation;
 use http::StatusCode;
 
@@ -12,6 +13,9 @@ use super::super::{Proxy, nodes, projects};
 use super::{driver, new_network, passes_through};
 use crate::engine::ListKind;
 
+const SWARM_SCOPE_WARNING: &str =
+    "a swarm-scoped bridge network connects its containers across nodes, like an overlay network";
+
 /// Records a network, whose first container decides on its node. `node/name` decides at once.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let alone = passes_through(proxy);
@@ -20,8 +24,16 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         None => exchange.read_json().await?,
     };
     let manager = &proxy.manager;
-    let crosses_hosts = Create::read(&body)
-        .is_ok_and(|asked| manager.view(|view| driver::crosses_hosts(view, &asked, &body)));
+    let rewritten = match manager.cluster().swarm() {
+        Some(_) => from_swarm_scope(&body)?,
+        None => None,
+    };
+    let warning = rewritten.as_ref().map_or("", |_| SWARM_SCOPE_WARNING);
+    let body = rewritten.map_or(body, Into::into);
+    // An engine would refuse any overlay network because it is not in a swarm, and hide the real error.
+    let crosses_hosts = names_overlay_driver(&body)
+        || Create::read(&body)
+            .is_ok_and(|asked| manager.view(|view| driver::crosses_hosts(view, &asked, &body)));
     if let Some(host) = alone.filter(|_| !crosses_hosts) {
         let exchange = exchange.again(body);
         let target = with_query(Operation::NetworkCreate.target(&[]), exchange.raw_query());
@@ -42,6 +54,6 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let request = exchange.attempt.request;
     let made = manager.create_network(new, request, &exchange.peer.caller);
     let id = made.await.map_err(from_manager)?;
-    let made = format!("{{\"Id\":\"{id}\",\"Warning\":\"\"}}\n");
+    let made = format!("{{\"Id\":\"{id}\",\"Warning\":\"{warning}\"}}\n");
     Ok(reply::json(StatusCode::CREATED, made))
 }
