@@ -42,6 +42,20 @@ pub enum Error {
         /// The names and ids of the containers.
         holders: Vec<(String, ContainerId)>,
     },
+    /// A service's spec refers to the network.
+    #[error("network {network} is in use by service {service}")]
+    NetworkUsedByService {
+        /// The network's name.
+        network: String,
+        /// The service's name.
+        service: String,
+    },
+    /// The spec that a service is to get refers to a network that was removed.
+    #[error("network {network} not found")]
+    ServiceNetworkMissing {
+        /// The network's ID.
+        network: String,
+    },
     /// The cluster has removed a network that the container joins. The text is an engine's.
     #[error("failed to set up container networking: network {network} not found")]
     NetworkGone {

@@ -3,7 +3,10 @@
 //! **Invariant**: data is in memory only while it is written or read, and nowhere in plain text on a disk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use api_compat::labels::TLS;
+use api_compat::swarm::entry_spec::Tls;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use bytes::Bytes;
 use raft_store::{Blob, BlobError};
@@ -12,7 +15,29 @@ use super::log::{COMMIT_TIMEOUT, Proposal};
 use super::{Error, Manager};
 use crate::clock;
 use crate::model::{BlobId, Caller, FileId, RequestId, ServiceFile};
-use crate::state::{Command, NewFile};
+use crate::state::{Cluster, Command, NewFile, Refusal};
+
+/// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
+fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {
+    let Some(secret) = cluster.file(id).filter(|file| file.kind == Kind::Secret) else {
+        return Ok(());
+    };
+    let certificate = Some(Tls::Secret(secret.name.clone()));
+    let mut services: Vec<_> = cluster
+        .services()
+        .filter(|one| one.spec.text.contains(TLS) && one.spec.entry().tls == certificate)
+        .map(|service| service.name.clone())
+        .collect();
+    if services.is_empty() {
+        return Ok(());
+    }
+    services.sort();
+    Err(Error::Refused(Refusal::FileInUse {
+        kind: Kind::Secret,
+        name: secret.name.clone(),
+        services,
+    }))
+}
 
 impl Manager {
     /// Creates a secret or a config. A repeated request finds the one that it has created.
@@ -72,7 +97,13 @@ impl Manager {
 
     /// Removes a secret or a config that no service uses.
     pub async fn remove_file(&self, file: FileId, caller: &Caller) -> Result<(), Error> {
-        self.ask(Command::RemoveFile { file }, caller).await
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let decide = |cluster: &Arc<Cluster>| {
+            check_no_service_serves(cluster, file)?;
+            let proposal = Proposal::new(request, caller.clone(), Command::RemoveFile { file });
+            Ok::<_, Error>((proposal, ()))
+        };
+        self.term().log.decide(decide).await.map(drop)
     }
 
     /// The data of a secret or a config.

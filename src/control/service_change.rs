@@ -13,8 +13,8 @@ use api_compat::swarm::task_spec::TaskSpec;
 
 use super::Error;
 use crate::model::{
-    FileId, JoinedNetwork, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId, ServicePort,
-    VersionedSpec, with_replicas,
+    FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
+    ServicePort, VersionedSpec, with_replicas,
 };
 use crate::state::{Cluster, Refusal, ServiceChange, WantedService};
 
@@ -66,6 +66,8 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
             self.check_host_options(read)?;
         }
+        let networks = networks_of(&read.task);
+        self.check_networks_exist(&networks)?;
         let ports = self.with_routes(self.service_ports(read, before)?, name, &read.entry())?;
         let scale = ScaleSpec::read(read).map_err(Error::Conflict)?;
         let scaling = scale.map(|scale| Box::new(Scaling::after(&scale, text, before)));
@@ -79,7 +81,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             ports,
             registry_auth: None,
             files: files_of(&read.task.container),
-            networks: networks_of(&read.task),
+            networks,
         })
     }
 
@@ -101,6 +103,7 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
             let previous = service.previous.as_ref();
             if let Some(other) = previous.filter(|spec| spec.version != service.spec.version) {
                 self.check_host_options(&read(&other.text)?)?;
+                self.check_networks_exist(&other.networks)?;
             }
             return Ok(ServiceChange::Rollback {
                 why: "manually requested rollback".to_owned(),
@@ -116,6 +119,17 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
         let mut wanted = self.wanted(text, &read, &service.name, Some(&service.spec))?;
         wanted.registry_auth = given.or(known);
         Ok(changed(service, &read, wanted))
+    }
+
+    /// Refuses a network that was removed after its name was resolved, or after the previous spec was replaced.
+    fn check_networks_exist(&self, networks: &[JoinedNetwork]) -> Result<(), Error> {
+        let mut ids = networks.iter().filter_map(|one| one.target.parse().ok());
+        match ids.find(|id: &NetworkId| self.cluster.network(*id).is_none()) {
+            Some(id) => Err(Error::ServiceNetworkMissing {
+                network: id.to_string(),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Refuses options of containers that the cluster's settings do not allow.

@@ -69,7 +69,10 @@ pub(crate) fn from_manager(error: control::Error) -> ApiError {
         control::Error::OtherPlatform { .. } | control::Error::NetworkGone { .. } => {
             ApiError::not_found(error.to_string())
         }
-        control::Error::NoSuchPath { .. } => ApiError::bad_parameter(error.to_string()),
+        control::Error::ServiceNetworkMissing { .. } => ApiError::not_found(error.to_string()),
+        control::Error::NoSuchPath { .. } | control::Error::NetworkUsedByService { .. } => {
+            ApiError::bad_parameter(error.to_string())
+        }
         control::Error::NetworkNotMade { status, .. } => ApiError {
             status,
             message: error.to_string(),

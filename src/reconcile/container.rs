@@ -461,7 +461,9 @@ pub(super) fn network_brought(view: &View<'_>, container: &Container) -> Option<
             return number_brought(record, &own, container.host.id);
         }
         if let Some(other) = view.cluster.network_named(Realm::DEFAULT, &own.name) {
-            let is_unused = other.node().is_none() && view.cluster.network_users(other.id) == 0;
+            let is_unused = other.node().is_none()
+                && view.cluster.network_users(other.id) == 0
+                && view.cluster.service_using_network(other.id).is_none();
             return is_unused.then(|| Command::RemoveNetwork {
                 network: other.id,
                 at_rest: Default::default(),

@@ -14,6 +14,7 @@ use crate::model::{
 };
 
 use super::ports::PortBook;
+use super::service_networks::referenced_networks;
 use crate::model::generic::Counts;
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -45,6 +46,8 @@ pub(super) struct Index {
     host_ports: OrdSet<((Protocol, u16), ServiceId)>,
     /// The services with an address of their own in a network.
     pub(super) service_addresses: OrdMap<(NetworkId, Ipv4Addr), ServiceId>,
+    /// The services whose current or previous spec refers to a network.
+    pub(super) service_networks: OrdSet<(NetworkId, ServiceId)>,
     by_slot: OrdSet<(ServiceId, Slot, TaskId)>,
     /// The number of a service's live tasks on each node.
     live_tasks: OrdMap<(ServiceId, NodeId), u32>,
@@ -214,6 +217,8 @@ impl Index {
         let addresses = service.addresses.iter();
         self.service_addresses
             .extend(addresses.map(|(network, address)| ((*network, *address), service.id)));
+        self.service_networks
+            .extend(referenced_networks(service).map(|network| (network, service.id)));
     }
 
     pub(super) fn remove_service(&mut self, service: &Service) {
@@ -226,6 +231,9 @@ impl Index {
         }
         for (network, address) in &service.addresses {
             self.service_addresses.remove(&(*network, *address));
+        }
+        for network in referenced_networks(service) {
+            self.service_networks.remove(&(network, service.id));
         }
     }
 

@@ -30,6 +30,7 @@ mod refusal;
 mod restarts;
 mod rotation;
 mod service_addresses;
+mod service_networks;
 mod services;
 mod serving;
 mod snapshot;

@@ -1,4 +1,4 @@
-//! The text of a spec, as it is kept and shown: what the client sent, with few changes.
+//! The text of a spec, as it is stored: what the client sent, with few changes.
 //!
 //! Source: moby 28.5.2 `daemon/server/router/swarm/helpers.go`, `daemon/cluster/services.go`; swarmkit `api/defaults`.
 //!
@@ -148,6 +148,24 @@ pub fn with_network_ids(
         }
     })?;
     result.map(|()| edited)
+}
+
+/// The spec without its attachments to these networks.
+pub fn without_networks(text: &str, targets: &[String]) -> Result<String, ApiError> {
+    edited(text, |edit| {
+        let root = edit.root();
+        let owners = root.get_folded("TaskTemplate").into_iter().chain([root]);
+        let lists = owners.filter_map(|owner| owner.get_folded("Networks"));
+        for list in lists.filter(View::is_array) {
+            edit.elements(list, |network| {
+                let target = network.get_folded("Target").and_then(|it| it.str());
+                match target.is_some_and(|target| targets.iter().any(|one| *one == target)) {
+                    true => Change::Drop,
+                    false => Change::Keep,
+                }
+            });
+        }
+    })
 }
 
 fn network_lists(root: View<'_>) -> Vec<View<'_>> {

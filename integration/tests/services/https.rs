@@ -50,7 +50,7 @@ pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
             .ok()?;
         gets(&format!("{at} https://{host}"), "here")?;
     }
-    Ok(())
+    pool.refuses("secret rm site", "is in use by the following service")
 }
 
 pub(crate) fn by_acme(lab: &Lab) -> Result<()> {

@@ -117,6 +117,16 @@ impl Drop for Lent {
     }
 }
 
+fn check_no_service_uses(cluster: &Cluster, id: NetworkId) -> Result<(), Error> {
+    match cluster.network(id).zip(cluster.service_using_network(id)) {
+        Some((network, service)) => Err(Error::NetworkUsedByService {
+            network: network.name.clone(),
+            service: service.name.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
 impl Manager {
     /// Creates a network: its record, and the network on its node if one is given. A repeated request finds the one that it has
     /// created.
@@ -190,7 +200,12 @@ impl Manager {
         Ok(id)
     }
 
-    /// Removes a network in which no container runs. A node that is down removes its copy once it is back.
+    /// Fails if a service needs the network.
+    pub fn check_no_service_uses(&self, network: NetworkId) -> Result<(), Error> {
+        check_no_service_uses(&self.cluster(), network)
+    }
+
+    /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
         loop {
             self.expect_none_running(id).await?;
@@ -213,10 +228,11 @@ impl Manager {
         Ok(())
     }
 
-    /// Commits the end of a network, unless a container runs in it or is being started.
+    /// Commits the end of a network, unless a service needs it, or a container runs in it or is being started.
     async fn forget_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
         let term = self.term();
         let decide = |cluster: &Arc<Cluster>| {
+            check_no_service_uses(cluster, id)?;
             let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {

@@ -63,7 +63,7 @@ async fn prune_ours(
     let mut pruned = Vec::new();
     let manager = &proxy.manager;
     for network in manager.view(|view| unused::unused(view, wanted))? {
-        // The removal fails if a container has joined meanwhile.
+        // The removal fails if a container or a service has joined meanwhile.
         let removed = manager.remove_network(network.id, caller).await;
         pruned.extend(removed.is_ok().then(|| network.name.clone()));
     }

@@ -25,6 +25,7 @@ pub(super) fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Networ
         is_on_wanted(view, network, wanted)
             && labelled
             && is_old
+            && view.cluster.service_using_network(network.id).is_none()
             && !view.is_network_in_use(network.id)
     };
     let networks = view.cluster.networks().filter(is_wanted);

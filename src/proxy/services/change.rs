@@ -1,8 +1,8 @@
 //! Creates, changes and removes services.
 
 use api_compat::error::ApiError;
-use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
+use api_compat::swarm::{kept, normalize};
 use http::StatusCode;
 
 use super::super::Proxy;
@@ -11,6 +11,7 @@ use super::super::networks::find::find_for_service;
 use super::super::reply::{self, Outcome, from_manager};
 use super::files::check_references;
 use super::list::find_service;
+use super::missing_networks;
 use super::pinned::pinned;
 use super::version_in;
 use crate::control::ServiceOrder;
@@ -24,6 +25,7 @@ const REGISTRY_AUTH: &str = "x-registry-auth";
 /// `POST /services/create`.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let spec = spec_in(proxy, &mut exchange).await?;
+    let spec = with_network_ids(proxy, &spec)?;
     let given = exchange.headers().get(REGISTRY_AUTH).cloned();
     let (spec, not_pinned) = pinned(proxy, spec, exchange.version, given).await?;
     let (auth, request) = (registry_auth(&exchange), exchange.attempt.request);
@@ -31,7 +33,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .manager
         .create_service(spec, auth, request, &exchange.peer.caller);
     let id = created.await.map_err(from_manager)?;
-    let warnings = warnings(proxy, id, not_pinned).await;
+    let warnings = warnings(proxy, id, not_pinned.into_iter().collect()).await;
     let body = serde_json::json!({"ID": id, "Warnings": warnings});
     Ok(reply::json(StatusCode::CREATED, body.to_string()))
 }
@@ -41,13 +43,13 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let version = version_in(&exchange, "service")?;
     let query = exchange.query()?;
     let id = id_of(proxy, &exchange)?;
-    let mut not_pinned = None;
+    let mut of_spec = Vec::new();
     let order = match query.text("rollback") {
         "" | "none" => {
-            let spec = changed_spec_in(proxy, &mut exchange, id).await?;
+            let (spec, repaired) = changed_spec_in(proxy, &mut exchange, id).await?;
             let given = exchange.headers().get(REGISTRY_AUTH).cloned();
             let (text, warning) = pinned(proxy, spec, exchange.version, given).await?;
-            not_pinned = warning;
+            of_spec.extend(repaired.into_iter().chain(warning));
             ServiceOrder::Spec {
                 text,
                 registry_auth: registry_auth(&exchange),
@@ -57,7 +59,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         "previous" => ServiceOrder::Rollback,
         _ => {
             return Err(ApiError::bad_parameter(
-                "unrecognized rollback option, must be 'previous'",
+                "unrecognized rollback option, must be 'none' or 'previous'",
             ));
         }
     };
@@ -76,7 +78,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .is_some_and(|(service, asked)| service.spec.is_result_of(&asked));
     let updated = exchange.attempt.updated(updated, is_as_asked);
     updated.map_err(from_manager)?;
-    let warnings = warnings(proxy, id, not_pinned).await;
+    let warnings = warnings(proxy, id, of_spec).await;
     reply::ok_json(&serde_json::json!({"Warnings": warnings}))
 }
 
@@ -115,10 +117,9 @@ impl Rollback {
     }
 }
 
-/// What the client of a changed service should know about its image, its ports and its sockets.
-async fn warnings(proxy: &Proxy, id: ServiceId, not_pinned: Option<String>) -> Vec<String> {
+/// Adds the warnings about the ports and sockets of a changed service.
+async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Vec<String> {
     let service = proxy.manager.cluster().service(id).cloned();
-    let mut warnings: Vec<_> = not_pinned.into_iter().collect();
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
         warnings.extend(proxy.manager.socket_warning(&service));
@@ -145,21 +146,29 @@ fn registry_auth(exchange: &Exchange) -> Option<String> {
     (!auth.is_empty()).then(|| auth.to_owned())
 }
 
-/// Reads the spec in the body of an update. Refuses what can only be decided when a service is created.
+/// Reads the spec in the body of an update, and returns it with warnings. Refuses what can only be decided when a service is
+/// created.
 async fn changed_spec_in(
     proxy: &Proxy,
     exchange: &mut Exchange,
     id: ServiceId,
-) -> Result<String, ApiError> {
+) -> Result<(String, Vec<String>), ApiError> {
     let text = spec_in(proxy, exchange).await?;
     let cluster = proxy.manager.cluster();
-    if let Some(service) = cluster.service(id) {
-        service
-            .spec
-            .read()?
-            .check_change(&ServiceSpec::parse(&text)?)?;
-    }
-    Ok(text)
+    let Some(service) = cluster.service(id) else {
+        return Ok((with_network_ids(proxy, &text)?, Vec::new()));
+    };
+    let (text, warnings) = missing_networks::repair(&cluster, service, text)?;
+    let text = with_network_ids(proxy, &text)?;
+    let current = service.spec.read()?;
+    current.check_change(&ServiceSpec::parse(&text)?)?;
+    Ok((text, warnings))
+}
+
+fn with_network_ids(proxy: &Proxy, text: &str) -> Result<String, ApiError> {
+    proxy
+        .manager
+        .view(|view| kept::with_network_ids(text, |network| find_for_service(view, network)))
 }
 
 /// Reads the spec in a body. Refuses ports that nobody would open.
@@ -186,7 +195,6 @@ async fn spec_in(proxy: &Proxy, exchange: &mut Exchange) -> Result<String, ApiEr
     }
     check_references(&proxy.manager.cluster(), &spec)?;
     let text = kept::for_version(&text, exchange.version)?;
-    proxy
-        .manager
-        .view(|view| kept::with_network_ids(&text, |network| find_for_service(view, network)))
+    normalize::check(&text)?;
+    Ok(text)
 }

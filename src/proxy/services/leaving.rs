@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_compat::error::ApiError;
 
 use super::super::Proxy;
+use super::super::reply::from_manager;
 use crate::model::{Network, Owner, Placement};
 use crate::view::View;
 
@@ -21,12 +22,8 @@ pub(in super::super) async fn until_tasks_have_left(
     proxy: &Proxy,
     network: &Network,
 ) -> Result<(), ApiError> {
-    if let Some(service) = proxy.manager.view(|view| user_of(view, network)) {
-        return Err(ApiError::bad_parameter(format!(
-            "network {} is in use by service {service}",
-            network.name
-        )));
-    }
+    let unused = proxy.manager.check_no_service_uses(network.id);
+    unused.map_err(from_manager)?;
     let mut news = proxy.manager.watch();
     let left = async {
         while proxy.manager.view(|view| is_being_left(view, network)) {
@@ -38,18 +35,6 @@ pub(in super::super) async fn until_tasks_have_left(
     // What is still there then is named by the refusal.
     let _ = tokio::time::timeout(PATIENCE, left).await;
     Ok(())
-}
-
-/// The name of a service whose tasks join the network.
-fn user_of(view: &View<'_>, network: &Network) -> Option<String> {
-    let id = network.id.to_string();
-    let mut services = view.cluster.services();
-    let user = services.find(|service| {
-        let networks = service.spec.read().map(|spec| spec.task.networks);
-        let mut networks = networks.into_iter().flatten();
-        networks.any(|joined| joined.target == id || joined.target == network.name)
-    });
-    user.map(|service| service.name.clone())
 }
 
 /// Returns true if all containers that run in the network are tasks that are about to go, and there are any. Ended ones keep no network.

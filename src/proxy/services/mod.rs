@@ -16,6 +16,7 @@ mod list;
 mod listed;
 mod logs;
 mod merged;
+mod missing_networks;
 mod nodes;
 mod pinned;
 mod shown;
