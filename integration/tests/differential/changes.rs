@@ -3,10 +3,10 @@
 
 use anyhow::{Context, Result, ensure};
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wire::{self, Answer, Wire};
 
 use crate::compare::{Asked, Verdict};
+use crate::first_host;
 use crate::reads::encode;
 
 /// The names of the two containers. Everything created for them begins with the same name.
@@ -541,7 +541,7 @@ struct Side<'a> {
 
 pub(crate) fn agree(lab: &Lab) -> Result<()> {
     let engine = lab.host(0).tcp();
-    let pool = Pool::over(lab)?;
+    let pool = first_host(lab)?;
     lab.host(0)
         .docker(&["create", "--name=other", "busybox", "true"])?;
     let mut verdict = Verdict::default();
@@ -751,7 +751,7 @@ const STREAMS: &[(&str, &str)] = &[
 
 pub(crate) fn streams_agree(lab: &Lab) -> Result<()> {
     let engine = lab.host(0).tcp();
-    let pool = Pool::over(lab)?;
+    let pool = first_host(lab)?;
     let mut verdict = Verdict::default();
     let upgrade = [("Connection", "Upgrade"), ("Upgrade", "tcp")];
     for (state, line) in STREAMS {

@@ -3,24 +3,36 @@
 //!
 //! `allowed` lists the accepted differences with their reasons. The test fails on any other difference, and on an
 //! entry that is no longer needed.
+//!
+//! `swarm` compares services and stacks with a real swarm on the second host.
 
 mod allowed;
 mod changes;
 mod compare;
 mod reads;
+mod swarm;
+mod transcript;
 
 use std::process::ExitCode;
 
+use anyhow::Result;
 use integration::harness::{self, case};
-use integration::lab::Spec;
+use integration::lab::{Lab, Spec};
+use integration::pool::Pool;
 
 fn main() -> ExitCode {
     harness::main(
-        Spec::hosts(1),
+        Spec::hosts(2),
         vec![
             case("reads_and_refusals_agree", reads::agree),
             case("changes_and_their_errors_agree", changes::agree),
             case("streams_agree", changes::streams_agree),
+            case("services_and_stacks_agree_with_a_real_swarm", swarm::agrees),
         ],
     )
+}
+
+/// A cluster of the lab's first host.
+fn first_host(lab: &Lab) -> Result<Pool> {
+    Pool::of(&lab.endpoints()[..1], &[])
 }

@@ -2,10 +2,10 @@
 
 use anyhow::{Result, ensure};
 use integration::lab::Lab;
-use integration::pool::Pool;
 use integration::wire::{self, Answer};
 
 use crate::compare::{Asked, Verdict};
+use crate::first_host;
 
 /// The API versions at which answers changed; `None` is the newest.
 const VERSIONS: &[Option<(u32, u32)>] = &[
@@ -303,7 +303,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         .code
             == 3
     );
-    let pool = Pool::over(lab)?;
+    let pool = first_host(lab)?;
     let inspect = |path: &str| wire::ask(&engine, "GET", path, b"")?.json();
     let exec = wire::ask(
         &engine,
