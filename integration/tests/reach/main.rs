@@ -46,6 +46,7 @@ fn cases() -> Vec<Case> {
             quick_start::works_as_written,
         ),
         case("a_node_known_by_name_shows_its_ip_address", known_by_name),
+        case("a_node_outlasts_its_dns_record", without_dns_record),
         case("many_at_once_share_a_few_logins", many_at_once),
         case("an_engine_that_restarts_is_taken_back", restarts),
         case("a_login_that_was_killed_is_made_anew", login_killed),
@@ -433,6 +434,24 @@ fn known_by_name(lab: &Lab) -> Result<()> {
     pool.says("port web 80", &format!("{address}:8080"))?;
     pool.says("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
     pool.says("inspect --format {{.Node.IP}} web", address)
+}
+
+fn without_dns_record(lab: &Lab) -> Result<()> {
+    let host = lab.host(PLAIN);
+    let (name, address) = (host.dns_name(), host.address());
+    let mut pool = Pool::of(&[format!("tcp://{name}:2375")], &[])?;
+    pool.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
+    let published = format!("{address}:8080");
+    lab.name_server().remove(&name);
+    // An exec needs a new connection to the engine.
+    pool.says("exec web echo hi", "hi")?;
+    pool.says("port web 80", &published)?;
+    // A manager that starts now has no address for the node until the name resolves again.
+    pool.manager.stop()?;
+    pool.manager.start_again()?;
+    pool.says("inspect --format '[{{.Node.IP}}]' web", "[]")?;
+    lab.name_server().add(&name, address.parse()?);
+    pool.comes_to_say("port web 80", &published, SOON)
 }
 
 fn another_name(lab: &Lab) -> Result<()> {

@@ -1,13 +1,13 @@
 //! Unix sockets, and TCP without TLS.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, UnixStream};
 
 use super::advice;
+use super::resolve::LastAddresses;
 use super::{Connection, Dial, Dialling, within};
 
 /// Connects to a unix socket.
@@ -39,35 +39,41 @@ impl Dial for UnixDial {
 }
 
 /// Connects by TCP without TLS.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct TcpDial {
-    host: String,
-    port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
+    addresses: LastAddresses,
 }
 
 impl TcpDial {
-    pub(super) const fn new(host: String, port: u16) -> Self {
-        Self { host, port }
+    pub(super) fn new(host: String, port: u16) -> Self {
+        Self {
+            host,
+            port,
+            addresses: LastAddresses::default(),
+        }
     }
 }
 
 impl Dial for TcpDial {
     fn dial(&self) -> Dialling {
-        let (host, port) = (self.host.clone(), self.port);
+        let tcp = self.clone();
         Box::pin(async move {
-            let connecting = async { Ok(Box::new(connect(&host, port).await?) as Connection) };
-            within(&advice::place(&host, port), connecting).await
+            let connecting = async { Ok(Box::new(connect(&tcp).await?) as Connection) };
+            within(&advice::place(&tcp.host, tcp.port), connecting).await
         })
     }
 }
 
 /// Opens a TCP connection with the options that all connections to engines have.
-pub(super) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let place = advice::place(host, port);
-    let addresses: Vec<SocketAddr> = tokio::net::lookup_host((host, port))
-        .await
-        .map_err(|error| io::Error::other(advice::of_lookup(&error, host)))?
-        .collect();
+pub(super) async fn connect(tcp: &TcpDial) -> io::Result<TcpStream> {
+    let place = advice::place(&tcp.host, tcp.port);
+    let name = (tcp.host.clone(), tcp.port);
+    let lookup = async move { tokio::net::lookup_host(name).await.map(Vec::from_iter) };
+    let addresses = tcp.addresses.refresh(lookup).await;
+    let addresses =
+        addresses.map_err(|error| io::Error::other(advice::of_lookup(&error, &tcp.host)))?;
     let stream = TcpStream::connect(&addresses[..])
         .await
         .map_err(|error| told(&error, advice::of_tcp(&error, &place)))?;

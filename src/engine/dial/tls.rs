@@ -34,8 +34,7 @@ pub fn check_files(dir: &Path) -> Result<(), BadFile> {
 
 /// Connects by TLS.
 pub(super) struct TlsDial<S> {
-    host: String,
-    port: u16,
+    tcp: TcpDial,
     dir: PathBuf,
     files: FromFiles<ClientConfig>,
     /// Finds shared files.
@@ -44,7 +43,7 @@ pub(super) struct TlsDial<S> {
 
 impl<S> fmt::Debug for TlsDial<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "TlsDial({}:{})", self.host, self.port)
+        write!(f, "TlsDial({}:{})", self.tcp.host, self.tcp.port)
     }
 }
 
@@ -53,8 +52,7 @@ impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
         // Sessions are resumed as long as the files do not change.
         let files = FromFiles::new(TlsFiles::within(&dir), read_config);
         Self {
-            host,
-            port,
+            tcp: TcpDial::new(host, port),
             dir,
             files,
             shared,
@@ -71,11 +69,12 @@ impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
 
 impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> {
     fn knock(&self) -> Dialling {
-        TcpDial::new(self.host.clone(), self.port).dial()
+        self.tcp.dial()
     }
 
     fn dial(&self) -> Dialling {
-        let (host, port, dir) = (self.host.clone(), self.port, self.dir.clone());
+        let (tcp, dir) = (self.tcp.clone(), self.dir.clone());
+        let (host, port) = (tcp.host.clone(), tcp.port);
         let config = self.config();
         Box::pin(async move {
             let connecting = async {
@@ -85,7 +84,7 @@ impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> 
                         "no certificate can be for `{host}`: give a host name or an IP address"
                     ))
                 })?;
-                let stream = connect(&host, port).await?;
+                let stream = connect(&tcp).await?;
                 let words = Words {
                     host: host.clone(),
                     dir,
