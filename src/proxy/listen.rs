@@ -1,4 +1,4 @@
-//! Listens for clients: accepts, looks at the first request of each connection, and serves HTTP/1.1.
+//! Listens for clients: accepts, looks at the first request of each connection, and serves HTTP/1.1 or HTTP/2.
 //!
 //! Old clients take over an attach or exec connection without asking for an upgrade, which no HTTP library supports. So
 //! the head of each connection's first request is read here, and such a request is spliced as raw bytes. Everything else
@@ -18,13 +18,14 @@ use bytes::BytesMut;
 use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_store::watch;
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::Proxy;
 use super::drain_body::CutOff;
 use super::eager::Eager;
 use super::exchange::Peer;
+use super::http2;
 use super::linger::Lingering;
 use super::raw_hijack;
 use super::raw_http;
@@ -42,6 +43,8 @@ const HEAD_MAX_BYTES: usize = (1 << 20) + 4096;
 const HEADERS_MAX: usize = 1024;
 /// Time limit for the rest of a request's head, once the client has begun it.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The buffer of each direction of a connection within the process.
+const PIPE_BYTES: usize = 256 << 10;
 /// Pause after a failed accept, which mostly means too many open files.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Pause after an accept while open files are scarce. Without it connections come in faster than their tasks refuse them.
@@ -192,6 +195,14 @@ pub async fn serve_manager(
     serve_connection(connection, Peer::manager(manager), proxy, stopping).await;
 }
 
+/// Opens a connection to the API within the process, on behalf of a client that is connected already.
+pub(super) fn connect_as(peer: Peer, proxy: Arc<Proxy>, stopping: Stopping) -> DuplexStream {
+    let (client, server) = tokio::io::duplex(PIPE_BYTES);
+    let serving = serve_connection(Box::new(server), peer, proxy, stopping);
+    spawn_stream(tracing::debug_span!("relayed client"), serving);
+    client
+}
+
 /// A client that has connected.
 enum Client {
     Known(Connection, Peer),
@@ -299,6 +310,9 @@ async fn serve_connection(
         first: first.freeze(),
         connection,
     };
+    if connection.first.starts_with(http2::PREFACE) {
+        return Box::pin(http2::serve(connection, peer, proxy, stopping)).await;
+    }
     if let Some(hijack) = raw_http::recognise(&connection.first, peer.transport) {
         match raw_hijack::take_over(&proxy, &peer, hijack, &mut connection).await {
             raw_hijack::Taken::Done => return,
@@ -337,7 +351,7 @@ async fn serve_connection(
     }
 }
 
-/// Reads until it is clear whether the first request may be a raw hijack. For a POST that takes the whole head, else the
+/// Reads until it is clear whether the first request may be a raw hijack or HTTP/2. For a POST that takes the whole head, else the
 /// first bytes suffice.
 async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
     let mut head = BytesMut::with_capacity(8 << 10);
@@ -345,7 +359,8 @@ async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
         return Ok(head);
     }
     let rest = async {
-        while may_become_hijack(&head) && head.len() < HEAD_MAX_BYTES {
+        while (may_become_hijack(&head) || may_become_preface(&head)) && head.len() < HEAD_MAX_BYTES
+        {
             if connection.read_buf(&mut head).await? == 0 {
                 break;
             }
@@ -359,6 +374,10 @@ async fn read_first_head(connection: &mut Connection) -> io::Result<BytesMut> {
             "the request's head did not end",
         )),
     }
+}
+
+fn may_become_preface(head: &[u8]) -> bool {
+    head.len() < http2::PREFACE.len() && http2::PREFACE.starts_with(head)
 }
 
 /// Returns true for a POST whose head is not complete yet.

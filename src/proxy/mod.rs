@@ -25,6 +25,8 @@ mod fan_out;
 mod flotilla;
 mod forward;
 mod fresh_lists;
+mod grpc;
+mod http2;
 mod images;
 mod leader;
 mod linger;

@@ -37,6 +37,8 @@ use crate::tasks::Stopping;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time before the end of a certificate from which its client is warned.
 const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// The name of HTTP/2 in ALPN.
+const HTTP2: &[u8] = b"h2";
 /// The first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
 
@@ -132,7 +134,17 @@ pub(super) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
         }
         let serial = Serial::from_random(clock::random_bytes());
         let config = server.config(&HostNames::of_this_machine(), local, serial, clock::now());
-        let config = config.map_err(io::Error::other)?;
+        let mut config = config.map_err(io::Error::other)?;
+        // Only for clients that offer it: the handshake fails if both sides name protocols and none is common.
+        let offered = start
+            .client_hello()
+            .alpn()
+            .into_iter()
+            .flatten()
+            .any(|name| name == HTTP2);
+        if offered {
+            Arc::make_mut(&mut config).alpn_protocols = vec![HTTP2.to_vec()];
+        }
         let stream = start.into_stream(config).await?;
         let certificate = stream.get_ref().1.peer_certificates();
         let subject = certificate.and_then(|all| Subject::of(all.first()?));

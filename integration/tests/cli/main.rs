@@ -15,6 +15,7 @@ mod containers;
 mod entry;
 mod faults;
 mod finding;
+mod http2;
 mod image_faults;
 mod images;
 mod lies;
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         scheduling::cases(),
         nodes::cases(),
         images::cases(),
+        http2::cases(),
         image_faults::cases(),
         catalogue::cases(),
         certificates::cases(),
