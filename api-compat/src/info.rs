@@ -1,7 +1,7 @@
 //! `GET /info` of several engines, merged into one answer.
 //!
 //! Numbers are summed. A feature counts only if every engine has it. Where settings differ, the answer says so. The
-//! table of nodes goes into `SystemStatus`, where classic Swarm put it: the CLI prints it and engines leave it empty.
+//! table of nodes goes into `SystemStatus`, where classic Swarm put it; see [`for_cli`] for the exception.
 //!
 //! Source: moby 28.5.2 `system.Info` and the version gates of `getInfo`.
 //!
@@ -407,6 +407,28 @@ fn common_elements(value: View<'_>, infos: &[View<'_>], path: &[&str]) -> Option
         .filter(|item| others.iter().all(|other| other.contains(item)))
         .collect();
     (common.len() < all.len()).then(|| format!("[{}]", common.join(",")))
+}
+
+/// Moves the table of nodes from `SystemStatus` to the end of `DriverStatus`, for the docker CLI.
+///
+/// The CLI prints both. Libraries that parse its JSON output, such as python-on-whales, reject rows in `SystemStatus`, which
+/// engines never send and the API no longer documents.
+pub fn for_cli(info: &[u8]) -> Result<Vec<u8>, Malformed> {
+    let mut edit = Edit::new(info)?;
+    let root = edit.root();
+    if let Some(table) = root.get("SystemStatus") {
+        let heading = format!(r#"["Cluster",{}]"#, quote(&root.text_of("Name")));
+        let of_driver = root.get("DriverStatus");
+        let of_driver = of_driver.iter().flat_map(View::elements);
+        let mut rows: Vec<_> = of_driver.map(|row| row.as_json()).collect();
+        rows.push(&heading);
+        for row in table.elements() {
+            rows.push(row.as_json());
+        }
+        edit.set(&["DriverStatus"], &format!("[{}]", rows.join(",")));
+        edit.remove(&["SystemStatus"]);
+    }
+    Ok(edit.finish())
 }
 
 /// Converts an answer made for [`ApiVersion::MAX`] for clients with an older version.

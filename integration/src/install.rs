@@ -8,6 +8,7 @@
 
 mod clients;
 mod sources;
+mod strict_clients;
 
 use std::fmt;
 use std::fs::{self, File};
@@ -21,6 +22,7 @@ use anyhow::{Context, Result, anyhow, bail};
 
 pub use clients::clients;
 
+pub use self::strict_clients::{openapi_document, strict_python};
 use crate::lab::network;
 use crate::process;
 

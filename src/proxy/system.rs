@@ -14,7 +14,7 @@ use api_compat::info::{self, Pool};
 use api_compat::json_view::{Malformed, View as Json};
 use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
-use http::header::CONTENT_LENGTH;
+use http::header::{CONTENT_LENGTH, USER_AGENT};
 use http::{HeaderValue, StatusCode};
 
 use super::exchange::{Exchange, Peer};
@@ -76,10 +76,12 @@ pub(super) fn identity(proxy: &Proxy) -> Identity {
 
 /// Answers requests about the system as a whole.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let agent = exchange.headers().get(USER_AGENT);
+    let is_cli = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Docker-Client/"));
     match exchange.route.operation {
         Operation::Ping | Operation::PingHead => Ok(ping(proxy, exchange.route.operation)),
         Operation::Version => version(proxy, exchange.version).await,
-        Operation::Info => system_info(proxy, exchange.version, &exchange.peer).await,
+        Operation::Info => system_info(proxy, exchange.version, &exchange.peer, is_cli).await,
         Operation::DiskUsage => disk_usage(proxy, exchange).await,
         _ => any_node::any_node(proxy, exchange).await,
     }
@@ -142,7 +144,7 @@ async fn ask_only(host: &Arc<Host>, path: &str, client: ApiVersion) -> Option<by
 
 /// `GET /info`: with one node, its engine's own answer. With several, their last known answers, so that no node delays
 /// it.
-async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer) -> Outcome {
+async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: bool) -> Outcome {
     let invalid_response =
         |error: Malformed| ApiError::internal(format!("an engine's info: {error}"));
     let swarm = services::in_info(proxy).await;
@@ -185,7 +187,10 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer) -> Outcome 
         }
     }
     let merged = info::merge(&views, &pool).map_err(invalid_response)?;
-    let body = info::for_version(&merged, client).map_err(invalid_response)?;
+    let mut body = info::for_version(&merged, client).map_err(invalid_response)?;
+    if is_cli {
+        body = info::for_cli(&body).map_err(invalid_response)?;
+    }
     Ok(reply::json(StatusCode::OK, body))
 }
 

@@ -28,7 +28,7 @@ const PATIENCE: Duration = Duration::from_secs(240);
 /// A client: its name in sentences, and the function that runs its program against the endpoint of a CLI.
 type Client = (&'static str, fn(&Docker) -> Result<()>);
 
-const CLIENTS: [Client; 8] = [
+const CLIENTS: [Client; 9] = [
     ("docker_py", docker_py),
     ("docker_py_of_2021", docker_py_5),
     ("dockerode", dockerode),
@@ -37,6 +37,7 @@ const CLIENTS: [Client; 8] = [
     ("bollard", bollard::run),
     ("docker_py_in_swarm_mode", docker_py_services),
     ("dockerode_in_swarm_mode", dockerode_services),
+    ("strict_type_checking", strict_clients),
 ];
 
 fn main() -> ExitCode {
@@ -61,7 +62,7 @@ fn main() -> ExitCode {
 /// Runs a program against the last host of the lab, and at the same time against a cluster of the others.
 fn with_both(lab: &Lab, run: fn(&Docker) -> Result<()>) -> Result<()> {
     let (engine, pooled) = lab.hosts().split_last().context("a lab without hosts")?;
-    let endpoints: Vec<String> = pooled.iter().map(Host::tcp).collect();
+    let endpoints: Vec<String> = pooled.iter().map(Host::endpoint).collect();
     let old = wire::ask(&endpoints[0], "GET", "/v1.43/info", b"")?;
     ensure!(old.status == 400, "the pool's engines speak old versions");
     let pool = Pool::of(&endpoints, &[])?;
@@ -110,6 +111,12 @@ fn docker_py_services(docker: &Docker) -> Result<()> {
 
 fn dockerode_services(docker: &Docker) -> Result<()> {
     node(docker, &install::dockerode()?, "dockerode_services.mjs")
+}
+
+fn strict_clients(docker: &Docker) -> Result<()> {
+    let mut python = Command::new(install::strict_python()?);
+    python.arg("-B").arg(program("strict_clients.py"));
+    finish(docker, python.arg(install::openapi_document()?))
 }
 
 fn python(docker: &Docker, python: &Path, name: &str) -> Result<()> {
