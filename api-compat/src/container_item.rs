@@ -12,6 +12,7 @@ use std::fmt::{Display, Write as _};
 use std::io::Write as _;
 use std::ops::Range;
 
+use crate::compose;
 use crate::json_edit::{Change, Edit, quote};
 use crate::json_view::{Malformed, View, compact};
 use crate::labels;
@@ -506,6 +507,9 @@ fn edit_labels(edit: &mut Edit<'_>, node: &str) {
                 Change::Keep
             }
         });
+        if compose::shows_engine_in(shown) {
+            edit.set(&["Labels", compose::ENGINE], &quote(node));
+        }
     }
     edit.set(&["Labels", labels::NODE], &quote(node));
 }

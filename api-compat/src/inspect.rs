@@ -8,6 +8,7 @@ use jiff::Timestamp;
 
 use crate::asked_names;
 use crate::claim::Claim;
+use crate::compose;
 use crate::create::needs;
 use crate::generic::Wishes;
 use crate::json_edit::{Change, Edit, quote};
@@ -15,6 +16,7 @@ use crate::json_view::{Malformed, View};
 use crate::labels;
 use crate::list_filter::split_port;
 use crate::published::{Row, Rows};
+use crate::requested::Requested;
 
 /// Values that replace or extend the engine's in a rendered inspect.
 pub struct ShownAs<'a> {
@@ -68,7 +70,7 @@ impl Node<'_> {
 }
 
 /// Removes our labels, adds `Node`, and shows the node's address, the cluster's network ids and the names that were asked for. Optionally puts the
-/// node into the name. `HostConfig.PortBindings` stays as the client gave it.
+/// node into the name. Fields that the cluster rewrote on create are shown as the client sent them.
 pub fn edit(inspect: &[u8], shown: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     let root = edit.root();
@@ -80,7 +82,14 @@ pub fn edit(inspect: &[u8], shown: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
                 Change::Keep
             }
         });
+        if compose::shows_engine_in(all) {
+            edit.set(
+                &["Config", "Labels", compose::ENGINE],
+                &quote(shown.node.name),
+            );
+        }
     }
+    Requested::restore(&mut edit);
     if let (Some(ports), Some(address)) = (root.at(&["NetworkSettings", "Ports"]), shown.address) {
         for port in ports.members() {
             show_address(&mut edit, port.value, address);

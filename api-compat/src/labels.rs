@@ -27,6 +27,8 @@ pub const SWITCH: &str = "com.flotilla.switch";
 pub const NOTHING: &str = "com.flotilla.nothing";
 /// The restart policy that a client asked for, on a container that its engine must not restart. Hidden from clients.
 pub const RESTART: &str = "com.flotilla.restart";
+/// The fields of a create request that the cluster rewrote, see [`crate::requested`]. Hidden from clients.
+pub const REQUESTED: &str = "com.flotilla.requested";
 /// The ports of its service on which a task answers, see [`crate::ingress`]. Hidden from clients.
 pub const INGRESS: &str = "com.flotilla.ingress";
 /// The paths in a container that lead to the manager's socket, as a JSON list. Hidden from clients.
@@ -133,6 +135,7 @@ pub fn is_hidden(name: &str) -> bool {
         NETWORK_OVERLAY,
         NAMES,
         RESTART,
+        REQUESTED,
         INGRESS,
         SOCKETS,
     ];

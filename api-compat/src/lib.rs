@@ -8,6 +8,7 @@
 pub mod affinity;
 pub mod asked_names;
 pub mod claim;
+pub mod compose;
 pub mod constraint;
 pub mod container_item;
 pub mod container_status;
@@ -49,6 +50,7 @@ pub mod published;
 pub mod query;
 pub mod recreate;
 mod regular_expression;
+pub mod requested;
 pub mod restart_policy;
 pub mod route;
 mod shorthand;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use api_compat::create::{Body, Joined};
 use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
+use api_compat::requested::Requested;
 use api_compat::{ApiVersion, asked_names, ingress, labels};
 use bytes::Bytes;
 use http::StatusCode;
@@ -71,6 +72,7 @@ pub(super) fn call(
         ours.or_else(|| view.unmanaged_network_on(prepared.choice.node, reference))
     });
     let body = with_cluster_names(view, body.finish(), prepared, order.version)?;
+    let body = Requested::record_more(order.body, body, Some(&request));
     let mut query = order.query.clone();
     query.set("name", prepared.name);
     let target = format!("/containers/create?{}", query.encode());

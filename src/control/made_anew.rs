@@ -12,6 +12,7 @@ use api_compat::json_view::Malformed;
 use api_compat::network_members;
 use api_compat::policies::Policies;
 use api_compat::recreate::{Endpoint, with_one_network};
+use api_compat::requested::Requested;
 use api_compat::swarm::task_state::TaskState;
 use http::StatusCode;
 
@@ -130,7 +131,7 @@ impl Manager {
         if let Some(image) = self.image_before(recipe, &body.read().map_err(unreadable)?.image) {
             body.set_image(&image);
         }
-        let made_of = body.finish();
+        let made_of = Requested::record_more(&recipe.body, body.finish(), None);
         let body = Body::parse(&made_of).map_err(unreadable)?;
         let mut wanted = body.read().map_err(unreadable)?;
         wanted.exclusive = placement.if_lost.exclusive;

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use api_compat::asked_names::AskedNames;
+use api_compat::compose;
 use api_compat::container_item::{Head, Mount, Network, Port, ShownAs, Template};
 use api_compat::container_status::{ContainerStatus, Since as Age};
 use api_compat::event::Origin;
@@ -407,7 +408,7 @@ impl Container {
             volumes: volumes(&head),
             mounts_images: head.mounts.iter().any(is_image),
             is_of_another_cluster: cluster.is_some() && !ours,
-            labels: label_hashes(&head),
+            labels: label_hashes(&head, host.name.as_str()),
             image: image_hash(&head.image_id),
             status_text: if status.since() == Age::Never {
                 "".into()
@@ -751,12 +752,15 @@ fn volumes(head: &Head<'_>) -> Box<[Box<str>]> {
     mounts.map(|mount| Box::from(mount.name.as_ref())).collect()
 }
 
-fn label_hashes(head: &Head<'_>) -> Box<[u64]> {
+fn label_hashes(head: &Head<'_>, node: &str) -> Box<[u64]> {
     let both = |key: &str, value: &str| [label_hash(key, Some(value)), label_hash(key, None)];
+    let shows_engine = compose::shows_engine(|name| head.label(name).is_some());
+    let engine = shows_engine.then(|| both(compose::ENGINE, node));
     head.labels
         .iter()
         .filter(|(key, _)| !labels::is_hidden(key) && key != labels::NODE)
         .flat_map(|(key, value)| both(key, value))
+        .chain(engine.into_iter().flatten())
         .collect()
 }
 

@@ -399,14 +399,13 @@ fn constraints(lab: &Lab) -> Result<()> {
     )?;
     let address = lab.host(2).address();
     lands(&format!("-e constraint:node.ip=={address}/32"), &["host3"])?;
-    // The constraint stays visible as a label, and does not appear in the container's environment.
+    // The constraint stays visible in an inspect, also as a label, and does not appear in the container's environment.
     pool.ok("run -d --name=seen -e constraint:zone==a -e A=b busybox sleep 600")?;
     let seen = pool.inspect("seen")?;
     let env = &seen["Config"]["Env"];
-    ensure!(
-        env[0] == "A=b" && !env.to_string().contains("constraint"),
-        "{env}"
-    );
+    ensure!(env[0] == "constraint:zone==a" && env[1] == "A=b", "{env}");
+    let inside = pool.ok("exec seen env")?;
+    ensure!(!inside.contains("constraint"), "{inside}");
     ensure!(
         seen["Config"]["Labels"]["com.docker.swarm.constraints"] == r#"["zone==a"]"#,
         "{seen}"

@@ -121,7 +121,9 @@ fn affinities(lab: &Lab) -> Result<()> {
         &labels,
         r#""com.docker.swarm.affinities":"[\"container==db\"]""#,
     )?;
-    ensure!(!labels.contains("affinity:container"), "{labels}");
+    contains(&labels, r#"["affinity:container==db""#)?;
+    let inside = pool.ok("exec y1 env")?;
+    ensure!(!inside.contains("affinity:container"), "{inside}");
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use api_compat::features;
 use api_compat::json_edit::{Edit, quote};
 use api_compat::labels;
 use api_compat::policies::Policies;
+use api_compat::requested::Requested;
 use api_compat::restart_policy::RestartPolicy;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
@@ -63,7 +64,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let sees_one_node = wanted.mounts_engine_socket() && proxy.fleet.hosts().len() > 1;
     let missing_bind = proxy.manager.cluster().policy().missing_bind;
     let paths_must_exist = missing_bind == MissingBind::Refuse && proxy.fleet.only().is_none();
-    let body = body.finish();
+    let body = Requested::record_first(&bytes, body.finish());
     let order = CreateOrder {
         name: (!name.is_empty()).then_some(name),
         wanted: &wanted,

@@ -1,0 +1,26 @@
+//! What the labels of a container say about its role in a Compose project.
+//!
+//! Source: Compose 5.5 `pkg/api/labels.go` and `pkg/compose/pre_start.go`.
+
+use crate::json_view::View;
+use crate::labels::GROUP;
+
+/// The name of the engine that runs a container, which `docker compose ps` prints. Added to responses, never stored.
+pub const ENGINE: &str = "com.docker.compose.engine";
+const SERVICE: &str = "com.docker.compose.service";
+const HOOK: &str = "com.docker.compose.hook";
+
+/// Returns true for a container that runs a lifecycle hook such as `pre_start`. It has its service's labels but is not a replica.
+pub fn is_hook(has_label: impl Fn(&str) -> bool) -> bool {
+    has_label(HOOK)
+}
+
+/// Returns true if responses show [`ENGINE`] on this container.
+pub fn shows_engine(has_label: impl Fn(&str) -> bool) -> bool {
+    has_label(GROUP) && has_label(SERVICE)
+}
+
+/// [`shows_engine`] for a JSON object of labels.
+pub(crate) fn shows_engine_in(labels: View<'_>) -> bool {
+    shows_engine(|name| labels.get(name).is_some())
+}
