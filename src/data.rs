@@ -5,9 +5,10 @@
 //! they know each other.
 //!
 //! **Invariant**: the manager refuses files that are damaged or belong to another cluster, and leaves them as they
-//! are. Nothing here overwrites an existing file.
+//! are. Nothing here overwrites an existing file, except a log in format 1 after it has been backed up.
 
 mod error;
+mod migration;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -15,7 +16,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_store::{DurableDisk, Identity, MemberId, OpenError, Options, Store};
+use raft_store::{DurableDisk, Format1Log, Identity, MemberId, OpenError, Options, Store};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::clock;
@@ -25,6 +26,7 @@ use crate::seal::{KEY_BYTES, Seal};
 use crate::state::Cluster;
 
 pub use error::Error;
+pub(crate) use migration::needs_migration;
 
 /// The lock on a data directory.
 #[derive(Debug)]
@@ -142,7 +144,7 @@ impl Data {
         let path = path.as_path();
         let cluster = cluster_id(path)?;
         let key = seal_key(path)?;
-        let disk = log_of(path, cluster).map_err(Error::Log)?;
+        let disk = log_of(path, cluster)?;
         let id = disk.identity().member;
         let member = ManagerId::from_bytes(id.0);
         let links = Links::new(Trust::new(cluster, key, member));
@@ -181,20 +183,21 @@ fn lock(path: &Path) -> Result<Lock, Error> {
     Ok(Lock(lock))
 }
 
-/// Opens the cluster's log, or creates an empty one. With an empty log, the manager adopts existing containers by
-/// their labels.
-fn log_of(path: &Path, cluster: ClusterId) -> Result<DurableDisk, OpenError> {
+/// Opens the cluster's log, after a migration if it needs one, or creates an empty one. With an empty log, the manager adopts
+/// existing containers by their labels.
+fn log_of(path: &Path, cluster: ClusterId) -> Result<DurableDisk, Error> {
     let cluster = raft_store::ClusterId(*cluster.as_bytes());
-    if DurableDisk::exists(path) {
-        return DurableDisk::open(path)?.of_cluster(cluster);
+    if !DurableDisk::exists(path) {
+        let member = new_member();
+        return DurableDisk::create(path, Identity { cluster, member }).map_err(Error::Log);
     }
-    DurableDisk::create(
-        path,
-        Identity {
-            cluster,
-            member: new_member(),
-        },
-    )
+    let mut disk = DurableDisk::open(path);
+    if disk.as_ref().is_err_and(needs_migration) {
+        migration::migrate(path, cluster)?;
+        disk = DurableDisk::open(path);
+    }
+    disk.and_then(|disk| disk.of_cluster(cluster))
+        .map_err(Error::Log)
 }
 
 fn new_member() -> MemberId {
@@ -233,11 +236,15 @@ fn cluster_id(data: &Path) -> Result<ClusterId, Error> {
 }
 
 fn lost_cluster_id(data: &Path, path: PathBuf) -> Error {
-    match DurableDisk::open(data) {
-        Ok(disk) => Error::LostClusterId {
+    let identity = match DurableDisk::open(data) {
+        Err(error) if needs_migration(&error) => Format1Log::open(data).map(|log| log.identity()),
+        opened => opened.map(|disk| disk.identity()),
+    };
+    match identity {
+        Ok(identity) => Error::LostClusterId {
             path,
             log: DurableDisk::path(data),
-            cluster: ClusterId::from_bytes(disk.identity().cluster.0),
+            cluster: ClusterId::from_bytes(identity.cluster.0),
         },
         Err(error) => Error::Log(error),
     }

@@ -174,7 +174,12 @@ impl Left {
 }
 
 fn read_log(data: &Path) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
-    let mut disk = DurableDisk::open(data).map_err(data::Error::Log)?;
+    let mut disk =
+        DurableDisk::open(data).map_err(|error| match data::needs_migration(&error) {
+            // A log in format 1 has one member, which migrates it when it starts.
+            true => Error::Alone(data.to_owned()),
+            false => data::Error::Log(error).into(),
+        })?;
     let member = disk.identity().member;
     let survivor = Survivor::read(&mut disk, member, Cluster::new());
     let survivor = survivor.map_err(|cause| Error::Log {

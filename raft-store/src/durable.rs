@@ -5,9 +5,13 @@
 //!
 //! **Invariant**: a file that is not exactly what was written is refused and left as it is.
 
+mod format1;
+#[cfg(test)]
+mod tests;
+
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -25,6 +29,8 @@ use crate::machine::{Blob, BlobId};
 use crate::membership::Members;
 use crate::sealed::{Bytewise, Sealed};
 
+pub use format1::Format1Log;
+
 /// A single row, [`Meta`].
 const META: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("meta");
 /// Key: index. Value: checksum, term, payload.
@@ -38,7 +44,7 @@ const RECEIVED: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("re
 
 /// The file format that this version writes.
 const FORMAT: u32 = 3;
-/// The oldest format that it reads. It differs in the meta row, which ends before [`Meta::joining`].
+/// The oldest format that it opens without a migration. It differs in the meta row, which ends before [`Meta::joining`].
 const OLDEST: u32 = 2;
 /// Size limit of a row. With the database's overhead, it fills a page whose size is a power of two.
 const ROW_BYTES: usize = (64 << 10) - 512;
@@ -86,10 +92,8 @@ pub enum OpenError {
         /// Its format.
         format: u32,
     },
-    /// A version of before the first release wrote it.
-    #[error(
-        "the log `{file}` has format {format}, which only versions of before the first release read"
-    )]
+    /// An older version wrote it. [`Format1Log`] migrates it.
+    #[error("the log `{file}` has format {format}, and must be migrated first")]
     Older {
         /// Path of the log.
         file: String,
@@ -173,11 +177,11 @@ impl Meta {
         sealed(&bytes)
     }
 
-    /// Decodes a meta row. The error is an unknown format, or `None` if the row is damaged.
-    fn decode(row: &[u8]) -> Result<Self, Option<u32>> {
+    /// Decodes a meta row. The error is a format that is not in `formats`, or `None` if the row is damaged.
+    fn decode(row: &[u8], formats: &RangeInclusive<u32>) -> Result<Self, Option<u32>> {
         let mut bytes = Bytes::copy_from_slice(unsealed(row).ok_or(None)?);
         let format = u32::from_le_bytes(take(&mut bytes).ok_or(None)?);
-        if !(OLDEST..=FORMAT).contains(&format) {
+        if !formats.contains(&format) {
             return Err(Some(format));
         }
         let identity = Identity {
@@ -283,11 +287,7 @@ impl DurableDisk {
             source,
         };
         let draft = directory.join(format!("{FILE}.new"));
-        let mut options = OpenOptions::new();
-        let options = options.read(true).write(true).create(true).truncate(false);
-        // Commands may have secrets in them.
-        let options = options.mode(0o600);
-        let file = lock(options.open(&draft).map_err(named)?, &name)?;
+        let file = lock(create_private(&draft).map_err(named)?, &name)?;
         file.set_len(0).map_err(named)?;
         let mut disk = Self::create_as(Arc::new(file), name.clone(), identity, joining)?;
         if let Err(error) = fill(&mut disk) {
@@ -302,15 +302,8 @@ impl DurableDisk {
 
     /// Opens the log in `directory` and checks all of it.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
-        let path = directory.join(FILE);
-        let name = path.display().to_string();
-        match OpenOptions::new().read(true).write(true).open(&path) {
-            Ok(file) => Self::open_on(Arc::new(lock(file, &name)?), name),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(OpenError::Missing { file: name })
-            }
-            Err(source) => Err(OpenError::Io { file: name, source }),
-        }
+        let (file, name) = open_locked(directory)?;
+        Self::open_on(Arc::new(file), name)
     }
 
     /// Returns true if `directory` contains a log, intact or not.
@@ -322,6 +315,26 @@ impl DurableDisk {
     pub fn path(directory: &Path) -> PathBuf {
         directory.join(FILE)
     }
+}
+
+/// Opens and locks the log in `directory`. Also returns its name for errors.
+fn open_locked(directory: &Path) -> Result<(File, String), OpenError> {
+    let path = directory.join(FILE);
+    let name = path.display().to_string();
+    match OpenOptions::new().read(true).write(true).open(&path) {
+        Ok(file) => Ok((lock(file, &name)?, name)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(OpenError::Missing { file: name })
+        }
+        Err(source) => Err(OpenError::Io { file: name, source }),
+    }
+}
+
+/// Opens a file, or creates it for this user only: commands may have secrets in them.
+fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    let options = options.read(true).write(true).create(true).truncate(false);
+    options.mode(0o600).open(path)
 }
 
 /// Locks the file. Closing it releases the lock.
@@ -378,6 +391,14 @@ impl<F: Bytewise> DurableDisk<F> {
 
     /// Opens the log in this file and checks all of it. Errors use `name` for the file.
     pub fn open_on(file: Arc<F>, name: String) -> Result<Self, OpenError> {
+        Self::open_in_format(file, name, &(OLDEST..=FORMAT))
+    }
+
+    fn open_in_format(
+        file: Arc<F>,
+        name: String,
+        formats: &RangeInclusive<u32>,
+    ) -> Result<Self, OpenError> {
         let damaged = |what: &str| OpenError::Damaged {
             file: name.clone(),
             what: what.to_owned(),
@@ -409,8 +430,8 @@ impl<F: Bytewise> DurableDisk<F> {
         disk.database = Some(opened.map_err(|error| disk.refusal(error))?);
         let row = disk.meta_row().map_err(|error| disk.refusal(error))?;
         let row = row.ok_or_else(|| damaged("it does not say whose it is"))?;
-        disk.meta = Meta::decode(&row).map_err(|format| match format {
-            Some(format) if format < OLDEST => OpenError::Older {
+        disk.meta = Meta::decode(&row, formats).map_err(|format| match format {
+            Some(format) if format < *formats.start() => OpenError::Older {
                 file: name.clone(),
                 format,
             },
@@ -822,66 +843,4 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
 fn changed(id: BlobId) -> io::Error {
     let text = format!("blob {id:?} has changed");
     io::Error::new(io::ErrorKind::InvalidData, text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::SimulatedFile;
-
-    const IDENTITY: Identity = Identity {
-        cluster: ClusterId([5; 16]),
-        member: MemberId([6; 16]),
-    };
-
-    fn create() -> DurableDisk<SimulatedFile> {
-        let file = Arc::new(SimulatedFile::new());
-        DurableDisk::create_on(file, "log".to_owned(), IDENTITY).expect("creates")
-    }
-
-    /// The error when the file is opened with this meta row.
-    fn opened_with(row: &[u8]) -> String {
-        let disk = create();
-        let file = Arc::clone(disk.file.file());
-        let database = disk.database.as_ref().expect("open");
-        let transaction = database.begin_write().expect("begins");
-        let mut table = transaction.open_table(META).expect("opens");
-        table.insert(0, row).expect("inserts");
-        drop(table);
-        transaction.commit().expect("commits");
-        drop(disk);
-        let opened = DurableDisk::open_on(file, "log".to_owned());
-        opened.expect_err("refused").to_string()
-    }
-
-    #[test]
-    fn a_format_that_is_not_known_is_not_guessed_at() {
-        assert_eq!(
-            opened_with(&sealed(&7u32.to_le_bytes())),
-            "the log `log` has format 7 and this version knows format 3: run the version that \
-             wrote it, or a newer one"
-        );
-        assert_eq!(
-            opened_with(&sealed(&1u32.to_le_bytes())),
-            "the log `log` has format 1, which only versions of before the first release read"
-        );
-        for row in [&b""[..], b"abc", &sealed(&FORMAT.to_le_bytes())] {
-            let error = opened_with(row);
-            assert!(
-                error.contains("what it says of itself has changed"),
-                "{error}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_log_of_another_cluster_is_refused() {
-        let disk = create().of_cluster(IDENTITY.cluster).expect("its own");
-        let error = disk.of_cluster(ClusterId([9; 16])).expect_err("another's");
-        let text = error.to_string();
-        assert!(
-            text.starts_with("the log `log` belongs to cluster 0505") && text.contains("to 0909"),
-            "{text}"
-        );
-    }
 }

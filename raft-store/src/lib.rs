@@ -35,7 +35,7 @@ pub use crate::core::{
     Committed, Compaction, Core, End, Input, Load, Now, Output, Proposal, Reply, Ticket,
 };
 pub use crate::disk::{Disk, MemoryDisk, Volatile};
-pub use crate::durable::{DurableDisk, OpenError};
+pub use crate::durable::{DurableDisk, Format1Log, OpenError};
 pub use crate::log::{
     BlobChange, ClusterId, Entry, HardState, Identity, MemberId, Payload, Piece, Received,
     Snapshot, Stored, Write,

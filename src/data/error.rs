@@ -5,7 +5,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use raft_store::OpenError;
+use raft_store::{OpenError, RestoreError};
 
 use crate::model::ClusterId;
 
@@ -86,6 +86,14 @@ pub enum Error {
     /// The log is damaged, or belongs to another cluster or version.
     #[error("{}", with_advice(.0))]
     Log(OpenError),
+    /// The log is in format 1, and could not be migrated.
+    #[error("the log {} cannot be migrated from format 1: {cause}. Nothing was lost", path.display())]
+    Migration {
+        /// The log.
+        path: PathBuf,
+        /// The reason.
+        cause: RestoreError,
+    },
     /// The log is intact, but the store could not start from it.
     #[error("the log {} cannot be taken up: {cause}", path.display())]
     Store {
@@ -109,8 +117,8 @@ fn with_advice(error: &OpenError) -> String {
              {file}.damaged`. {BEGIN_ANEW}"
         );
     }
-    if let OpenError::Older { file, .. } = error {
-        return format!("{text}: move this one file away: `mv {file} {file}.old`. {BEGIN_ANEW}");
+    if super::needs_migration(error) {
+        return format!("{text}: `flotilla serve` does that when it is started without --join");
     }
     let mut next = std::error::Error::source(error);
     while let Some(cause) = next {

@@ -15,6 +15,7 @@ mod command;
 mod deferred;
 mod envelope;
 mod files;
+mod format1;
 mod image_ids;
 mod images;
 mod index;
@@ -69,6 +70,7 @@ pub use envelope::{
     TLS_FILES,
 };
 pub use files::NewFile;
+pub use format1::Format1Replay;
 pub use image_ids::ImageIds;
 pub use images::{Sighting, meant};
 pub use index::Totals;
