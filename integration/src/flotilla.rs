@@ -93,6 +93,8 @@ pub struct Flotilla {
     patience: Duration,
     /// The command that runs it, such as valgrind. Empty if it runs by itself.
     wrapper: Vec<String>,
+    /// The program that it runs; `None` is the one under test.
+    program: Option<PathBuf>,
     port: u16,
     data: PathBuf,
     folder: TempDir,
@@ -174,14 +176,20 @@ impl Flotilla {
         self.wrapper = wrapper;
     }
 
+    /// Runs this program from its next start on, such as an earlier release. `None` is the one under test.
+    pub fn use_program(&mut self, program: Option<PathBuf>) {
+        self.program = program;
+    }
+
     /// The command that starts it, without its arguments.
     fn command(&self) -> Result<Command> {
+        let program = self.program.clone().map_or_else(binary, Ok)?;
         let entering = self
             .network_of
             .map(|pid| ["nsenter", "--net", "--target", &pid.to_string(), "--"].map(str::to_owned));
         let before = entering.iter().flatten().chain(&self.name_server);
         let before = before.chain(&self.wrapper);
-        let mut words = before.map(PathBuf::from).chain([binary()?]);
+        let mut words = before.map(PathBuf::from).chain([program]);
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
         Ok(command)
@@ -239,6 +247,7 @@ impl Flotilla {
             authorities: None,
             patience: START,
             wrapper: Vec::new(),
+            program: None,
             port,
             data,
             folder,

@@ -255,6 +255,11 @@ pub fn wrk() -> Result<PathBuf, Unavailable> {
     packaged("wrk")
 }
 
+/// The path of strace, which can kill a program at a chosen system call.
+pub fn strace() -> Result<PathBuf, Unavailable> {
+    packaged("strace")
+}
+
 /// Counts the instructions of a program.
 pub fn valgrind() -> Result<PathBuf, Unavailable> {
     packaged("valgrind")

@@ -14,6 +14,7 @@
 //! * [`mod@bench`]: tables with bounds, and managers over such fleets
 //! * [`mod@images`]: creates images for a test
 //! * [`registry`]: a real registry next to a lab
+//! * [`releases`]: the programs of earlier releases
 //! * [`companion`]: any other server next to a lab
 //! * [`http`]: simple requests without a client library
 //! * [`wire`]: HTTP as bytes, for requests that no client library would send
@@ -47,6 +48,7 @@ pub mod managers;
 pub mod pool;
 mod process;
 pub mod registry;
+pub mod releases;
 pub mod small_disk;
 pub mod wait;
 pub mod wire;

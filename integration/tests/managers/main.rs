@@ -5,6 +5,8 @@
 
 mod operator;
 mod repeated;
+mod stored;
+mod upgrade;
 mod work;
 
 use std::io::Write as _;
@@ -94,6 +96,24 @@ fn cases() -> Vec<Case> {
         case("a_clock_that_jumps_does_no_harm", clock_jumps),
         case("all_have_the_same_node_timeout", node_timeout),
         case("a_port_that_is_taken_at_one_is_not_chosen", taken_port),
+        case(
+            "a_migration_survives_a_kill_at_each_step",
+            stored::killed_migration,
+        ),
+        case(
+            "three_managers_start_on_released_data",
+            stored::three_managers,
+        ),
+        case(
+            "an_upgrade_from_format_1_keeps_containers_managed",
+            upgrade::from_format_1,
+        )
+        .long(),
+        case(
+            "a_rolling_upgrade_keeps_the_cluster_working",
+            upgrade::rolling,
+        )
+        .long(),
         case(
             "followers_build_return_and_vouch_for_nodes",
             operator::followers,

@@ -1,0 +1,60 @@
+//! The `flotilla` programs of earlier releases, for tests of upgrades.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::{install, process};
+
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The program of a commit: the one in `$FLOTILLA_BIN_<commit>`, or else one that is built from the repository's history and kept in
+/// the lab directory. The build takes many minutes.
+pub fn program(commit: &str) -> Result<PathBuf> {
+    let variable = format!("FLOTILLA_BIN_{commit}");
+    if let Some(path) = std::env::var_os(&variable) {
+        return Ok(path.into());
+    }
+    let program = install::folder().join(format!("flotilla-{commit}"));
+    let _lock = install::lock("releases.lock")?;
+    if program.exists() {
+        return Ok(program);
+    }
+    eprintln!("lab: building flotilla {commit}, since {variable} is not set");
+    let source = tempfile::tempdir_in(install::folder())?;
+    let archive = source.path().join("source.tar");
+    let mut git = Command::new("git");
+    git.args([
+        "-C",
+        concat!(env!("CARGO_MANIFEST_DIR"), "/.."),
+        "archive",
+        commit,
+        "-o",
+    ]);
+    process::succeed(git.arg(&archive), EXPORT_TIMEOUT)
+        .with_context(|| format!("fetch the whole history, or set {variable}"))?;
+    let mut tar = Command::new("tar");
+    tar.arg("-xf").arg(&archive).current_dir(source.path());
+    process::succeed(&mut tar, EXPORT_TIMEOUT)?;
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo
+        .args([
+            "build",
+            "-q",
+            "--locked",
+            "--bin",
+            "flotilla",
+            "--target-dir",
+            "target",
+        ])
+        .env("CARGO_PROFILE_DEV_DEBUG", "none")
+        .env("CARGO_INCREMENTAL", "0")
+        .current_dir(source.path());
+    process::succeed(&mut cargo, BUILD_TIMEOUT)?;
+    fs::rename(source.path().join("target/debug/flotilla"), &program)?;
+    Ok(program)
+}

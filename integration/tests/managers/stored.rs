@@ -1,0 +1,165 @@
+//! Managers that start on the data directories in `tests/stored`.
+//!
+//! **Invariant**: they run in an empty network namespace, so the addresses in a fixture reach nothing.
+
+use std::fs;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use flotilla::api::{self, Node};
+use integration::flotilla::Flotilla;
+use integration::lab::{ClientNetwork, Lab};
+use integration::managers::SETTLED;
+use integration::{http, install, wait};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The system calls by which a migration changes the data directory. C libraries differ in which of the last three they use.
+const CALLS: [&str; 7] = [
+    "openat",
+    "ftruncate",
+    "write",
+    "pwrite64",
+    "fsync",
+    "fdatasync",
+    "?rename,?renameat,?renameat2",
+];
+
+/// Kills a manager before each system call of its migration in turn. The next start must end with the same result each time.
+pub(crate) fn killed_migration(_: &Lab) -> Result<()> {
+    let strace = install::strace()?.display().to_string();
+    in_empty_network(|| {
+        for call in CALLS {
+            let mut kills = 0;
+            while migrate_with_kill(&strace, call, kills + 1)? {
+                kills += 1;
+            }
+            ensure!(kills > 0, "the migration has no {call}");
+            println!("{kills} kills at {call}");
+        }
+        Ok(())
+    })
+}
+
+/// Returns false if the migration has fewer such calls than `nth`.
+fn migrate_with_kill(strace: &str, call: &str, nth: u32) -> Result<bool> {
+    let mut manager = manager_on("3f221b0", "entries", &[])?;
+    let data = manager.data();
+    let old = fs::read(data.join("log.redb"))?;
+    let (directory, draft) = (data.display().to_string(), data.join("log.redb.new"));
+    let inject = format!("--inject={call}:signal=KILL:when={nth}");
+    let draft_path = draft.display().to_string();
+    let traced = [
+        strace,
+        "-Df",
+        "-o",
+        "/dev/null",
+        "-P",
+        &directory,
+        "-P",
+        &draft_path,
+        &inject,
+    ];
+    manager.run_under(traced.map(str::to_owned).to_vec());
+    let Err(error) = manager.start_again() else {
+        return Ok(false);
+    };
+    ensure!(format!("{error:#}").contains("SIGKILL"), error);
+    manager.run_under(Vec::new());
+    manager.start_again()?;
+    let nodes = nodes(&manager)?;
+    let containers: usize = nodes.iter().map(|node| node.containers).sum();
+    let mut labels = nodes.iter().map(|node| &node.spec.labels);
+    let backup = fs::read(data.join("log.redb.format1"))?;
+    // The other files are `lock`, `cluster-id`, `seal-key` and `log.redb`.
+    ensure!(
+        (nodes.len(), containers) == (4, 8)
+            && labels.any(|labels| labels.contains_key("zone"))
+            && backup == old
+            && fs::read_dir(&data)?.count() == 5,
+        "after a kill at {call} {nth}: {nodes:?}"
+    );
+    manager.kill()?;
+    Ok(true)
+}
+
+/// The managers of the fixture find each other, elect a leader and commit.
+pub(crate) fn three_managers(_: &Lab) -> Result<()> {
+    in_empty_network(|| {
+        let start = |number: usize| {
+            let listen = format!("tcp://0.0.0.0:238{number}");
+            let advertise = format!("127.0.0.1:238{number}");
+            let arguments = ["--listen", &listen, "--advertise", &advertise];
+            let mut manager = manager_on("dae70c0", &format!("manager-{number}"), &arguments)?;
+            manager.start_again()?;
+            Ok(manager)
+        };
+        let managers = thread::scope(|scope| {
+            let starting = [0, 1, 2].map(|number| scope.spawn(move || start(number)));
+            starting.into_iter().map(join).collect::<Result<Vec<_>>>()
+        })?;
+        let docker = managers[0].docker()?;
+        wait::until_true("a leader", SETTLED, || {
+            let seen = http::get(&managers[0].unix(), api::MANAGERS, REQUEST_TIMEOUT)?;
+            let seen: Vec<api::Manager> = serde_json::from_slice(&seen.body)?;
+            Ok(seen.iter().any(|one| one.role == api::ManagerRole::Leader))
+        })?;
+        docker
+            .run_with(&["secret", "create", "added", "-"], b"new")?
+            .ok()?;
+        for manager in &managers {
+            let docker = manager.docker()?;
+            for (kind, expected) in [
+                ("secret", "added password"),
+                ("service", "agent nightly web"),
+            ] {
+                let names = docker.run(&[kind, "ls", "--format", "{{.Name}}"])?.ok()?;
+                ensure!(names.lines().eq(expected.split(' ')), "{kind}s: {names}");
+            }
+        }
+        Ok(())
+    })
+}
+
+/// A manager, not yet started, with a copy of one directory of a release's fixture.
+fn manager_on(release: &str, directory: &str, arguments: &[&str]) -> Result<Flotilla> {
+    // Without any engine in its arguments, a manager might assume that of this machine.
+    let engines = ["tcp://127.0.0.1:2375".to_owned()];
+    let manager = Flotilla::prepared(&engines, &[arguments, &["--entry-point", "off"]].concat())?;
+    let archive = format!(
+        "{}/../tests/stored/{release}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    fs::create_dir(manager.data())?;
+    let mut tar = Command::new("tar");
+    tar.args([
+        "-xzf",
+        &archive,
+        "--strip-components=2",
+        &format!("./{directory}"),
+    ]);
+    ensure!(
+        tar.current_dir(manager.data()).status()?.success(),
+        "cannot unpack {archive}"
+    );
+    Ok(manager)
+}
+
+fn nodes(manager: &Flotilla) -> Result<Vec<Node>> {
+    let reply = http::get(&manager.unix(), api::NODES, REQUEST_TIMEOUT)?;
+    let mut nodes: Vec<Node> = serde_json::from_slice(&reply.body)?;
+    // Engines that have not joined have no name.
+    nodes.retain(|node| node.spec.name.is_some());
+    Ok(nodes)
+}
+
+fn in_empty_network(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    let network = ClientNetwork::new()?;
+    thread::scope(|scope| join(scope.spawn(|| network.enter().and_then(|()| work()))))
+}
+
+fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a thread panicked"))?
+}

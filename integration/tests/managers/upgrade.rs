@@ -1,0 +1,211 @@
+//! Upgrades from the programs of earlier releases, on real engines.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use flotilla::overlay::SwitchImage;
+use integration::flotilla::Flotilla;
+use integration::lab::Lab;
+use integration::managers::{Managers, SETTLED};
+use integration::pool::Pool;
+use integration::{releases, wait};
+
+use crate::{ALL, MANAGERS};
+
+/// Serves the secret over HTTP.
+const WEB: &str = "service create -d --no-resolve-image --name web --mode global --network back --secret key --stop-signal KILL \
+                   busybox httpd -f -h /run/secrets";
+const SLEEP: &str = "--stop-signal KILL busybox sleep 3600";
+
+/// The containers, networks and volumes of a manager with a log in format 1 are managed as before.
+pub(crate) fn from_format_1(lab: &Lab) -> Result<()> {
+    let engines = lab.endpoints();
+    let mut manager = Flotilla::prepared(&engines, &[])?;
+    manager.use_program(Some(releases::program("3f221b0")?));
+    manager.start_again()?;
+    let mut pool = Pool::behind(manager, engines.len())?;
+    let [first, second, third] = ALL.map(|index| lab.host(index).name());
+    pool.ok("network create front")?;
+    for (name, node, options) in [
+        ("db", first, "--network front -v data:/data -p 80 -m 32m"),
+        ("drained", second, "--restart always"),
+        ("movable", third, "--restart always"),
+    ] {
+        pool.ok(&format!(
+            "run -d --name {name} -e constraint:node==~{node} {options} {SLEEP}"
+        ))?;
+    }
+    pool.ok("exec db touch /data/kept")?;
+    pool.flotilla(&format!("node update {first} --label-add zone=a"))?
+        .ok()?;
+    pool.flotilla(&format!("node update {second} --availability drain"))?
+        .ok()?;
+    let inspect = "inspect -f '{{.Id}} {{.State.StartedAt}}' db drained";
+    let (before, port) = (pool.ok(inspect)?, pool.ok("port db")?);
+    let port = port.lines().next().and_then(|line| line.rsplit(':').next());
+
+    pool.manager.kill()?;
+    pool.manager.use_program(None);
+    pool.manager.start_again()?;
+    pool.wait_until_ready(engines.len())?;
+
+    pool.refuses("create --name db busybox", "already in use")?;
+    pool.ok("run --rm -e constraint:zone==a --network front -v data:/data busybox sh -c 'ping -c 1 db && ls /data/kept'")?;
+    // What the old release stored is enough to reschedule a container.
+    pool.flotilla(&format!("node drain {third}"))?.ok()?;
+    ensure!(
+        pool.node_of("movable")? == first,
+        "movable was not rescheduled"
+    );
+    pool.says(inspect, &before)?;
+    pool.ok("update --restart always drained")?;
+    wait::until_true("drained to be rescheduled", SETTLED, || {
+        Ok(pool.node_of("drained")? == first)
+    })?;
+    pool.ok("restart db")?;
+    let kept = pool.ok("port db")?;
+    ensure!(
+        port.is_some_and(|port| kept.contains(port)),
+        "{port:?} became {kept}"
+    );
+    pool.ok("rm -f db drained movable")?;
+    pool.ok("volume rm data")?;
+    pool.ok("network rm front").map(drop)
+}
+
+/// Three managers are upgraded one by one. The cluster works at each stage, whichever version leads, and no container restarts.
+pub(crate) fn rolling(lab: &Lab) -> Result<()> {
+    let old = releases::program("dae70c0")?;
+    let mut managers = Managers::start_with(lab, MANAGERS, |_, manager| {
+        manager.use_program(Some(old.clone()));
+        Ok(())
+    })?;
+    deploy(lab, &managers)?;
+    let (containers, old_switches) = (containers(&managers)?, switch_images(lab)?);
+    let new_switches = BTreeSet::from([SwitchImage::built_in().name()]);
+    ensure!(old_switches != new_switches, "the switch has not changed");
+
+    let first = (managers.leader()? + 1) % MANAGERS;
+    upgrade(&mut managers, first)?;
+    exercise(lab, &managers, "old-leader")?;
+    wait::until_true("the upgraded manager to lead", 3 * SETTLED, || {
+        let leader = managers.leader()?;
+        if leader != first {
+            restart(&mut managers, leader)?;
+        }
+        Ok(leader == first)
+    })?;
+    exercise(lab, &managers, "new-leader")?;
+    for index in ALL.into_iter().filter(|index| *index != first) {
+        upgrade(&mut managers, index)?;
+        exercise(lab, &managers, &format!("upgraded-{index}"))?;
+    }
+
+    wait::until_true("upgraded switches", SETTLED, || {
+        let running = switch_images(lab)?;
+        ensure!(running == new_switches, "switches run {running:?}");
+        Ok(true)
+    })?;
+    exercise(lab, &managers, "new-switches")?;
+    let after = self::containers(&managers)?;
+    ensure!(
+        after == containers,
+        "before:\n{containers}\nafter:\n{after}"
+    );
+    Ok(())
+}
+
+/// Creates an overlay with a task and a client on each host.
+fn deploy(lab: &Lab, managers: &Managers<'_>) -> Result<()> {
+    let docker = |line: &str| managers.run(0, line)?.ok();
+    docker("swarm init")?;
+    docker("network create -d overlay --attachable back")?;
+    let secret = ["secret", "create", "key", "-"];
+    managers.docker(0).run_with(&secret, b"content")?.ok()?;
+    docker(WEB)?;
+    for index in ALL {
+        let node = lab.host(index).name();
+        docker(&format!(
+            "run -d --name client-{index} --network back -e constraint:node=={node} {SLEEP}"
+        ))?;
+    }
+    wait::until_true("running tasks", SETTLED, || {
+        Ok(docker("service ls --format {{.Replicas}}")? == "3/3")
+    })
+}
+
+/// Commits changes through each manager, and sends traffic between old and new containers on different hosts.
+fn exercise(lab: &Lab, managers: &Managers<'_>, stage: &str) -> Result<()> {
+    for index in ALL {
+        let docker = |line: &str| managers.run(index, line)?.ok();
+        let (name, node) = (
+            format!("{stage}-{index}"),
+            lab.host((index + 1) % MANAGERS).name(),
+        );
+        docker(&format!(
+            "run -d --name {name} --network back -e constraint:node=={node} {SLEEP}"
+        ))?;
+        let fetch = format!(
+            "exec client-{index} sh -c 'ping -q -c 1 -W 2 {name} >&2 && wget -T 2 -qO- web/key'"
+        );
+        wait::until_true(&format!("{name} and web to be reachable"), SETTLED, || {
+            Ok(docker(&fetch)? == "content")
+        })?;
+        docker(&format!("rm -f {name}"))?;
+    }
+    let docker = |line: &str| managers.run(0, line)?.ok();
+    docker(&format!(
+        "service create -d --no-resolve-image --name {stage} --network back --secret key {SLEEP}"
+    ))?;
+    for index in ALL {
+        wait::until_true(&format!("a task of {stage}"), SETTLED, || {
+            let line = format!("service ls -f name={stage} --format {{{{.Replicas}}}}");
+            Ok(managers.run(index, &line)?.ok()? == "1/1")
+        })?;
+    }
+    docker(&format!("service rm {stage}")).map(drop)
+}
+
+fn upgrade(managers: &mut Managers<'_>, index: usize) -> Result<()> {
+    managers.manager_mut(index).use_program(None);
+    restart(managers, index)
+}
+
+fn restart(managers: &mut Managers<'_>, index: usize) -> Result<()> {
+    managers.stop(index)?;
+    managers.revive(index)?;
+    managers.until_settled()
+}
+
+/// The names, ids and start times of the containers that [`deploy`] created.
+fn containers(managers: &Managers<'_>) -> Result<String> {
+    let listed = managers.listed(0)?.into_iter();
+    let deployed =
+        listed.filter(|(_, name, _)| name.starts_with("web.") || name.starts_with("client-"));
+    let ids: Vec<_> = deployed.map(|(id, ..)| id).collect();
+    ensure!(ids.len() == 2 * MANAGERS, "containers: {ids:?}");
+    let format = "'{{.Name}} {{.Id}} {{.State.StartedAt}}'";
+    managers
+        .run(0, &format!("inspect -f {format} {}", ids.join(" ")))?
+        .ok()
+}
+
+/// The images of the running switches. Each host must have exactly one.
+fn switch_images(lab: &Lab) -> Result<BTreeSet<String>> {
+    let images = lab.hosts().iter().map(|host| {
+        let image = host.docker(&[
+            "ps",
+            "-f",
+            "label=com.flotilla.switch",
+            "--format",
+            "{{.Image}}",
+        ])?;
+        ensure!(
+            image.lines().count() == 1,
+            "switches of {}: {image}",
+            host.name()
+        );
+        Ok(image.trim().to_owned())
+    });
+    images.collect()
+}
