@@ -23,6 +23,8 @@ pub const NETWORK_OVERLAY: &str = "com.flotilla.network.overlay";
 pub const NAMES: &str = "com.flotilla.names";
 /// Marks the switch of a network that crosses hosts, and has the network's id. Marks the switch's image too.
 pub const SWITCH: &str = "com.flotilla.switch";
+/// The name of the image that a switch was created from. An engine lists only its id once the name has moved.
+pub const SWITCH_IMAGE: &str = "com.flotilla.switch.image";
 /// Marks an empty image. It exists to take a tag away from another image, and is never shown.
 pub const NOTHING: &str = "com.flotilla.nothing";
 /// The restart policy that a client asked for, on a container that its engine must not restart. Hidden from clients.

@@ -65,6 +65,7 @@ impl Manager {
             Job::RemoveFiles(task) => self.remove_files(host, *task).await,
             Job::RemoveNetwork(id) => self.remove_orphaned_network(host, *id, false).await,
             Job::CompletePart(id) => self.complete_part(host, *id).await,
+            Job::ReplaceSwitch(id, switch) => self.replace_switch(host, *id, *switch).await,
             Job::RemoveSwitchImage => self.remove_switch_image(host).await,
             Job::ConfirmVolumes => self.confirm_volumes(host).await,
             Job::Untag(stale) => self.untag(term, host, stale).await,

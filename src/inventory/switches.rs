@@ -5,7 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api_compat::labels;
+
 use super::Container;
+use super::container::label_hash;
 use crate::model::{ContainerId, NetworkId, NodeId};
 
 /// The switches of all nodes.
@@ -13,6 +16,14 @@ use crate::model::{ContainerId, NetworkId, NodeId};
 pub struct Switches {
     nodes: BTreeMap<ContainerId, NodeId>,
     by_node: BTreeMap<(NodeId, ContainerId), Arc<Container>>,
+}
+
+impl Container {
+    /// Returns true if this is a switch that was created from the image with this name.
+    pub fn is_switch_from(&self, image: &str) -> bool {
+        let label = label_hash(labels::SWITCH_IMAGE, Some(image));
+        self.labels.contains(&label)
+    }
 }
 
 impl Switches {

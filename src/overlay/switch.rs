@@ -56,7 +56,7 @@ impl Switch<'_> {
         json!({
             "Image": self.image,
             "Env": [format!("{VARIABLE}={}", self.first_configuration())],
-            "Labels": {labels::SWITCH: self.id, labels::CLUSTER: self.cluster},
+            "Labels": {labels::SWITCH: self.id, labels::SWITCH_IMAGE: self.image, labels::CLUSTER: self.cluster},
             // Engines before API 1.44 have it here, and later ones with the network.
             "MacAddress": &mac,
             // Managers attach to it, one after the other.

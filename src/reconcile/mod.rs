@@ -115,6 +115,8 @@ pub enum Job {
     RemoveNetwork(NetworkId),
     /// Makes what is missing of the node's part of a network that crosses hosts.
     CompletePart(NetworkId),
+    /// Replaces this switch of an overlay network by one with this manager's program.
+    ReplaceSwitch(NetworkId, ContainerId),
     /// Removes the image of switches from a node that has no network across hosts.
     RemoveSwitchImage,
     /// Checks which volumes were removed on the engine itself.
@@ -151,7 +153,7 @@ pub fn reconcile(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Acti
     let mut actions = match key {
         Key::Node(node) => node::node(view, progress, node),
         Key::ContainersOf(node) => container::all_on(view, progress, node),
-        Key::Network(network) => network::missing_parts(view, network),
+        Key::Network(network) => network::parts(view, network),
         Key::Container(container) => container::container(view, progress, container),
         Key::Request(request) => container::request(view, progress, request),
         Key::Service(id) => service::service(view, progress, id),

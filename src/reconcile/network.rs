@@ -6,7 +6,7 @@ use api_compat::{json_view, labels};
 use serde_json::value::RawValue;
 
 use super::{Action, Job};
-use crate::inventory::{Container, OwnNetwork};
+use crate::inventory::{Container, OwnNetwork, RunState};
 use crate::model::{NetworkId, NodeId};
 use crate::view::View;
 
@@ -48,8 +48,38 @@ fn lone_switches(view: &View<'_>, node: NodeId) -> impl Iterator<Item = NetworkI
     })
 }
 
+/// Completes the parts of an overlay network. Once all are complete, upgrades their switches.
+pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
+    let mut actions = missing_parts(view, id);
+    actions.retain(|action| matches!(action, Action::Run(node, _) if view.is_up(*node)));
+    if actions.is_empty() {
+        actions.extend(next_switch_upgrade(view, id));
+    }
+    actions
+}
+
+/// Replaces the first switch that runs another program than this manager's. One node at a time loses the network for a moment, and a
+/// new switch that does not run holds up the rest.
+fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
+    let mut next = None;
+    let nodes = view.cluster.network_nodes(id);
+    for node in nodes.filter(|node| view.is_up(*node)) {
+        let switch = view.inventory.switches.of(node, id)?;
+        let Ok(image) = view.switch_image(view.inventory.node(node)?) else {
+            continue;
+        };
+        if !switch.is_switch_from(&image.name()) {
+            next = next.or(Some(Action::Run(node, Job::ReplaceSwitch(id, switch.id))));
+        } else if switch.state != RunState::Running {
+            return None;
+        }
+    }
+    // The new switch starts with the names that this manager knows.
+    next.filter(|_| view.knows_members(id))
+}
+
 /// Completes the parts of a network that crosses hosts, on all nodes that have containers of it.
-pub(super) fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
+fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
     let Some(network) = view.cluster.network(id) else {
         return Vec::new();
     };

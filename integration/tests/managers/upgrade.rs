@@ -81,9 +81,7 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
         Ok(())
     })?;
     deploy(lab, &managers)?;
-    let (containers, old_switches) = (containers(&managers)?, switch_images(lab)?);
-    let new_switches = BTreeSet::from([SwitchImage::built_in().name()]);
-    ensure!(old_switches != new_switches, "the switch has not changed");
+    let containers = containers(&managers)?;
 
     let first = (managers.leader()? + 1) % MANAGERS;
     upgrade(&mut managers, first)?;
@@ -101,6 +99,8 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
         exercise(lab, &managers, &format!("upgraded-{index}"))?;
     }
 
+    let image = SwitchImage::built_in().name();
+    let new_switches = BTreeSet::from([format!("{image} {image}")]);
     wait::until_true("upgraded switches", SETTLED, || {
         let running = switch_images(lab)?;
         ensure!(running == new_switches, "switches run {running:?}");
@@ -190,7 +190,7 @@ fn containers(managers: &Managers<'_>) -> Result<String> {
         .ok()
 }
 
-/// The images of the running switches. Each host must have exactly one.
+/// The images of the running switches, as listed and as labelled. Each host must have exactly one.
 fn switch_images(lab: &Lab) -> Result<BTreeSet<String>> {
     let images = lab.hosts().iter().map(|host| {
         let image = host.docker(&[
@@ -198,7 +198,7 @@ fn switch_images(lab: &Lab) -> Result<BTreeSet<String>> {
             "-f",
             "label=com.flotilla.switch",
             "--format",
-            "{{.Image}}",
+            r#"{{.Image}} {{.Label "com.flotilla.switch.image"}}"#,
         ])?;
         ensure!(
             image.lines().count() == 1,

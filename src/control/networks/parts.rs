@@ -23,10 +23,10 @@ use crate::control::jobs::until_gone;
 use crate::control::{Error, Manager};
 use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::OwnNetwork;
-use crate::model::{Network, NetworkId, Overlay};
+use crate::model::{ContainerId, Network, NetworkId, Overlay};
 use crate::overlay::{Division, Switch, SwitchImage, UPLINK, bridge};
 use crate::reconcile::is_switch_image_unused;
-use crate::view::{has_its_addresses, is_internal};
+use crate::view::{View, has_its_addresses, is_internal};
 
 /// The time until the inventory shows a switch that was started.
 const UNTIL_SHOWN: Duration = Duration::from_secs(2);
@@ -86,6 +86,47 @@ impl Manager {
             tracing::warn!(network = network.name, node = %host.info.name, %error, "a node has no part of a network yet");
         }
         part.is_ok()
+    }
+
+    /// Replaces a switch by one with this manager's program. The bridge and its containers stay. Returns false if another attempt is
+    /// needed. If that fails after the removal, the part is incomplete and is completed as any other.
+    pub(in crate::control) async fn replace_switch(
+        &self,
+        host: &Host,
+        id: NetworkId,
+        old: ContainerId,
+    ) -> bool {
+        let _lock = self.networks.turn_on(id, host.info.id).await;
+        let Some(network) = self.cluster().network(id).cloned() else {
+            return true;
+        };
+        let is_replaceable = |view: &View<'_>| {
+            view.inventory.switches.contains(&old)
+                && view.is_network_needed_on(&network, host.info.id)
+        };
+        if !self.view(is_replaceable) {
+            return true;
+        }
+        let replacement = async {
+            // The old switch runs on until the new one can be created.
+            self.expect_able(host, &network)?;
+            let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+            let image = image.map_err(|why| unable(host, &network, &why))?;
+            let inspect = EngineCall::get(format!("/images/{}/json", image.name()));
+            if host.call(inspect).await?.status == StatusCode::NOT_FOUND {
+                import_image(host, &image).await?;
+            }
+            // By id, since the name may belong to its replacement by now.
+            let target = format!("/containers/{old}?force=1&v=1");
+            until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await?;
+            self.ensure_switch(host, &network).await?;
+            Ok::<_, Error>(prune_images(host).await?)
+        };
+        let replaced = host.within(PATIENCE, replacement).await;
+        if let Err(error) = &replaced {
+            tracing::warn!(network = network.name, node = %host.info.name, %error, "cannot upgrade a switch");
+        }
+        replaced.is_ok()
     }
 
     fn expect_able(&self, host: &Host, network: &Network) -> Result<(), Error> {

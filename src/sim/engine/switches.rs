@@ -17,6 +17,13 @@ impl Engine {
         labels.any(|(name, _)| name == labels::SWITCH)
     }
 
+    /// Makes its switches look like those of a release that did not record their image.
+    pub(in crate::sim) fn outdate_switches(&self) {
+        for made in self.lock().containers.values_mut() {
+            made.labels.retain(|(name, _)| name != labels::SWITCH_IMAGE);
+        }
+    }
+
     /// Returns true if the container with this id is a switch.
     pub fn is_switch(&self, id: &str) -> bool {
         let state = self.lock();
