@@ -56,7 +56,8 @@ fn check_replaceable(cluster: &Cluster, new: &NewFile, spec: &ServiceSpec) -> Re
     match files.find(|file| may_change(cluster, new, file) && !file.is_replaceable()) {
         None => Ok(()),
         Some(file) => Err(Error::Conflict(format!(
-            "service {} has {} at {}, and only files in /run/secrets change while a task runs: rotate without a signal",
+            "service {} has {} at {}, and only files in /run/secrets change while a task runs, if nothing else is mounted there: \
+             rotate without a signal",
             spec.name, file.reference.name, file.target
         ))),
     }

@@ -1,7 +1,8 @@
 //! Where the secrets and configs of a task are: in its volume, and in its container.
 //!
-//! All files of a task share one volume, which is in its host's memory. What belongs below `/run/secrets` is in one directory,
-//! mounted as a whole. Any other file has a mount of its own.
+//! All files of a task share one volume, which is in its host's memory. The files below `/run/secrets` are in one directory,
+//! which is mounted as a whole so that they can be replaced while the task runs. Any other file has a mount of its own. So do all
+//! files if something else is mounted at or below `/run/secrets`, because no mount point can be created in a read-only directory.
 //!
 //! **Invariant**: no two files of a task have the same path.
 
@@ -23,6 +24,8 @@ const ID: usize = 25;
 const SECRETS: &str = "/run/secrets/";
 /// The directory of secrets in the volume.
 const SECRETS_IN_VOLUME: &str = "secrets";
+/// Mount options of the volume. As in swarm mode, a file can be executed if its mode allows that.
+const OPTIONS: &str = "mode=0755,nosuid,nodev";
 
 /// A file of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub struct TaskFile<'a> {
 impl TaskFile<'_> {
     /// Returns true if a running container sees a new file at this path. A mount of a single file keeps the old one.
     pub fn is_replaceable(&self) -> bool {
-        self.target.starts_with(SECRETS)
+        self.in_volume.starts_with(SECRETS_IN_VOLUME)
     }
 }
 
@@ -49,11 +52,12 @@ pub fn files(container: &ContainerSpec) -> Vec<TaskFile<'_>> {
     let secrets = container.secrets.iter().map(|file| (file, true));
     let configs = container.configs.iter().map(|file| (file, false));
     let all = secrets.chain(configs).enumerate();
+    let has_directory = !has_mount_among_secrets(container);
     all.map(|(index, (reference, is_secret))| {
         let target = target(&reference.target, is_secret);
         let in_volume = match target.strip_prefix(SECRETS) {
-            Some(rest) => format!("{SECRETS_IN_VOLUME}/{rest}"),
-            None => format!("files/{index}"),
+            Some(rest) if has_directory => format!("{SECRETS_IN_VOLUME}/{rest}"),
+            _ => format!("files/{index}"),
         };
         TaskFile {
             reference,
@@ -63,6 +67,30 @@ pub fn files(container: &ContainerSpec) -> Vec<TaskFile<'_>> {
         }
     })
     .collect()
+}
+
+/// Returns true if the container needs a mount point at or below `/run/secrets`, other than that of the directory itself.
+fn has_mount_among_secrets(container: &ContainerSpec) -> bool {
+    let mounts = container.mounts.iter();
+    let mounts = mounts.map(|mount| target(&mount.target, false));
+    let secrets = container.secrets.iter().map(|file| (file, true));
+    let files = secrets.chain(container.configs.iter().map(|file| (file, false)));
+    let files = files.map(|(file, is_secret)| target(&file.target, is_secret));
+    let mut others = mounts.chain(files.filter(|path| !path.starts_with(SECRETS)));
+    others.any(|path| is_within(&path, SECRETS))
+}
+
+/// Returns true if a path in a container is `directory` or lies below it. `/var/run` counts as `/run`, which it links to in most
+/// images.
+pub fn is_within(path: &str, directory: &str) -> bool {
+    let resolved = |path: &str| {
+        let path = format!("{}/", target(path, false).trim_end_matches('/'));
+        match path.strip_prefix("/var/run/") {
+            Some(rest) => format!("/run/{rest}"),
+            None => path,
+        }
+    };
+    resolved(path).starts_with(&resolved(directory))
 }
 
 /// Two files with the same path, if there are any.
@@ -101,7 +129,11 @@ pub fn with_mounts(
     let host = host.ok_or_else(|| invalid(&"the body of a task has no HostConfig"))?;
     let known = host.get("Mounts").and_then(Value::as_array).cloned();
     let mut all = known.unwrap_or_default();
-    all.extend(mounts(files, &volume_of(task), cluster));
+    // In swarm mode the service's own mount covers a file at the same path. A create with both would be refused.
+    let path = |mount: &Value| target(mount["Target"].as_str().unwrap_or_default(), false);
+    let taken: Vec<_> = all.iter().map(path).collect();
+    let ours = mounts(files, &volume_of(task), cluster).into_iter();
+    all.extend(ours.filter(|mount| !taken.contains(&path(mount))));
     host.insert("Mounts".to_owned(), Value::Array(all));
     Ok(body.to_string().into_bytes())
 }
@@ -113,10 +145,9 @@ fn mounts(files: &[TaskFile<'_>], volume: &str, cluster: &str) -> Vec<Value> {
         mount["VolumeOptions"]["Subpath"] = json!(path);
         mount
     };
-    let is_secret_path = |file: &&TaskFile<'_>| file.target.starts_with(SECRETS);
-    let directory = files.iter().find(is_secret_path);
+    let directory = files.iter().find(|file| file.is_replaceable());
     let directory = directory.map(|_| mount(SECRETS.trim_end_matches('/'), SECRETS_IN_VOLUME));
-    let others = files.iter().filter(|file| !is_secret_path(file));
+    let others = files.iter().filter(|file| !file.is_replaceable());
     let others = others.map(|file| mount(&file.target, &file.in_volume));
     directory.into_iter().chain(others).collect()
 }
@@ -132,7 +163,7 @@ pub fn whole(volume: &str, target: &str, cluster: &str) -> Value {
             "Labels": {CLUSTER: cluster},
             "DriverConfig": {
                 "Name": "local",
-                "Options": {"type": "tmpfs", "device": "tmpfs", "o": "mode=0755,nosuid,nodev,noexec"},
+                "Options": {"type": "tmpfs", "device": "tmpfs", "o": OPTIONS},
             },
         },
     })
@@ -157,6 +188,7 @@ fn target(target: &str, is_secret: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::container_spec::Mount;
     use super::*;
 
     fn container(secrets: &[&str], configs: &[&str]) -> ContainerSpec {
@@ -215,6 +247,39 @@ mod tests {
         );
         assert_eq!(task_of("flotilla-files-mine"), None);
         assert_eq!(conflict(&files), None);
+    }
+
+    #[test]
+    fn another_mount_among_the_secrets_gives_each_file_its_own_mount() {
+        let check = |mount: &str, config: &str, expected: &str| {
+            let mut container = container(&["key"], &[config]);
+            container.mounts.push(Mount {
+                target: mount.to_owned(),
+                ..Mount::default()
+            });
+            let body = json!({"HostConfig": {"Mounts": [{"Target": mount}]}}).to_string();
+            let body = with_mounts(body.as_bytes(), &files(&container), "t", "c");
+            let body: Value = serde_json::from_slice(&body.expect("a body")).expect("JSON");
+            let mounts = body["HostConfig"]["Mounts"].as_array().expect("a list");
+            let targets = mounts.iter().filter_map(|mount| mount["Target"].as_str());
+            assert_eq!(targets.collect::<Vec<_>>().join(" "), expected);
+        };
+        check("/run", "/c", "/run /run/secrets /c");
+        check("/run/secrets2", "/c", "/run/secrets2 /run/secrets /c");
+        check("/run/secrets/", "/c", "/run/secrets/ /run/secrets/key /c");
+        check("/run/secrets/a", "/c", "/run/secrets/a /run/secrets/key /c");
+        check(
+            "/var/run/secrets/a",
+            "/c",
+            "/var/run/secrets/a /run/secrets/key /c",
+        );
+        check(
+            "/data",
+            "/var/run/secrets/c",
+            "/data /run/secrets/key /var/run/secrets/c",
+        );
+        check("/run/secrets/key", "/c", "/run/secrets/key /c");
+        check("/c/", "/c", "/c/ /run/secrets");
     }
 
     #[test]

@@ -111,6 +111,64 @@ pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
     })
 }
 
+/// Options of services that have the secret `key`, each with a command that prints `ok`.
+const LAYOUTS: [(&str, &str); 6] = [
+    (
+        "--read-only --user 1000 --config source=script,target=/bin/start,mode=0555 --entrypoint /bin/start",
+        "",
+    ),
+    (
+        "--user 1000 --secret source=program,uid=1000,mode=0500",
+        "/run/secrets/program",
+    ),
+    (
+        "--read-only --mount type=bind,source=/etc/passwd,target=/run/secrets/bound",
+        "sh -c 'test -s /run/secrets/bound && cat /run/secrets/key'",
+    ),
+    (
+        "--mount type=tmpfs,target=/run/secrets",
+        "sh -c 'touch /run/secrets/new && ! touch /run/secrets/key 2>/dev/null && cat /run/secrets/key'",
+    ),
+    (
+        "--mount type=volume,target=/run/secrets/data --config source=script,target=/run/secrets/data/s,mode=0555",
+        "/run/secrets/data/s",
+    ),
+    (
+        "--mount type=bind,source=/etc/passwd,target=/run/secrets/key",
+        "sh -c 'grep -q root /run/secrets/key && echo ok'",
+    ),
+];
+
+pub(crate) fn among_mounts(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    let script = "#!/bin/sh\ncat /run/secrets/key\n";
+    create(&pool, "secret", "key", "ok\n", "")?;
+    create(&pool, "secret", "program", script, "")?;
+    create(&pool, "config", "script", script, "")?;
+    for (index, (options, command)) in LAYOUTS.iter().enumerate() {
+        let once = "--restart-condition none --secret key";
+        crate::create(
+            &pool,
+            &format!("--name s{index} {once} {options} busybox {command}"),
+        )?;
+    }
+    for (index, (options, _)) in LAYOUTS.iter().enumerate() {
+        let state =
+            format!("service ps --no-trunc --format {{{{.CurrentState}}}}{{{{.Error}}}} s{index}");
+        wait::until_true(
+            &format!("a task with {options} to complete"),
+            SETTLED,
+            || {
+                let state = pool.ok(&state)?;
+                ensure!(state.starts_with("Complete"), "{state}");
+                Ok(true)
+            },
+        )?;
+        pool.says(&format!("service logs --raw s{index}"), "ok")?;
+    }
+    Ok(())
+}
+
 pub(crate) fn rotation(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     create(&pool, "secret", "key1", "old", "")?;
