@@ -90,6 +90,8 @@ pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
         stopping: proxy.fleet.stopping(),
     };
     logs.join_new();
+    // The client wants the last lines of what was there, and all of what is new.
+    logs.query.remove("tail");
     let lines = stream::unfold(logs, move |mut logs| async move {
         let (writer, line) = logs.next().await?;
         let line = Bytes::from(line.write(&writer, form));
@@ -185,21 +187,15 @@ impl Logs {
 
     /// Adds the logs of containers that have started since.
     fn join_new(&mut self) {
-        // The client wants the last lines of what was there, and all of what is new.
-        let is_first = self.known.is_empty();
         self.look_at = Instant::now() + LOOK_AGAIN;
         for (container, writer) in self.manager.view(|view| self.started(view)) {
             if !self.known.insert(container) {
                 continue;
             }
-            let mut query = self.query.clone();
-            if !is_first {
-                query.remove("tail");
-            }
             let log = ContainerLog::new(
                 Arc::clone(&self.fleet),
                 container,
-                query,
+                self.query.clone(),
                 self.follows,
                 self.has_terminal,
             );

@@ -1,7 +1,7 @@
 //! Several logs as one, ordered by time.
 //!
-//! The oldest line is next once every log has shown its next one. A log that is followed may be silent for ever, so lines wait
-//! for it a moment only.
+//! The oldest line is next once every log has shown its next one. A log that is followed may be silent forever, so it is waited for
+//! only while it delivers its backlog. After that its lines are passed on as they arrive.
 //!
 //! **Invariant**: each log has one line here at most, however long it is.
 
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use api_compat::task_logs::Line;
 use futures_util::stream::BoxStream;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
-/// The time for which a line waits for older ones of logs that are followed.
-const REORDERED: Duration = Duration::from_millis(100);
+/// The time for which a followed log may keep the others waiting before it counts as caught up.
+const WAIT_BUDGET: Duration = Duration::from_millis(250);
+/// What each line adds back to that budget. A backlog arrives faster than this, and so stays in order however long it is.
+const WAIT_PER_LINE: Duration = Duration::from_millis(2);
 
 /// The logs. `W` says who writes one.
 pub(super) struct Merged<W> {
     logs: Vec<Log<W>>,
-    /// Lines wait for silent logs only for a moment.
     follows: bool,
-    waited: Option<Pin<Box<Sleep>>>,
 }
 
 struct Log<W> {
@@ -29,18 +29,56 @@ struct Log<W> {
     lines: BoxStream<'static, Line>,
     next: Option<Line>,
     has_ended: bool,
+    wait: Wait,
+}
+
+/// How long the other logs wait for a log's next line.
+enum Wait {
+    /// Until it arrives: the log is not followed, so it ends.
+    Always,
+    /// For the rest of its budget, from the moment at which it has no line ready.
+    Budget(Duration),
+    /// Until the timer fires.
+    Until(Pin<Box<Sleep>>),
+    /// Not at all: the log has caught up.
+    Never,
+}
+
+impl Wait {
+    /// Returns true if the other logs still wait.
+    fn is_pending(&mut self, context: &mut Context<'_>) -> bool {
+        if let Self::Budget(left) = *self {
+            *self = Self::Until(Box::pin(tokio::time::sleep(left)));
+        }
+        if let Self::Until(timer) = self
+            && timer.as_mut().poll(context).is_ready()
+        {
+            *self = Self::Never;
+        }
+        !matches!(self, Self::Never)
+    }
+
+    fn line_arrived(&mut self) {
+        let left = match self {
+            Self::Always | Self::Never => return,
+            Self::Budget(left) => *left,
+            Self::Until(timer) => timer.deadline().saturating_duration_since(Instant::now()),
+        };
+        *self = Self::Budget(WAIT_BUDGET.min(left + WAIT_PER_LINE));
+    }
 }
 
 impl<W> Log<W> {
-    /// Returns true if its next line is not known yet.
+    /// Returns true if the other logs have to wait for its next line.
     fn is_awaited(&mut self, context: &mut Context<'_>) -> bool {
         if self.next.is_some() || self.has_ended {
             return false;
         }
         match self.lines.as_mut().poll_next(context) {
-            Poll::Pending => return true,
+            Poll::Pending => return self.wait.is_pending(context),
             Poll::Ready(line) => self.next = line,
         }
+        self.wait.line_arrived();
         self.has_ended = self.next.is_none();
         false
     }
@@ -51,7 +89,6 @@ impl<W: Clone> Merged<W> {
         Self {
             logs: Vec::new(),
             follows,
-            waited: None,
         }
     }
 
@@ -62,6 +99,10 @@ impl<W: Clone> Merged<W> {
             lines,
             next: None,
             has_ended: false,
+            wait: match self.follows {
+                true => Wait::Budget(WAIT_BUDGET),
+                false => Wait::Always,
+            },
         });
     }
 
@@ -81,27 +122,14 @@ impl<W: Clone> Merged<W> {
             awaits |= log.is_awaited(context);
         }
         self.logs.retain(|log| !log.has_ended);
+        if self.logs.is_empty() {
+            return Poll::Ready(None);
+        }
         let with_line = self.logs.iter_mut().filter(|log| log.next.is_some());
         let oldest = with_line.min_by_key(|log| log.next.as_ref().map(|line| line.at));
-        let Some(oldest) = oldest else {
-            self.waited = None;
-            return if awaits {
-                Poll::Pending
-            } else {
-                Poll::Ready(None)
-            };
+        let Some(oldest) = oldest.filter(|_| !awaits) else {
+            return Poll::Pending;
         };
-        if awaits {
-            if !self.follows {
-                return Poll::Pending;
-            }
-            let wait = || Box::pin(tokio::time::sleep(REORDERED));
-            let waited = self.waited.get_or_insert_with(wait);
-            // Once it is over, all lines that are here leave, in their order.
-            if !waited.is_elapsed() && waited.as_mut().poll(context).is_pending() {
-                return Poll::Pending;
-            }
-        }
         let line = oldest.next.take();
         Poll::Ready(line.map(|line| (oldest.writer.clone(), line)))
     }
@@ -151,5 +179,37 @@ mod tests {
         merged.add(2, log(&[2]).chain(stream::pending()).boxed());
         merged.add(3, stream::pending().boxed());
         assert_eq!(order(merged, 3).await, [1, 2, 1]);
+    }
+
+    /// A followed log whose lines arrive one by one, as an engine sends them.
+    fn paced(seconds: &[u8], pause: Duration) -> BoxStream<'static, Line> {
+        let lines = log(seconds).then(move |line| async move {
+            tokio::time::sleep(pause).await;
+            line
+        });
+        lines.chain(stream::pending()).boxed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_or_slow_log_does_not_throttle_a_busy_one() {
+        // The slow one has a clock that is behind, so each of its lines would come first.
+        for other in [&[][..], &[1; 1000]] {
+            let mut merged = Merged::new(true);
+            merged.add(1, paced(&[9; 1000], Duration::from_millis(1)));
+            merged.add(2, paced(other, Duration::from_millis(90)));
+            let began = Instant::now();
+            let order = order(merged, 1000).await;
+            assert!(order.iter().filter(|writer| **writer == 1).count() > 950);
+            assert!(began.elapsed() < Duration::from_secs(3));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_backlog_stays_in_order_beside_a_quiet_log() {
+        let mut merged = Merged::new(true);
+        merged.add(1, paced(&[1; 1000], Duration::from_millis(1)));
+        merged.add(2, paced(&[2], Duration::from_millis(1)));
+        merged.add(3, stream::pending().boxed());
+        assert_eq!(order(merged, 1001).await.last(), Some(&2));
     }
 }
