@@ -11,10 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::create::Create;
 use api_compat::labels::GROUP;
+use api_compat::{ApiVersion, json_view};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Pin, Scheduler};
+use crate::inventory::Container;
 use crate::model::{NetworkId, NodeId, Realm, Residence};
 use crate::view::{Joins, View};
 
@@ -22,6 +24,8 @@ use crate::view::{Joins, View};
 const REMEMBERED: SignedDuration = SignedDuration::from_secs(600);
 /// Limit for the number of remembered lookups.
 const MOST: usize = 4096;
+/// The label with which Compose numbers the replicas of a service.
+const REPLICA_NUMBER: &str = "com.docker.compose.container-number";
 
 /// A network or volume that a project shares with others.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -115,9 +119,9 @@ fn node_of(view: &View<'_>, shared: &Shared) -> Option<NodeId> {
 }
 
 impl Scheduler {
-    /// Suggests nodes for a container that joins an unbound network: first those of its group's networks, then those
-    /// of the group's volumes, then those of what the group shares with others. A later container may join several of
-    /// these networks.
+    /// Suggests nodes for a container that joins an unbound network, or that is in its host's network: first those of its
+    /// group's networks, then those of the group's volumes, then those of what the group shares with others, then those of
+    /// the group's containers in their hosts' networks. A later container may join several of these networks.
     pub(super) fn colocation_hint(
         &self,
         view: &View<'_>,
@@ -130,7 +134,7 @@ impl Scheduler {
             .filter_map(|id| view.cluster.network(id))
             .filter(|network| network.node().is_none() && !network.crosses_hosts())
             .collect();
-        if unbound.is_empty() {
+        if unbound.is_empty() && !follows_project_from_host_network(wanted) {
             return None;
         }
         let named = wanted.labels.iter().find(|(key, _)| key == GROUP);
@@ -154,11 +158,35 @@ impl Scheduler {
             let shared = groups.iter().map(|group| self.hints.nodes(view, group));
             nodes.extend(shared.flatten());
         }
+        if nodes.is_empty() {
+            for group in &groups {
+                let listed = view.inventory.labelled(GROUP, Some(group)).into_iter();
+                let listed = listed.filter(|container| is_in_host_network(container));
+                nodes.extend(listed.map(|container| container.host.id));
+                nodes.extend(self.pending.in_host_network(group));
+            }
+        }
         (!nodes.is_empty()).then(|| Pin {
             nodes,
             why: "what it belongs to".to_owned(),
         })
     }
+}
+
+fn is_in_host_network(container: &Container) -> bool {
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = json_view::View::parse(&item).ok();
+    let mode = item.and_then(|item| item.at(&["HostConfig", "NetworkMode"])?.str());
+    mode.is_some_and(|mode| mode == "host")
+}
+
+/// Returns true for the first replica of a Compose service with `network_mode: host`, which reaches the rest of its project at
+/// `localhost`. Further replicas would compete for the same ports there.
+fn follows_project_from_host_network(wanted: &Create<'_>) -> bool {
+    let mut labels = wanted.labels.iter();
+    let number = labels.find(|(key, _)| key == REPLICA_NUMBER);
+    wanted.network_mode.is_the_hosts() && number.is_none_or(|(_, number)| number == "1")
 }
 
 #[cfg(test)]

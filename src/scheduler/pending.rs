@@ -12,6 +12,7 @@ use api_compat::ApiVersion;
 use api_compat::affinity::{Affinity, Subject};
 use api_compat::container_item::Head;
 use api_compat::create::Create;
+use api_compat::labels::GROUP;
 
 use super::Near;
 use crate::inventory::{Container, Found, Node};
@@ -29,6 +30,7 @@ pub struct PendingContainer {
     pub(super) name: String,
     pub(super) image: String,
     pub(super) labels: Vec<(String, String)>,
+    pub(super) is_in_host_network: bool,
 }
 
 impl PendingContainers {
@@ -40,6 +42,14 @@ impl PendingContainers {
     /// Removes a container that the inventory now lists, or that was not created.
     pub fn remove(&mut self, request: RequestId) {
         self.0.remove(&request);
+    }
+
+    /// The nodes of a Compose project's pending containers that are in their hosts' networks.
+    pub(super) fn in_host_network(&self, project: &str) -> Vec<NodeId> {
+        let is_of_project = |(key, value): &(String, String)| key == GROUP && value == project;
+        let all = self.0.values().filter(|one| one.is_in_host_network);
+        let all = all.filter(|one| one.labels.iter().any(is_of_project));
+        all.map(|one| one.node).collect()
     }
 
     /// The nodes of pending containers that the affinity matches.
@@ -58,6 +68,7 @@ impl PendingContainer {
             node,
             name: name.to_owned(),
             image: wanted.image.to_string(),
+            is_in_host_network: wanted.network_mode.is_the_hosts(),
             labels: labels
                 .map(|(key, value)| (key.to_string(), value.to_string()))
                 .collect(),
@@ -190,6 +201,7 @@ mod tests {
 
     fn pending() -> PendingContainer {
         PendingContainer {
+            is_in_host_network: false,
             node: NodeId::from_bytes([1; 16]),
             name: "web1".to_owned(),
             image: "localhost:5000/nginx:1.25".to_owned(),

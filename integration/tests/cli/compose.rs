@@ -19,6 +19,7 @@ pub(crate) fn cases() -> Vec<Case> {
         case("compose_runs_one_off_and_in_the_foreground", one_off),
         case("compose_takes_down_what_runs_beside_what_ended", ended),
         case("compose_recreates_what_there_is_room_for_once", recreated),
+        case("compose_keeps_host_mode_with_its_project", host_mode),
         case("compose_follows_what_happens", followed),
         case("compose_watch_brings_changes", watched),
         case("compose_projects_come_up_at_once", at_once),
@@ -821,4 +822,33 @@ fn brought(lab: &Lab) -> Result<()> {
     pool.ok("volume rm monitoring_data")?;
     without_images(lab)?;
     nothing_is_left(lab, &pool)
+}
+
+const HOST_MODE: &str = "services:
+  app: &app
+    image: busybox
+    command: sleep 600
+  front:
+    <<: *app
+    network_mode: host
+";
+
+/// A service in its host's network reaches the others at `localhost`, whichever is created first.
+fn host_mode(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    for first in ["app", "front", ""] {
+        let project = Project::new(&pool, "local", HOST_MODE)?;
+        project.ok(&format!("create {first}"))?;
+        project.ok("create")?;
+        project.node()?;
+        project.ok("down")?;
+    }
+    // Replicas would compete for their ports.
+    let project = Project::new(&pool, "local", HOST_MODE)?;
+    project.ok("create front")?;
+    project.ok("create --scale front=3 front")?;
+    let containers = project.containers()?;
+    let nodes: BTreeSet<_> = containers.iter().map(|(_, node)| node).collect();
+    ensure!(nodes.len() > 1, "{containers:?}");
+    project.ok("down").map(drop)
 }

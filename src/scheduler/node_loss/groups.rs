@@ -233,6 +233,7 @@ mod tests {
             hints: Vec::new(),
             affinities: Vec::new(),
             known_as: PendingContainer {
+                is_in_host_network: false,
                 node,
                 name: name.to_owned(),
                 image: String::new(),
