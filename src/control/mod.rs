@@ -68,6 +68,7 @@ mod services;
 mod superseded;
 mod switches;
 mod switches_told;
+mod tag_pulls;
 mod task_containers;
 mod task_files;
 mod term;

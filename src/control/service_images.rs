@@ -1,7 +1,7 @@
 //! Brings the image of a service into the cluster if no node has it. From there it goes to the nodes that need it, like any
 //! other ([`images`](super::images)).
 //!
-//! **Invariant**: an image that a node has is not pulled, and all tasks of a service wait for the same pull.
+//! **Invariant**: an image that a node has is not pulled here ([`tag_pulls`](super::tag_pulls) does that), and all tasks of a service wait for the same pull.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,12 +13,14 @@ use api_compat::query::Query;
 use api_compat::route::Operation;
 use dashmap::DashMap;
 use http::header::HeaderName;
-use http::{HeaderValue, Method, Request};
+use http::{HeaderValue, Method, Request, Response};
+use hyper::body::Incoming;
 use tokio::sync::Mutex;
 
 use super::Manager;
 use super::transfer::finished;
-use crate::engine::{Host, ListKind, empty};
+use crate::engine::{self, Host, ListKind, empty};
+use crate::inventory::tag_name;
 use crate::model::{Availability, NodeId, Service};
 use crate::view::{Image, View};
 
@@ -27,7 +29,7 @@ const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");
 /// Time limit for a registry's first answer to a pull.
 const PULL_BEGINS: Duration = Duration::from_secs(30);
 /// Time limit for a pull without any progress.
-const PULL_STALLS: Duration = Duration::from_secs(60);
+pub(super) const PULL_STALLS: Duration = Duration::from_secs(60);
 /// Limit for the nodes that try to pull an image.
 const TRIED: usize = 3;
 /// Time limit for the nodes to list their images before one is pulled.
@@ -92,12 +94,10 @@ impl Manager {
     async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), String> {
         let auth = self.registry_auth(service);
         let mut reasons = Vec::new();
-        let wishes = service.spec.read().map(|spec| spec.task.placement);
-        let unfit = wishes.map(|wishes| self.view(|view| view.unfit_for(&wishes)));
-        for host in self.pulling_hosts(&unfit.unwrap_or_default()) {
+        for host in self.pulling_hosts(service, &[]) {
             match pull(&host, image, auth.as_deref()).await {
                 Ok(()) => {
-                    host.reread(ListKind::Images).await;
+                    self.record_pull(&host, image).await;
                     tracing::info!(image, node = %host.info.name, "an image was pulled for a service");
                     return Ok(());
                 }
@@ -111,23 +111,58 @@ impl Manager {
         }
     }
 
-    /// The nodes that may pull: some that take work and are not `unfit`.
-    fn pulling_hosts(&self, unfit: &BTreeSet<NodeId>) -> Vec<Arc<Host>> {
+    /// Makes the image that a node has just pulled the cluster's image of that tag, as `docker pull` does.
+    pub(super) async fn record_pull(&self, host: &Host, reference: &str) {
+        host.reread(ListKind::Images).await;
+        let pulled =
+            tag_name(reference).and_then(|tag| Some(host.images().named(&tag)?.id.clone()));
+        let Some(pulled) = pulled else {
+            return;
+        };
+        // The two kinds of image store have different IDs for one image.
+        let is_recorded = self.tag_before(reference).is_some_and(|tag| {
+            let ids = self.view(|view| view.image_ids());
+            ids.all(&tag.image).any(|id| id == pulled)
+        });
+        if !is_recorded {
+            let moved = self.move_tag(reference, &pulled, &self.as_caller()).await;
+            self.log_failure(moved);
+        }
+    }
+
+    /// The nodes that may pull for a service: some that could run its tasks. Those in `preferred` come first.
+    pub(super) fn pulling_hosts(&self, service: &Service, preferred: &[NodeId]) -> Vec<Arc<Host>> {
+        let placement = service.spec.read().map(|spec| spec.task.placement);
+        let unfit = placement.map(|placement| self.view(|view| view.unfit_for(&placement)));
+        let unfit = unfit.unwrap_or_default();
         let cluster = self.cluster();
         let takes_work = |host: &Arc<Host>| {
             let node = cluster.node(host.info.id);
             node.is_some_and(|node| node.is_ready() && node.availability == Availability::Active)
         };
         let hosts = self.fleet.hosts();
-        let hosts = hosts
-            .values()
-            .filter(|host| host.is_up() && takes_work(host) && !unfit.contains(&host.info.id));
-        hosts.take(TRIED).cloned().collect()
+        let preferred = preferred.iter().filter_map(|node| hosts.get(node));
+        let mut seen = BTreeSet::new();
+        let chosen = preferred
+            .chain(hosts.values())
+            .filter(|host| host.is_up() && takes_work(host) && !unfit.contains(&host.info.id))
+            .filter(|host| seen.insert(host.info.id));
+        chosen.take(TRIED).cloned().collect()
     }
 }
 
 async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), String> {
     let name = ImageRef::parse(image).map_err(|error| error.to_string())?;
+    let reply = begin_pull(host, name, auth).await;
+    finished(reply.map_err(|error| error.to_string())?, host, PULL_STALLS).await
+}
+
+/// Starts a pull. An engine responds once it has the registry's first response.
+pub(super) async fn begin_pull(
+    host: &Arc<Host>,
+    name: ImageRef,
+    auth: Option<&str>,
+) -> Result<Response<Incoming>, engine::Error> {
     let name = name.or_latest();
     let version = name.digest.as_deref().or(name.tag.as_deref());
     let mut query = Query::default();
@@ -140,7 +175,5 @@ async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), S
         request.headers_mut().insert(REGISTRY_AUTH, auth);
     }
     let begun = host.send(ApiVersion::MAX, &target, request);
-    let begun = tokio::time::timeout(PULL_BEGINS, begun).await;
-    let reply = begun.map_err(|_| host.no_answer(PULL_BEGINS).to_string())?;
-    finished(reply.map_err(|error| error.to_string())?, host, PULL_STALLS).await
+    host.within(PULL_BEGINS, begun).await
 }

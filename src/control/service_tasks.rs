@@ -2,7 +2,7 @@
 //!
 //! | step | after a crash |
 //! | --- | --- |
-//! | bring the image into the cluster, if no node has it | the same |
+//! | pull the image if it is a tag, or if no node has it | the same |
 //! | commit: the task has a node, and room there | the next leader makes the container |
 //! | the node makes the container from its recipe ([`made_anew`](super::made_anew)) | the same |
 //! | the node starts it, once the task's time has come | the same |
@@ -157,6 +157,7 @@ impl Manager {
         term: &Arc<Term>,
         waiting: &Waiting,
     ) -> Result<(), NotPlaced> {
+        self.refresh_tag(term, waiting).await;
         self.fetch_image(&waiting.service, &waiting.spec.task.container.image)
             .await
             .map_err(NotPlaced::Rejected)?;

@@ -17,6 +17,7 @@ use super::autoscale::Autoscaler;
 use super::log::Log;
 use super::recipes_due::RecipesDue;
 use super::switches::SwitchesDue;
+use super::tag_pulls::TagPulls;
 use super::under_way::{Mark, UnderWay};
 use super::work_queue::WorkQueue;
 use crate::metrics::Metrics;
@@ -59,6 +60,8 @@ pub(super) struct Term {
     pub(super) placing: Mutex<BTreeSet<ServiceId>>,
     /// The tasks of services for which no node had room when they were last tried.
     pub(super) without_room: Mutex<BTreeMap<ServiceId, BTreeSet<TaskId>>>,
+    /// The latest pull of each tag that services use.
+    pub(super) tag_pulls: TagPulls,
     /// The latest decisions of autoscaling.
     pub(super) autoscaler: Autoscaler,
     /// The tasks that run as long as the term.
@@ -83,6 +86,7 @@ impl Term {
             moving: Mutex::default(),
             placing: Mutex::default(),
             without_room: Mutex::default(),
+            tag_pulls: TagPulls::default(),
             autoscaler: Autoscaler::default(),
             tasks: Tasks::new(),
         }

@@ -120,6 +120,21 @@ impl Waiting {
         self.body(NodeFacts::default())
     }
 
+    /// Returns true if no user asked for the task: it replaces one of the same spec, or autoscaling has added it.
+    pub fn is_automatic(&self, cluster: &Cluster) -> bool {
+        let task = &self.task;
+        let earlier = cluster.tasks_in(task.service, task.slot);
+        let earlier = earlier.filter(|other| other.number < task.number);
+        let revision = |task: &Task| (task.spec_version, task.job_iteration);
+        match earlier.max_by_key(|other| other.number) {
+            Some(previous) => revision(previous) == revision(task),
+            None => {
+                let scaling = self.service.spec.autoscaled();
+                task.attempts.all > 0 || scaling.is_some_and(|scaling| !scaling.why.is_empty())
+            }
+        }
+    }
+
     fn owner(&self) -> Owner {
         Owner::Task {
             service: self.service.id,

@@ -1,11 +1,15 @@
-//! Images from a private registry.
+//! Images from a registry: pinned ones that need credentials, and tags that move.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::registry::{PASSWORD, Registry, USER};
+use integration::wait;
 
-use crate::{SETTLED, files, nodes_of, runs, says_why, swarm};
+use crate::{SETTLED, container_of, create, files, nodes_of, runs, says_why, swarm, update};
 
 /// The start of the credentials as the CLI sends them: `{"username":"keeper",` in Base64.
 const AS_SENT: &str = "eyJ1c2VybmFtZSI6ImtlZXBlciIs";
@@ -86,5 +90,69 @@ fn outlives_the_node_that_pulled(lab: &Lab, pool: &Pool, pinned: &str) -> Result
             ensure!(host.docker(&["exec", container, "cat", "/it"])? == "first");
         }
     }
+    Ok(())
+}
+
+/// Pushes an image with this text in `/it` from a host that is not in the cluster.
+fn publish_from(host: &Host, name: &str, text: &str) -> Result<()> {
+    let write = format!("echo {text} >/it");
+    host.docker(&["run", "--name", text, "busybox", "sh", "-c", &write])?;
+    host.docker(&["commit", text, name])?;
+    host.docker(&["push", name]).map(drop)
+}
+
+/// Waits until the tasks of the service `web` are not those in `before`, and have these texts in `/it`.
+fn replaced(pool: &Pool, before: &str, texts: &[&str]) -> Result<()> {
+    wait::until_true(&format!("new tasks with {texts:?}"), SETTLED, || {
+        let running = pool.ok("ps -q -f name=web.")?;
+        let new = running.lines().filter(|id| !before.contains(id));
+        let found = new.map(|id| pool.ok(&format!("exec {id} cat /it")));
+        let found = found.collect::<Result<Vec<_>>>()?;
+        ensure!(found == texts, "they have {found:?}");
+        Ok(true)
+    })
+}
+
+pub(crate) fn unpinned(lab: &Lab) -> Result<()> {
+    let registry = Registry::start(lab)?;
+    let pool = Pool::of(&lab.endpoints()[..2], &[])?;
+    pool.ok("swarm init")?;
+    let name = format!("{}/some/it:1", registry.address());
+    let tasks = || pool.ok("ps -q -f name=web.");
+    let force = |texts: &[&str]| {
+        let before = tasks()?;
+        update(&pool, "--force web")?;
+        replaced(&pool, &before, texts)
+    };
+    // The registry has never had the tag.
+    pool.ok("run --name draft busybox sh -c 'echo local >/it'")?;
+    pool.ok(&format!("commit draft {name}"))?;
+    let options = "--replicas 2 --update-parallelism 0";
+    create(&pool, &format!("--name web {options} {name} sleep 600"))?;
+    replaced(&pool, "", &["local"; 2])?;
+
+    publish_from(lab.host(2), &name, "first")?;
+    force(&["first"; 2])?;
+    publish_from(lab.host(2), &name, "second")?;
+    let before = tasks()?;
+    pool.ok("service scale -d web=3")?;
+    replaced(&pool, &before, &["second"])?;
+
+    // The registry accepts connections and never responds.
+    let address = registry.address().to_owned();
+    drop(registry);
+    let mut silent = None;
+    wait::until_true("the registry's port to be free", SETTLED, || {
+        silent = Some(TcpListener::bind(&address)?);
+        Ok(true)
+    })?;
+    let (before, victim) = (tasks()?, container_of(&pool, "web")?);
+    pool.ok(&format!("kill {victim}"))?;
+    let killed = Instant::now();
+    replaced(&pool, &before, &["second"])?;
+    let took = killed.elapsed();
+    ensure!(took < Duration::from_secs(10), "a restart took {took:?}");
+    force(&["second"; 3])?;
+    drop(silent);
     Ok(())
 }

@@ -11,6 +11,7 @@ mod images;
 mod import;
 mod labels;
 mod leaders;
+mod logs;
 mod lost_node;
 mod many;
 mod reached;
@@ -86,6 +87,18 @@ fn cases() -> Vec<Case> {
             shop::outlives_faults,
         ),
         case("secrets_and_configs_are_files_of_tasks", files::whole_life),
+        case(
+            "files_can_be_executed_and_mixed_with_mounts",
+            files::among_mounts,
+        ),
+        case(
+            "a_quiet_replica_does_not_throttle_logs",
+            logs::with_a_quiet_replica,
+        ),
+        case(
+            "new_tasks_pull_their_tag_or_use_the_clusters_copy",
+            images::unpinned,
+        ),
         case("a_secret_is_replaced_by_another", files::rotation),
         case("files_rotate_by_update_or_by_signal", rotation::both_ways),
         case("host_options_follow_the_policy", labels::host_options).long(),
