@@ -149,6 +149,7 @@ impl Manager {
             false => with_one_network(&made_of).map_err(unsplit)?,
         };
         let first = self.with_files(first, placement)?;
+        let first = self.with_node_socket(first, placement, host).await?;
         let order = CreateOrder {
             name: Some(placement.name.clone()),
             wanted: &wanted,

@@ -112,7 +112,7 @@ pub use other_managers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, Managers};
 pub use ports::PORTS_PATH;
 pub use recipe::{Error as RecipeError, Recipe};
 pub use service_change::ServiceOrder;
-pub use service_sockets::SOCKET;
+pub use service_sockets::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
 pub(crate) use under_way::{Mark, UnderWay};
 pub use volume_moves::{Copied, VolumeMoveOrder};
 pub use volumes::{RemovalTurn, VolumeRemoval, VolumeRemovalOrder};

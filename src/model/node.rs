@@ -110,6 +110,11 @@ impl Node {
         !self.managers.is_empty()
     }
 
+    /// The directory in which a manager on its machine listens for containers.
+    pub fn socket_directory(&self) -> Option<&str> {
+        self.managers.values().flatten().next().map(String::as_str)
+    }
+
     /// Returns true if its operator lets it take new work.
     pub fn takes_new_work(&self) -> bool {
         self.availability == Availability::Active

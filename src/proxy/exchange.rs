@@ -10,6 +10,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
 
 use super::looked_up::LookedUp;
+use super::node_scope::Scope;
 use super::repeated::Attempt;
 use super::web_pages::Transport;
 use crate::engine::{Body, NotWhole, empty, full, read_whole};
@@ -28,6 +29,8 @@ pub(crate) struct Peer {
     pub(crate) certificate: Option<Serial>,
     /// The networks, volumes and projects that the client has looked for.
     pub(crate) looked_up: LookedUp,
+    /// What its requests refer to.
+    pub(crate) scope: Scope,
 }
 
 impl Peer {
@@ -39,6 +42,7 @@ impl Peer {
             transport,
             certificate: None,
             looked_up: LookedUp::default(),
+            scope: Scope::Cluster,
         }
     }
 

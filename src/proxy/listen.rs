@@ -27,6 +27,7 @@ use super::eager::Eager;
 use super::exchange::Peer;
 use super::http2;
 use super::linger::Lingering;
+use super::node_scope::Scope;
 use super::raw_hijack;
 use super::raw_http;
 use super::rewound::Rewound;
@@ -145,6 +146,16 @@ impl Drop for OpenGuard {
 
 /// Serves the clients of one listener until the manager stops.
 pub async fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) {
+    serve_scoped(listener, Scope::Cluster, proxy, stopping).await;
+}
+
+/// Like [`serve`], for a local socket whose requests have this scope.
+pub(super) async fn serve_scoped(
+    listener: Listener,
+    scope: Scope,
+    proxy: Arc<Proxy>,
+    stopping: Stopping,
+) {
     let mut stop = stopping.clone();
     loop {
         let accepted = tokio::select! {
@@ -153,7 +164,10 @@ pub async fn serve(listener: Listener, proxy: Arc<Proxy>, stopping: Stopping) {
             accepted = accept(&listener, &proxy.open) => accepted,
         };
         match accepted {
-            Ok((client, is_too_many)) => {
+            Ok((mut client, is_too_many)) => {
+                if let Client::Known(_, peer) = &mut client {
+                    peer.scope = scope;
+                }
                 let (proxy, stopping, guard) =
                     (Arc::clone(&proxy), stopping.clone(), proxy.open.enter());
                 spawn_stream(tracing::debug_span!("client", peer = %client), async move {

@@ -34,6 +34,7 @@ mod listen;
 mod looked_up;
 mod metrics;
 mod networks;
+mod node_scope;
 mod node_sockets;
 mod nodes;
 mod operations;
@@ -56,6 +57,7 @@ mod verdict;
 mod volumes;
 mod web_pages;
 
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -275,7 +277,7 @@ impl Proxy {
         let is_from_manager = peer.is_manager();
         let span =
             tracing::debug_span!("request", operation = operation.name(), object = route.name);
-        let exchange = Exchange {
+        let mut exchange = Exchange {
             request,
             route,
             version,
@@ -283,6 +285,13 @@ impl Proxy {
             max_body: self.settings.max_body,
             attempt,
         };
+        if exchange.peer.scope == node_scope::Scope::Node {
+            match Box::pin(node_scope::dispatch(self, exchange)).await {
+                Ok(ControlFlow::Continue(for_cluster)) => exchange = for_cluster,
+                Ok(ControlFlow::Break(reply)) => return reply,
+                Err(error) => return reply::error(&error),
+            }
+        }
         looked_up::note(self, &exchange);
         async {
             let outcome = if is_finished_without_its_client(operation) {

@@ -1,18 +1,25 @@
-//! The node on this machine: which one it is, and the socket that its containers bind.
+//! The node on this machine: which one it is, and the sockets that its tasks bind.
 //!
 //! A container that binds a socket's file keeps that file, though each start of the manager makes another one. So the manager also
 //! listens in a folder of its own, `/run/flotilla-containers` beside `/run/flotilla.sock`, which stays when the manager goes.
 //!
 //! **Invariant**: the folder and the file with the manager's id in it are never removed.
 
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use super::Proxy;
-use super::listen::{Listener, serve};
+use super::listen::{Listener, serve, serve_scoped};
+use super::node_scope::Scope;
 use crate::balance::Unresolved;
-use crate::control::SOCKET;
+use crate::clock;
+use crate::control::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
+use crate::scheduler::ENGINE_SOCKETS;
 use crate::tasks::Stopping;
 
 /// Pause between two looks. What the engine sees may change.
@@ -31,41 +38,88 @@ fn folder_beside(pool: &Path) -> PathBuf {
 /// cluster's own socket, if it has one.
 pub async fn serve_own_node(pool: Option<PathBuf>, proxy: Arc<Proxy>, stopping: Stopping) {
     let folder = pool.map(|pool| folder_beside(&pool));
-    let listener = match &folder {
-        Some(folder) => open(folder, &proxy).await,
-        None => None,
-    };
-    let folder = folder.filter(|_| listener.is_some());
-    let serving = async {
-        if let Some(listener) = listener {
-            serve(listener, Arc::clone(&proxy), stopping.clone()).await;
-        }
-    };
-    tokio::join!(serving, report(folder, &proxy, stopping.clone()));
-}
-
-/// Listens in the folder. `None` if that is impossible.
-async fn open(folder: &Path, proxy: &Proxy) -> Option<Listener> {
-    let mark = folder.join(proxy.manager.id().to_string());
-    let opened = Listener::unix(&folder.join(SOCKET)).await;
-    let marked = opened.and_then(|listener| std::fs::write(mark, "").map(|()| listener));
-    marked
-        .inspect_err(|error| {
+    let listeners = match &folder {
+        Some(folder) => open(folder, &proxy).await.inspect_err(|error| {
             let folder = folder.display();
             tracing::warn!(%folder, %error, "tasks on this machine get their engine's socket, not the manager's");
-        })
-        .ok()
+        }).ok(),
+        None => None,
+    };
+    let Some((folder, (cluster, node))) = folder.zip(listeners) else {
+        return report(None, &proxy, stopping).await;
+    };
+    let serving_node = async {
+        serve_scoped(node, Scope::Node, Arc::clone(&proxy), stopping.clone()).await;
+        // Agents keep their engine while the manager is stopped. The link is resolved in their containers.
+        if let Err(error) = std::os::unix::fs::symlink(ENGINE_SOCKET, folder.join(NODE_SOCKET)) {
+            tracing::warn!(%error, "tasks on this machine have no Docker socket until the manager is back");
+        }
+    };
+    tokio::join!(
+        serve(cluster, Arc::clone(&proxy), stopping.clone()),
+        serving_node,
+        report(Some(folder.clone()), &proxy, stopping.clone())
+    );
+}
+
+/// Opens the sockets of both scopes in the folder: the cluster's, then the node's.
+async fn open(folder: &Path, proxy: &Proxy) -> io::Result<(Listener, Listener)> {
+    let cluster = Listener::unix(&folder.join(SOCKET)).await?;
+    let path = folder.join(NODE_SOCKET);
+    if path.is_symlink() {
+        std::fs::remove_file(&path)?;
+    }
+    let node = Listener::unix(&path).await?;
+    std::fs::write(folder.join(NODE_MARK), "")?;
+    std::fs::write(folder.join(proxy.manager.id().to_string()), "")?;
+    Ok((cluster, node))
+}
+
+/// Gives the sockets the group and mode of the engine's, so that a task that is not root can use them if it could use that one.
+fn copy_permissions(folder: &Path) -> io::Result<()> {
+    let mut paths = ENGINE_SOCKETS.iter();
+    let Some(engines) = paths.find_map(|path| std::fs::metadata(path).ok()) else {
+        return Ok(());
+    };
+    for socket in [SOCKET, NODE_SOCKET].map(|name| folder.join(name)) {
+        std::os::unix::fs::chown(&socket, None, Some(engines.gid()))?;
+        std::fs::set_permissions(&socket, engines.permissions())?;
+    }
+    Ok(())
+}
+
+/// Tells the cluster which node this machine is, and restores its tasks' access to sockets that were opened at `opened`.
+async fn reconcile(
+    folder: Option<&Path>,
+    opened: &mut Option<Timestamp>,
+    proxy: &Proxy,
+) -> Result<(), String> {
+    // First, because it needs no leader, and again each time, because the engine may have started since.
+    let permitted = folder.map_or(Ok(()), copy_permissions);
+    let here = proxy.entry.node_here().await;
+    let here = here.map_err(|Unresolved| "the name of a node cannot be resolved")?;
+    let reported = proxy.manager.report_own_node(here, folder).await;
+    reported.map_err(|error| error.to_string())?;
+    let (Some(node), Some(folder), Some(at)) = (here, folder, *opened) else {
+        return Ok(());
+    };
+    let replaced = proxy.manager.replace_disconnected_tasks(node, folder, at);
+    replaced.await.map_err(|error| error.to_string())?;
+    if let Err(error) = permitted {
+        tracing::warn!(%error, "only tasks that run as root can use the manager's socket: it cannot get the group of the engine's");
+    }
+    *opened = None;
+    Ok(())
 }
 
 async fn report(folder: Option<PathBuf>, proxy: &Proxy, mut stopping: Stopping) {
+    let mut opened = Some(clock::now());
     let mut nodes = proxy.fleet.watch_nodes();
     loop {
-        let reported = match proxy.entry.node_here().await {
-            Ok(here) => {
-                let reported = proxy.manager.report_own_node(here, folder.as_deref());
-                reported.await.map_err(|error| error.to_string())
-            }
-            Err(Unresolved) => Err("the name of a node cannot be resolved".to_owned()),
+        let reported = tokio::select! {
+            biased;
+            () = stopping.wait() => return,
+            reported = reconcile(folder.as_deref(), &mut opened, proxy) => reported,
         };
         let pause = match reported {
             Ok(()) => LOOK_AGAIN,

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use super::Proxy;
 use super::exchange::Peer;
 use super::forward::with_query;
+use super::node_scope::{Scope, own_host};
 use super::raw_http::{Hijack, as_a_reply, is_detached};
 use super::reply::from_engine;
 use super::rewound::Rewound;
@@ -49,6 +50,9 @@ pub(crate) async fn take_over(
         "raw hijack"
     );
     let found = match hijack.route.operation {
+        _ if peer.scope == Scope::Node => {
+            own_host(proxy).map(|host| (host, hijack.route.name.clone()))
+        }
         Operation::ExecStart => proxy
             .exec_host(&hijack.route.name)
             .await

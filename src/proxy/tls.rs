@@ -22,7 +22,6 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::exchange::Peer;
-use super::looked_up::LookedUp;
 use super::web_pages::Transport;
 use super::{Proxy, raw_hijack};
 use crate::certificates::{HostNames, Subject};
@@ -165,11 +164,8 @@ pub(super) async fn meet(stream: TcpStream, proxy: &Proxy) -> io::Result<Met> {
             return Err(io::Error::other("its certificate was revoked"));
         }
         let peer = Peer {
-            identity: caller.identity.clone(),
-            caller,
-            transport: Transport::Tls,
             certificate,
-            looked_up: LookedUp::default(),
+            ..Peer::new(caller.clone(), caller.identity, Transport::Tls)
         };
         Ok(Met::Client(Box::new(connection), peer))
     };

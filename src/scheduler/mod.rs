@@ -55,6 +55,7 @@ mod spread_tasks;
 mod strategy;
 mod successor;
 mod survival;
+mod task_sockets;
 mod task_volumes;
 #[cfg(test)]
 mod tests;
@@ -93,6 +94,7 @@ pub use refusal_kind::REFUSAL_KINDS;
 pub use request::{Near, Pin, Request};
 pub use shared_ports::ports_at_managers;
 pub use survival::{Load, Standby, Survival, best_fit, unschedulable};
+pub use task_sockets::{ENGINE_SOCKETS, binds_engine_socket, is_engine_socket, requires_role};
 pub use unfit::constraints;
 pub use waiting_task::{Waiting, has_files, with_node_facts};
 

@@ -75,7 +75,7 @@ impl Scheduler {
             is_repeated: false,
         };
         let named = (request, &*name);
-        let attempts = waiting.fuller_nodes(view);
+        let attempts = view.managers_first(&waiting.spec, waiting.fuller_nodes(view));
         let has_reserve = waiting.service.spec.autoscaled().is_some() && self.can_lose_any(view);
         if has_reserve
             && let Some(choice) = self.place_safely(view, &order, image, &attempts, named, random)

@@ -4,8 +4,9 @@ use anyhow::{Context, Result, ensure};
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
 use integration::pool::Pool;
+use integration::wait;
 
-use crate::{SETTLED, runs};
+use crate::{SETTLED, container_of, create, runs};
 
 /// The stock CLI comes from the host, with what it needs.
 const FILE: &str = "services:
@@ -64,11 +65,81 @@ pub(crate) fn lead_to_the_manager(lab: &Lab) -> Result<()> {
     pool.wait_until_ready(3)?;
     sees(&pool)?;
     pool.says("ps -q --filter name=bots_watcher", &watcher)?;
-    // An agent on each node means the engine there.
-    let agents = pool.ok("ps -q --filter name=bots_agent")?;
-    let agent = agents.lines().next().context("an agent")?;
-    pool.refuses(
-        &format!("exec {agent} docker service ls"),
-        "not a swarm manager",
-    )
+    serves_other_tasks(&mut pool, lab)
+}
+
+/// The container of a service on a node.
+fn task_on(pool: &Pool, service: &str, node: &str) -> Result<String> {
+    pool.ok(&format!(
+        "ps -q --filter name={service} --filter node={node}"
+    ))
+}
+
+/// Without the role constraint, swarm calls refer to the cluster on a manager's host, and all others to the task's node.
+fn serves_other_tasks(pool: &mut Pool, lab: &Lab) -> Result<()> {
+    let (manager, worker) = (lab.host(0).name(), lab.host(1).name());
+    let on_worker = task_on(pool, "bots_agent", worker)?;
+    let line = format!("exec {on_worker} docker service ls");
+    pool.refuses(&line, "not a swarm manager")?;
+    let agent = task_on(pool, "bots_agent", manager)?;
+    let inside = |line: &str| format!("exec {agent} docker {line}");
+    let names = inside("service ls --format {{.Name}}");
+    pool.says(&names, "bots_agent\nbots_watcher")?;
+    let local = lab.host(0).docker(&["ps", "-q"])?;
+    pool.says(&inside("ps -q"), &local)?;
+    pool.says(&inside(&format!("exec {agent} echo hello")), "hello")?;
+    let info = inside("info -f '{{.Name}} {{.Swarm.ControlAvailable}} {{.Swarm.Nodes}}'");
+    pool.says(&info, &format!("{manager} true 3"))?;
+    // Traefik matches a service's networks by these IDs.
+    let id = pool.ok("network ls -q -f name=bots_default")?;
+    pool.says(&inside("network ls -q -f scope=swarm"), &id)?;
+    pool.says(&inside("network ls -q -f name=bots_default"), &id)?;
+
+    // The manager's host has the most containers, and still gets a task that is not pinned.
+    let mounts = FILE.lines().filter_map(|line| {
+        let (source, target) = line
+            .trim()
+            .strip_prefix("- ")?
+            .strip_suffix(":ro")?
+            .split_once(':')?;
+        Some(format!(
+            "--mount type=bind,readonly,source={source},target={target} "
+        ))
+    });
+    let mounts: String = mounts.collect();
+    create(
+        pool,
+        &format!("--name edge --read-only {mounts} busybox sleep 600"),
+    )?;
+    runs(pool, "edge", "1/1")?;
+    pool.says("service ps --format {{.Node}} edge", manager)?;
+    let events = pool.ok(&inside(
+        "events --since 10m --until 0s --format '{{.Type}} {{.Action}}'",
+    ))?;
+    for event in ["service create", "container start"] {
+        ensure!(events.lines().any(|line| line == event), "{events}");
+    }
+    let pinned = format!("--replicas 0 --constraint node.hostname=={worker}");
+    let warned = pool.run(&format!(
+        "service create -d --no-resolve-image {pinned} {mounts} busybox"
+    ))?;
+    ensure!(warned.stderr.contains("will run on a worker"), "{warned:?}");
+
+    // While the manager is stopped an agent keeps its engine. A read-only task has no link to follow, and is replaced.
+    pool.manager.stop()?;
+    let seen = lab
+        .host(0)
+        .docker(&["exec", &agent, "docker", "ps", "-q"])?;
+    ensure!(seen.contains(&agent), "{seen}");
+    pool.manager.start_again()?;
+    pool.wait_until_ready(3)?;
+    wait::until_true("the read-only task to see the swarm", SETTLED, || {
+        let edge = container_of(pool, "edge")?;
+        Ok(pool
+            .ok(&format!("exec {edge} docker node ls -q"))?
+            .lines()
+            .count()
+            == 3)
+    })?;
+    pool.says(&info, &format!("{manager} true 3"))
 }
