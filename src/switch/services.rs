@@ -23,8 +23,8 @@ pub const MAX_MEMBERS: usize = 300;
 pub struct Services {
     /// Each service's address, and its members.
     spread: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
-    /// The members that there may be connections to.
-    connected: BTreeSet<Ipv4Addr>,
+    /// The members that there may be connections to, each with the name of its container.
+    connected: BTreeMap<Ipv4Addr, Option<String>>,
     is_prepared: bool,
     /// The devices that packets are forwarded from.
     forwarding: Option<[u32; 2]>,
@@ -70,6 +70,10 @@ impl Services {
             }
             translation::spread(*address, members)?;
             route::answer_for(socket, *address)?;
+            // A UDP sender that began while there was no member would keep its untranslated entry alive for ever.
+            if self.spread.get(address).is_none_or(Vec::is_empty) {
+                translation::forget(*address)?;
+            }
             self.spread.insert(*address, members.clone());
         }
         let all = self.spread.keys().copied();
@@ -88,15 +92,42 @@ impl Services {
         wanted: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
         configuration: &Configuration,
     ) -> io::Result<()> {
-        self.connected.extend(wanted.values().flatten());
-        let running = configuration.members.iter().map(|member| member.address);
-        let there: BTreeSet<_> = running.chain(wanted.values().flatten().copied()).collect();
-        while let Some(gone) = self.connected.difference(&there).next().copied() {
-            translation::forget(gone)?;
-            self.connected.remove(&gone);
+        let current = holders(wanted, configuration);
+        for address in gone(&self.connected, &current) {
+            translation::forget(address)?;
+            self.connected.remove(&address);
+        }
+        for address in wanted.values().flatten() {
+            let name = current.get(address).copied().flatten();
+            let known = self.connected.entry(*address);
+            known.or_insert_with(|| name.map(str::to_owned));
         }
         Ok(())
     }
+}
+
+/// The addresses that are in use, each with the name of its container.
+fn holders<'a>(
+    wanted: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+    configuration: &'a Configuration,
+) -> BTreeMap<Ipv4Addr, Option<&'a str>> {
+    let members = wanted.values().flatten().map(|address| (*address, None));
+    let running = configuration.members.iter();
+    let running = running.map(|member| (member.address, member.names.first().map(String::as_str)));
+    let mut holders: BTreeMap<_, _> = members.collect();
+    holders.extend(running);
+    holders
+}
+
+/// The addresses whose containers have ended. Another container may have taken the address since.
+fn gone(
+    connected: &BTreeMap<Ipv4Addr, Option<String>>,
+    holders: &BTreeMap<Ipv4Addr, Option<&str>>,
+) -> Vec<Ipv4Addr> {
+    let gone = connected
+        .iter()
+        .filter(|(address, name)| holders.get(*address) != Some(&name.as_deref()));
+    gone.map(|(address, _)| *address).collect()
 }
 
 /// The members of each service's address. Their order is always the same, so that a restarted switch finds the member of a
@@ -116,6 +147,16 @@ fn wanted(configuration: &Configuration) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connections_end_when_their_address_is_free_or_reused() {
+        let address = |last| Ipv4Addr::new(10, 99, 1, last);
+        let connected = [(2, "web.1"), (3, "web.2"), (4, "web.3")];
+        let connected = connected.map(|(last, name)| (address(last), Some(name.to_owned())));
+        let holders = [(address(2), Some("web.1")), (address(3), Some("db.1"))];
+        let gone = gone(&connected.into(), &holders.into());
+        assert_eq!(gone, [address(3), address(4)]);
+    }
 
     #[test]
     fn members_have_one_order_whoever_tells_them() {

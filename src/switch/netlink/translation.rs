@@ -115,9 +115,15 @@ pub fn spread(address: Ipv4Addr, members: &[Ipv4Addr]) -> io::Result<()> {
 fn spreading(address: Ipv4Addr, members: &[Ipv4Addr]) -> Transaction {
     let table = table_of(address);
     let begun = Transaction::default().renew(&table);
+    let begun = begun.chain(&table, &ARRIVING);
+    if members.is_empty() {
+        // The kernel tracks these connections too, untranslated. The mark lets `forget` find them once there is a member.
+        let rule = Expressions::default().if_for(address);
+        return begun.rule(&table, &ARRIVING, &rule.mark_with_destination());
+    }
     let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
     let shares = (0..count).zip(members);
-    shares.fold(begun.chain(&table, &ARRIVING), |all, (number, member)| {
+    shares.fold(begun, |all, (number, member)| {
         let rule = Expressions::default().if_for(address).unless_icmp();
         let rule = rule.if_share(number, count).lead_to(*member);
         all.rule(&table, &ARRIVING, &rule)
@@ -130,11 +136,11 @@ pub fn remove(address: Ipv4Addr) -> io::Result<()> {
     Transaction::default().remove(&table).commit()
 }
 
-/// Forgets all connections to a member that is gone. The next packet of each is treated as that of a new one: TCP clients learn at
-/// once that their connection has ended, and others reach another member.
-pub fn forget(member: Ipv4Addr) -> io::Result<()> {
+/// Deletes the conntrack entries that lead to a member, or that ended at a service's address while it had no member. The next
+/// packet of each is treated as that of a new connection: TCP clients are reset at once, and others reach a current member.
+pub fn forget(destination: Ipv4Addr) -> io::Result<()> {
     let connections = Content::new(&[&[IPV4, 0, 0, 0]])
-        .with(CONNECTION_MARK, &mark(member).to_be_bytes())
+        .with(CONNECTION_MARK, &mark(destination).to_be_bytes())
         .with(CONNECTION_MARK_MASK, &[0xff; 4]);
     Socket::open_filter()?.change(DELETE_CONNECTIONS, 0, &connections)
 }
