@@ -8,10 +8,12 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::container_dns::{NodeOptions, ReplacedOptions};
 use crate::create::{Body, endpoints};
 use crate::json_edit::Edit;
 use crate::json_view::{Malformed, View};
 use crate::labels;
+use crate::version::ApiVersion;
 
 /// The names and name servers that a client asked for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,9 +43,41 @@ impl AskedNames {
     }
 }
 
+/// The whole value of the label.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Label {
+    #[serde(flatten)]
+    pub(crate) names: AskedNames,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) options: Option<ReplacedOptions>,
+}
+
+impl Label {
+    /// The label of the container with this `Config` and these name servers. `None` if it has none, or only its image's.
+    pub(crate) fn of(config: View<'_>, servers: &[String]) -> Option<Self> {
+        let text = config.get_folded("Labels")?.get(labels::NAMES)?.str()?;
+        let label: Self = serde_json::from_str(&text).ok()?;
+        label.names.is_of(servers).then_some(label)
+    }
+}
+
 /// Takes the aliases in the networks `crossing` out of a create, and puts `servers` before the client's own name servers.
 /// Networks are called as the engine knows them.
 pub fn take(body: &mut Body<'_>, crossing: &[&str], servers: &[Ipv4Addr]) {
+    let node = NodeOptions {
+        defaults: &[],
+        version: ApiVersion::MAX,
+    };
+    take_for_node(body, crossing, servers, &node);
+}
+
+/// Like [`take`], with what is known about the node's resolver options. See [`crate::container_dns`].
+pub fn take_for_node(
+    body: &mut Body<'_>,
+    crossing: &[&str],
+    servers: &[Ipv4Addr],
+    node: &NodeOptions<'_>,
+) {
     let edit = body.edit();
     let root = edit.root();
     let mut asked = AskedNames {
@@ -62,33 +96,53 @@ pub fn take(body: &mut Body<'_>, crossing: &[&str], servers: &[Ipv4Addr]) {
         }
     }
     let host = root.member_folded("HostConfig").map(|host| host.value);
-    let given = host.and_then(|host| host.get_folded("Dns"));
-    asked.servers = given.filter(View::is_array).map(texts);
+    let list = |key| host?.get_folded(key).filter(View::is_array).map(texts);
+    asked.servers = list("Dns");
     let own = asked.servers.iter().flatten().cloned();
-    let all = servers.iter().map(Ipv4Addr::to_string).chain(own);
-    let all = json(&all.collect::<Vec<_>>());
-    match (host, given) {
-        (Some(_), Some(given)) => edit.replace(given, all),
-        (Some(host), None) if host.is_object() => edit.add(host, "Dns", &all),
-        (Some(null), None) => edit.replace(null, format!("{{\"Dns\":{all}}}")),
-        (None, _) => edit.add(root, "HostConfig", &format!("{{\"Dns\":{all}}}")),
+    let all: Vec<_> = servers.iter().map(Ipv4Addr::to_string).chain(own).collect();
+    let mut fields = BTreeMap::from([("Dns", all)]);
+    let (options, replaced) = node.replace(list("DnsOptions")).unzip();
+    fields.extend(options.map(|options| ("DnsOptions", options)));
+    match host {
+        Some(host) if host.is_object() => {
+            for (key, value) in &fields {
+                match host.member_folded(key) {
+                    Some(given) => edit.replace(given.value, json(value)),
+                    None => edit.add(host, key, &json(value)),
+                }
+            }
+        }
+        Some(null) => edit.replace(null, json(&fields)),
+        None => edit.add(root, "HostConfig", &json(&fields)),
     }
-    body.add_labels(&[(labels::NAMES, &json(&asked))]);
+    let label = Label {
+        names: asked,
+        options: replaced,
+    };
+    body.add_labels(&[(labels::NAMES, &json(&label))]);
+}
+
+/// The number of name servers that the client of a create chose.
+pub fn own_servers(body: &mut Body<'_>) -> usize {
+    let host = body.edit().root().get_folded("HostConfig");
+    let servers = host.and_then(|host| host.get_folded("Dns"));
+    servers.map_or(0, |servers| servers.elements().count())
 }
 
 /// Shows in an inspect what the client asked for.
 pub fn restore(edit: &mut Edit<'_>) {
     let root = edit.root();
-    let label = root.at(&["Config", "Labels"]);
-    let label = label.and_then(|all| all.get(labels::NAMES)?.str());
     let servers = root.at(&["HostConfig", "Dns"]).map(texts);
     let servers = servers.unwrap_or_default();
-    let asked = label.and_then(|label| AskedNames::read(&label));
-    let Some(asked) = asked.filter(|asked| asked.is_of(&servers)) else {
+    let config = root.get("Config");
+    let Some(label) = config.and_then(|config| Label::of(config, &servers)) else {
         return;
     };
-    edit.set(&["HostConfig", "Dns"], &json(&asked.servers));
-    for (network, mut aliases) in asked.aliases {
+    edit.set(&["HostConfig", "Dns"], &json(&label.names.servers));
+    if let Some(options) = &label.options {
+        edit.set(&["HostConfig", "DnsOptions"], &json(&options.requested));
+    }
+    for (network, mut aliases) in label.names.aliases {
         let path = ["NetworkSettings", "Networks", &network];
         if let Some(endpoint) = root.at(&path) {
             // Some engines add the container's short id.
@@ -106,7 +160,7 @@ pub fn restored(inspect: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(edit.finish())
 }
 
-fn texts(list: View<'_>) -> Vec<String> {
+pub(crate) fn texts(list: View<'_>) -> Vec<String> {
     let texts = list.elements().filter_map(|text| text.str());
     texts.map(|text| text.into_owned()).collect()
 }

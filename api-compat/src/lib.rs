@@ -10,6 +10,7 @@ pub mod asked_names;
 pub mod claim;
 pub mod compose;
 pub mod constraint;
+pub mod container_dns;
 pub mod container_item;
 pub mod container_status;
 pub mod create;

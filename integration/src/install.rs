@@ -265,6 +265,17 @@ pub fn valgrind() -> Result<PathBuf, Unavailable> {
     packaged("valgrind")
 }
 
+/// The compiler for programs with the musl C library, which Alpine images use.
+pub fn musl_gcc() -> Result<PathBuf, Unavailable> {
+    let program = PathBuf::from("/usr/bin/musl-gcc");
+    if !program.is_file() {
+        say("installing musl-tools with apt-get");
+        let made = locked(|| install_packages(&["musl-tools"]));
+        made.map_err(|error| Unavailable(format!("musl-tools cannot be installed: {error:#}")))?;
+    }
+    Ok(program)
+}
+
 /// The program of the package with the same name, which is installed if it is missing.
 fn packaged(name: &str) -> Result<PathBuf, Unavailable> {
     let program = Path::new("/usr/bin").join(name);

@@ -26,7 +26,7 @@ pub struct NetworkCheck {
     pub nodes: Vec<NetworkNode>,
     /// The ways between them, in each direction.
     pub paths: Vec<NetworkPath>,
-    /// Running containers that do not find the names of other hosts.
+    /// Running containers that do not resolve the names of other hosts. Only the leader reports them.
     pub without_names: Vec<MemberWithoutNames>,
     /// What is wrong.
     pub problems: Vec<NetworkProblem>,

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::container_dns::ContainerDns;
 use http::StatusCode;
 use parking_lot::Mutex;
 
@@ -292,14 +293,17 @@ impl Manager {
         host: &Arc<Host>,
     ) -> Result<EngineReply, Error> {
         let networks = self.joined_on(host, &choice.joins).await?;
+        let dns_options = self.default_dns_options(host, choice.joins.ids()).await?;
         let prepared = Prepared {
             name,
             request,
             choice,
             images,
             networks: &networks,
+            dns_options: &dns_options,
         };
         let call = self.view(|view| engine_create::call(view, order, &prepared))?;
+        let dns = call.body.as_deref().and_then(ContainerDns::of_create);
         let (_turn, refused) = self.make_volumes(order.wanted, host).await?;
         if let Some(refused) = refused {
             return Ok(refused);
@@ -323,6 +327,7 @@ impl Manager {
                     generic: order.wanted.generic.clone(),
                     exposed: choice.exposed(),
                     needs: order.wanted.needed().collect(),
+                    dns: dns.map(Arc::new),
                     outdated: false,
                 },
                 order.wanted.linked().collect(),

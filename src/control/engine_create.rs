@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use api_compat::container_dns::NodeOptions;
 use api_compat::create::{Body, Joined};
 use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
 use api_compat::requested::Requested;
@@ -15,10 +16,10 @@ use http::StatusCode;
 use super::Error;
 use crate::engine::{EngineCall, EngineReply};
 use crate::model::{ContainerId, RequestId};
-use crate::overlay::Division;
 use crate::overlay::protocol::Subnet;
+use crate::overlay::{Division, switches_before};
 use crate::scheduler::{Choice, CreateOrder, ports_at_managers};
-use crate::view::View;
+use crate::view::{View, is_internal, precedence};
 
 /// The number of nodes that are tried if engines fail.
 const ATTEMPTS: usize = 3;
@@ -36,6 +37,8 @@ pub(super) struct Prepared<'a> {
     pub(super) images: &'a BTreeMap<&'a str, String>,
     /// The node's networks by the client's references.
     pub(super) networks: &'a BTreeMap<String, Joined>,
+    /// The resolver options that the node gives a container without any.
+    pub(super) dns_options: &'a [String],
 }
 
 /// The request to the engine.
@@ -89,15 +92,16 @@ fn with_cluster_names(
 ) -> Result<Vec<u8>, Error> {
     let joins = prepared.choice.joins.ids().into_iter();
     let joins = joins.filter_map(|id| view.cluster.network(id));
-    let crossing: Vec<_> = joins.filter(|network| network.crosses_hosts()).collect();
+    let mut crossing: Vec<_> = joins.filter(|network| network.crosses_hosts()).collect();
     if crossing.is_empty() {
         return Ok(body);
     }
+    crossing.sort_by_key(|&network| precedence(is_internal(network), network));
     let names: Vec<_> = crossing.iter().map(|network| &*network.name).collect();
     let blocks = crossing
         .iter()
         .filter_map(|network| Division::block_of(network.overlay.as_ref()?, prepared.choice.node));
-    let servers: Vec<_> = blocks.map(Subnet::switch).collect();
+    let mut servers: Vec<_> = blocks.map(Subnet::switch).collect();
     for (name, address) in static_addresses(&body) {
         let network = crossing.iter().find(|network| network.name == name);
         if let Some(why) = network.and_then(|network| view.why_no_address(network, address)) {
@@ -106,7 +110,13 @@ fn with_cluster_names(
     }
     let mut edited = parsed(&body)?;
     keep_hardware_addresses(&mut edited, &names, version);
-    asked_names::take(&mut edited, &names, &servers);
+    servers.truncate(switches_before(asked_names::own_servers(&mut edited)));
+    let node = view.inventory.node(prepared.choice.node);
+    let options = NodeOptions {
+        defaults: prepared.dns_options,
+        version: node.map_or(ApiVersion::MAX, |node| node.facts.window.max),
+    };
+    asked_names::take_for_node(&mut edited, &names, &servers, &options);
     Ok(edited.finish())
 }
 

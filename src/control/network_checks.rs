@@ -55,6 +55,8 @@ impl Manager {
         check
             .paths
             .sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
+        let failed = self.failed_redirects(network.id);
+        check.without_names = self.view(|view| view.without_names(&failed));
         check.problems = problems(&check);
         Some((check, is_blocked.then_some(vni)))
     }

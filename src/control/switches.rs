@@ -8,26 +8,27 @@
 //! **Invariant**: a switch that missed something is told again, whoever leads then.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use serde::Serialize;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::Manager;
+use super::networks::DefaultOptions;
+use super::redirects::{Redirects, Target};
+use super::switch_round::{Round, Update};
 use super::switches_told::{Known, Next, SwitchesTold};
 use super::term::Term;
 use crate::clock;
 use crate::engine::{self, Host};
+use crate::inventory::Container;
 use crate::model::{ContainerId, NetworkId};
 use crate::overlay::Answer;
-use crate::overlay::protocol::{Configuration, Member, Order, VirtualAddress};
+use crate::overlay::protocol::Order;
 use crate::reconcile::Key;
-use crate::view::members;
 
 /// The time for which changes are collected.
 const TOGETHER: Duration = Duration::from_millis(50);
@@ -37,6 +38,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const TELL_AGAIN: Duration = Duration::from_secs(2);
 /// The pause before another look whether all nodes of a network have listed their containers.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// How long `network connect` and `disconnect` wait until the container resolves the right names.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of `resolv.conf` files that are rewritten at once.
+const CONCURRENT_REDIRECTS: usize = 16;
 
 /// The networks whose switches may have to be told something.
 #[derive(Debug, Default)]
@@ -44,6 +49,8 @@ pub(super) struct SwitchesDue {
     open: Mutex<Open>,
     wake: Notify,
     told: Notify,
+    redirects: Mutex<Redirects>,
+    pub(super) default_options: DefaultOptions,
 }
 
 #[derive(Debug, Default)]
@@ -104,55 +111,63 @@ impl SwitchesDue {
     }
 }
 
-/// What all switches of a network have to know.
-#[derive(Debug, Serialize)]
-struct Shared {
-    members: Vec<Member>,
-    virtual_addresses: Vec<VirtualAddress>,
-}
-
-/// What one switch is told.
-struct Telling {
+/// A rewrite of a container's `resolv.conf`.
+struct Rewrite {
     network: NetworkId,
-    switch: ContainerId,
+    container: ContainerId,
     host: Arc<Host>,
-    /// Without what all switches of the network share.
-    configuration: Configuration,
-    shared: Arc<Shared>,
-    /// The hash of both, without the revision.
-    content: u64,
+    target: Target,
 }
 
 impl Manager {
-    /// Tells switches until the term ends. None of them waits for another one.
+    /// Tells switches, and points containers at them, until the term ends. None of them waits for another one.
     pub(super) async fn tell_switches(self: Arc<Self>, term: Arc<Term>) {
         let mut told = SwitchesTold::default();
-        let mut under_way = FuturesUnordered::new();
+        let permits = Semaphore::new(CONCURRENT_REDIRECTS);
+        let (mut under_way, mut rewriting) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let retry = |network| {
+            let again = clock::deadline(TELL_AGAIN);
+            term.queue.add_at(Key::Network(network), again);
+        };
+        // The wait for due networks is not restarted when something else ends.
+        let mut next = Box::pin(term.switches.next());
         loop {
             tokio::select! {
-                mut networks = term.switches.next() => {
-                    let begun = networks.clone();
-                    self.put_off_unknown(&term, &mut networks);
-                    let all = networks.iter().flat_map(|id| self.tellings(*id));
-                    for mut one in all {
-                        let revision = one.configuration.revision;
-                        if let Some(revision) = told.begin(one.switch, one.content, revision) {
-                            one.configuration.revision = revision;
-                            term.switches.begin(one.network);
-                            under_way.push(self.tell(one));
+                due = &mut next => {
+                    next = Box::pin(term.switches.next());
+                    let mut round = Round::default();
+                    for id in self.known_networks(&term, &mut round, &due) {
+                        for mut one in self.view(|view| round.updates(view, id)) {
+                            let Some(host) = self.fleet.host(&one.node) else { continue };
+                            let revision = one.configuration.revision;
+                            if let Some(revision) = told.begin(one.switch, one.content, revision) {
+                                one.configuration.revision = revision;
+                                term.switches.begin(id);
+                                under_way.push(self.tell(host, one));
+                            }
+                        }
+                        for one in self.rewrites(&term, &mut round, id) {
+                            term.switches.begin(id);
+                            rewriting.push(self.rewrite(one, &permits));
                         }
                     }
-                    begun.into_iter().for_each(|network| term.switches.end(network));
+                    due.into_iter().for_each(|network| term.switches.end(network));
                     self.view(|view| told.retain(|switch| view.inventory.switches.contains(switch)));
                 }
                 Some((one, known)) = under_way.next() => {
                     match told.end(one.switch, known) {
                         Next::Rest => {}
                         Next::Tell => term.switches.add(one.network),
-                        Next::TellLater => {
-                            let again = clock::deadline(TELL_AGAIN);
-                            term.queue.add_at(Key::Network(one.network), again);
-                        }
+                        Next::TellLater => retry(one.network),
+                    }
+                    term.switches.end(one.network);
+                }
+                Some((one, has_succeeded)) = rewriting.next() => {
+                    term.switches.redirects.lock().end(one.network, one.container, has_succeeded);
+                    match has_succeeded {
+                        // The target may have changed meanwhile.
+                        true => term.switches.add(one.network),
+                        false => retry(one.network),
                     }
                     term.switches.end(one.network);
                 }
@@ -160,64 +175,85 @@ impl Manager {
         }
     }
 
-    /// Leaves out networks of which some containers are not known yet: their names would disappear everywhere.
-    fn put_off_unknown(&self, term: &Term, networks: &mut BTreeSet<NetworkId>) {
+    /// Waits until a container resolves the names of the networks that it is in now. `before` is its state before the change.
+    pub async fn until_names_follow(&self, before: &Container) {
+        let now = self.fleet.inventory.get(&before.id);
+        let Some(now) = now.filter(|now| now.state.is_up()) else {
+            return;
+        };
+        let memberships = before.crossing.iter().chain(&now.crossing);
+        let networks: Vec<_> = memberships.map(|membership| membership.network).collect();
+        let term = self.term();
+        let _ = tokio::time::timeout(NAMES_TIMEOUT, term.switches.until_told(&networks)).await;
+    }
+
+    /// The containers that could not be pointed at a network's switches. Only the leader knows them.
+    pub fn failed_redirects(&self, network: NetworkId) -> Vec<ContainerId> {
+        self.term().switches.redirects.lock().failed(network)
+    }
+
+    /// The networks of a round. Requeues those of which some containers are not known yet.
+    fn known_networks(
+        &self,
+        term: &Term,
+        round: &mut Round,
+        due: &BTreeSet<NetworkId>,
+    ) -> BTreeSet<NetworkId> {
+        let mut networks = self.view(|view| round.with_resolvers(view, due));
         networks.retain(|id| {
-            let is_known = self.view(|view| view.knows_members(*id));
+            let is_known = self.view(|view| round.is_known(view, *id));
             if !is_known {
                 let again = clock::deadline(LOOK_AGAIN);
                 term.queue.add_at(Key::Network(*id), again);
             }
             is_known
         });
+        networks
     }
 
-    /// What the running switches of a network have to know now.
-    fn tellings(&self, id: NetworkId) -> Vec<Telling> {
-        let (shared, known) = self.view(|view| {
-            let located = view.located(id);
-            let network = view.cluster.network(id);
-            let nodes = network.into_iter().flat_map(|network| {
-                let nodes = view.cluster.network_nodes(id);
-                nodes.map(move |node| (network, node))
-            });
-            let known = nodes.filter_map(|(network, node)| {
-                let switch = view.inventory.switches.of(node, id)?.id;
-                // One with other addresses than its node has now goes on as it is.
-                view.network_part(network, node)?;
-                let known = view.configuration_without_members(network, node, &located)?;
-                view.is_up(node).then_some((node, switch, known))
-            });
-            let known: Vec<_> = known.collect();
-            let shared = Shared {
-                members: members(&located),
-                virtual_addresses: view.virtual_addresses(id),
+    /// The rewrites that begin now for a network.
+    fn rewrites(&self, term: &Term, round: &mut Round, network: NetworkId) -> Vec<Rewrite> {
+        let redirected = term.switches.redirects.lock().of(network);
+        let targets = self.view(|view| round.redirects(view, network, redirected));
+        let rewrite = |(container, target): (ContainerId, Option<Target>)| {
+            let Some(target) = target else {
+                term.switches.redirects.lock().forget(network, container);
+                return None;
             };
-            (Arc::new(shared), known)
-        });
-        let same = hash(&*shared);
-        let telling = |(node, switch, configuration)| {
-            Some(Telling {
-                network: id,
-                switch,
-                host: self.fleet.host(&node)?,
-                content: content(&configuration, same),
-                configuration,
-                shared: Arc::clone(&shared),
+            let node = self.fleet.inventory.get(&container)?.host.id;
+            let host = self.fleet.host(&node).filter(|host| host.is_up())?;
+            let mut redirects = term.switches.redirects.lock();
+            let is_due = redirects.begin(network, container, &target);
+            is_due.then_some(Rewrite {
+                network,
+                container,
+                host,
+                target,
             })
         };
-        known.into_iter().filter_map(telling).collect()
+        targets.into_iter().filter_map(rewrite).collect()
+    }
+
+    async fn rewrite(&self, one: Rewrite, permits: &Semaphore) -> (Rewrite, bool) {
+        let _permit = permits.acquire().await;
+        let (container, node) = (one.container, &one.host.info.name);
+        let written = self.set_name_servers(&one.host, container, &one.target.servers);
+        let written = Box::pin(written).await;
+        if let Err(error) = &written {
+            tracing::warn!(%container, %node, %error, "failed to update a container's name servers");
+        }
+        (one, written.is_ok())
     }
 
     /// Tells one switch, and says what it is known to have then. That is `None` if another manager tells it by now.
-    async fn tell(&self, one: Telling) -> (Telling, Option<Known>) {
+    async fn tell(&self, host: Arc<Host>, one: Update) -> (Update, Option<Known>) {
         let revision = one.configuration.revision;
         let unknown = |revision| Known {
             revision,
             content: None,
         };
-        let node = &one.host.info.name;
-        let known = match say(&one).await {
+        let node = &host.info.name;
+        let known = match say(&host, &one).await {
             Ok(Answer::Taken) => Some(Known {
                 revision,
                 content: Some(one.content),
@@ -237,28 +273,10 @@ impl Manager {
     }
 }
 
-fn content(configuration: &Configuration, shared: u64) -> u64 {
-    let own = Configuration {
-        revision: 0,
-        ..configuration.clone()
-    };
-    hash(&(own, shared))
-}
-
-fn hash(value: &(impl Serialize + ?Sized)) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    serde_json::to_string(value).ok().hash(&mut hasher);
-    hasher.finish()
-}
-
 /// The configuration, and a question whose answer shows that it was read. They begin with an end of line, because an earlier
 /// connection may have ended in the midst of one.
-fn lines(one: &Telling) -> String {
-    let configure = Order::Configure(Box::new(Configuration {
-        members: one.shared.members.clone(),
-        virtual_addresses: one.shared.virtual_addresses.clone(),
-        ..one.configuration.clone()
-    }));
+fn lines(one: &Update) -> String {
+    let configure = Order::Configure(Box::new(one.complete()));
     let orders = [configure, Order::Report].map(|order| {
         let order = serde_json::to_string(&order).expect("an order is plain data");
         order + "\n"
@@ -266,9 +284,9 @@ fn lines(one: &Telling) -> String {
     format!("\n{}", orders.concat())
 }
 
-async fn say(one: &Telling) -> Result<Answer, engine::Error> {
+async fn say(host: &Host, one: &Update) -> Result<Answer, engine::Error> {
     let lines = lines(one);
     let answer = |said: &[u8]| Answer::read(said, one.configuration.revision);
-    let saying = one.host.say(one.switch, &lines, answer);
-    one.host.within(PATIENCE, saying).await
+    let saying = host.say(one.switch, &lines, answer);
+    host.within(PATIENCE, saying).await
 }

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::container_dns::ContainerDns;
 use api_compat::create::exposed_ports;
 use api_compat::inspect::{Link, Summary};
 use api_compat::json_view::{Malformed, View};
@@ -39,6 +40,8 @@ pub(super) struct Inspected {
     pub(super) exposed: Box<[PublishedPort]>,
     /// The containers that it depends on, by name or id.
     pub(super) needs: Box<[String]>,
+    /// Its hostname and name servers.
+    pub(super) dns: Option<Arc<ContainerDns>>,
     /// Its names for other containers.
     pub(super) links: Vec<Link>,
     /// The time of its creation, in nanoseconds since 1970.
@@ -109,6 +112,7 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
         exposed: exposed_on_host(&summary),
         generic: summary.generic,
         needs: summary.needs.into(),
+        dns: ContainerDns::of_inspect(view).map(Arc::new),
         links: summary.links,
         created: nanos(created),
         started: nanos(summary.started_at),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use api_compat::asked_names::AskedNames;
 use api_compat::compose;
+use api_compat::container_dns::ContainerDns;
 use api_compat::container_item::{Head, Mount, Network, Port, ShownAs, Template};
 use api_compat::container_status::{ContainerStatus, Since as Age};
 use api_compat::event::Origin;
@@ -208,6 +209,8 @@ pub struct Details {
     pub exposed: Box<[PublishedPort]>,
     /// The containers that it depends on, by name or id.
     pub needs: Box<[String]>,
+    /// Its hostname and name servers. `None` if it has only defaults.
+    pub dns: Option<Arc<ContainerDns>>,
     /// True if the container was updated since. The next inspect brings its new resources.
     pub outdated: bool,
 }
@@ -234,9 +237,10 @@ pub struct Membership {
     pub aliases: Box<[Box<str>]>,
     /// True if its client chose name servers.
     pub has_own_servers: bool,
-    /// True if its engine asks a switch of the network for names. That is decided when a container is made, so one that joins
-    /// later finds the names of its own host only.
-    pub finds_names: bool,
+    /// True if the container is also in a network that the cluster does not manage, such as the default bridge.
+    pub has_unmanaged_network: bool,
+    /// True if the container is also in a user-defined network of one host. Only its engine knows the names there.
+    pub has_local_names: bool,
 }
 
 /// A container that the state knows but no engine has listed yet.
@@ -724,17 +728,23 @@ fn crossing(head: &Head<'_>, host: &NodeInfo) -> Box<[Membership]> {
     }
     let asked = head.label(labels::NAMES).and_then(AskedNames::read);
     let asked = asked.unwrap_or_default();
+    let id_of = |network: &Network<'_>| host.networks.joined(&network.name, &network.id);
+    let has_unmanaged_network = head.networks.iter().any(|network| id_of(network).is_none());
+    let has_local_names = head.networks.iter().any(|network| {
+        network.name != "bridge" && !id_of(network).is_some_and(|id| host.networks.crosses(id))
+    });
     let membership = |network: &Network<'_>| {
-        let id = host.networks.joined(&network.name, &network.id)?;
+        let id = id_of(network)?;
         let aliases = asked.aliases.get(&*network.name);
         let aliases = aliases.into_iter().flatten();
-        host.networks.subnet_across(id).map(|subnet| Membership {
+        host.networks.subnet_across(id).map(|_| Membership {
             network: id,
             address: network.address.parse().ok(),
             chosen: network.chosen_address.parse().ok(),
             aliases: aliases.map(|alias| alias.as_str().into()).collect(),
             has_own_servers: asked.servers.iter().flatten().next().is_some(),
-            finds_names: asked.switches.iter().any(|one| subnet.contains(*one)),
+            has_unmanaged_network,
+            has_local_names,
         })
     };
     head.networks.iter().filter_map(membership).collect()

@@ -159,8 +159,8 @@ fn of_names(check: &NetworkCheck) -> Option<NetworkProblem> {
     };
     (!without.is_empty() && check.nodes.len() > 1).then(|| {
         problem(
-            format!("no names of other hosts for {names}{more}: connected after the create"),
-            "make such containers anew, for example by `docker compose up --force-recreate`; addresses work meanwhile",
+            format!("no names of other hosts for {names}{more}: their resolv.conf could not be updated"),
+            "the manager's log has the reason; recreate them in this network, for example with `docker compose up --force-recreate`",
         )
     })
 }
@@ -288,8 +288,7 @@ mod tests {
         };
         check.without_names = (1..=7).map(member).collect();
         let said = said(&check);
-        let expected =
-            "no names of other hosts for c1, c2, c3, c4, c5 and 2 more: connected after the create";
+        let expected = "no names of other hosts for c1, c2, c3, c4, c5 and 2 more: their resolv.conf could not";
         assert!(said[0].starts_with(expected), "{said:?}");
         assert_eq!(said.len(), 1);
     }

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use api_compat::labels;
 use flotilla_switch::configuration::VARIABLE;
-use flotilla_switch::{Configuration, Mode};
+use flotilla_switch::{Configuration, Mode, Resolution, resolv_conf};
 use serde_json::{Value, json};
 
 /// The engine's network that a switch has to join before it starts if it is in [`Mode::Nat`], or its own network is internal.
@@ -96,9 +96,32 @@ impl Switch<'_> {
         }
         text(&Configuration {
             members: Vec::new(),
+            resolution: Some(Resolution::default()),
             ..self.configuration.clone()
         })
     }
+}
+
+/// The body of the container that writes name servers into the `resolv.conf` of the running container `target`, and exits.
+pub fn redirect_body(image: &str, cluster: &str, target: &str, servers: &[Ipv4Addr]) -> Value {
+    let mut command = vec![resolv_conf::COMMAND.to_owned()];
+    command.extend(servers.iter().map(Ipv4Addr::to_string));
+    json!({
+        "Image": image,
+        "Cmd": command,
+        "Labels": {labels::SWITCH: target, labels::CLUSTER: cluster},
+        "HostConfig": {
+            "NetworkMode": format!("container:{target}"),
+            "CapDrop": ["ALL"],
+            // With user namespaces, the file belongs to the target's root.
+            "UsernsMode": "host",
+            "CapAdd": ["DAC_OVERRIDE"],
+            "SecurityOpt": ["no-new-privileges"],
+            "Memory": MEMORY_BYTES,
+            "PidsLimit": PROCESSES,
+            "LogConfig": {"Type": "none"},
+        },
+    })
 }
 
 /// The hardware address of a switch. Containers remember it, so it has to be the same after a restart.
@@ -134,6 +157,7 @@ mod tests {
             with_way_out: None,
             service_block: None,
             virtual_addresses: vec![],
+            resolution: None,
         }
     }
 

@@ -195,10 +195,13 @@ impl World {
             known.filter_map(|member| Some((member.names.first()?.clone(), member.address)));
         let peers = made.configuration.iter().flat_map(|known| &known.peers);
         let peers = peers.filter(|peer| !peer.down);
+        let resolution = made.configuration.iter().flat_map(|it| &it.resolution);
+        let clients = resolution.flat_map(|resolution| &resolution.clients);
         Some(crossing::Switch {
             network: self.label(&made.labels, labels::SWITCH)?.to_owned(),
             is_up: made.phase.is_up(),
             known: known.collect(),
+            clients: clients.map(|client| client.address).collect(),
             peers: peers.map(|peer| peer.name.clone()).collect(),
         })
     }

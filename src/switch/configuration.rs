@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Subnet;
+use crate::{Resolution, Subnet};
 
 /// The newest format of [`Configuration`] that this version understands.
 pub const FORMAT: u32 = 1;
@@ -50,12 +50,12 @@ pub struct Configuration {
     /// The containers of the network that run, on all nodes.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// Addresses of containers whose users chose name servers. What we do not know is refused to them, so that their engine
-    /// asks those servers.
+    /// Addresses of containers with name servers of their own. Used only for containers that [`Self::resolution`] lacks, and
+    /// by switches that do not know that field.
     #[serde(default)]
     pub own_servers: Vec<Ipv4Addr>,
-    /// Set for an internal network: the addresses of containers that reach the outside through another network. Only they learn
-    /// names from there.
+    /// Set for an internal network: the addresses of containers that reach the outside through another network. Only they resolve
+    /// external names. Used like [`Self::own_servers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with_way_out: Option<Vec<Ipv4Addr>>,
     /// The block of the network's subnet that the addresses of services are in. Each node's switch answers for them.
@@ -64,6 +64,9 @@ pub struct Configuration {
     /// The services with an address of their own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub virtual_addresses: Vec<VirtualAddress>,
+    /// How to resolve names for each container of this node. An older manager does not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resolution: Option<Resolution>,
 }
 
 impl Configuration {

@@ -12,7 +12,10 @@
 //! | [`subnet`] | IPv4 address blocks |
 //! | [`rules`] | Which frames go where |
 //! | [`sides`] | On which side of the switch an address is |
-//! | [`names`], [`dns`] | What a name means now, and the reply to a query |
+//! | [`clients`] | The networks and upstream servers of each container |
+//! | [`names`] | What a name resolves to for a container |
+//! | [`dns`], [`query`] | The response to a query, and its wire format |
+//! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
 //! | [`paths`] | Loss and round trip of the way to each peer |
 //!
 //! | shell | what it does |
@@ -20,7 +23,8 @@
 //! | [`netlink`] | Messages to the kernel |
 //! | [`plane`] | Makes the kernel's devices, rules, routes and peers what the configuration says |
 //! | [`services`] | Has it spread connections to services over their members |
-//! | [`resolver`] | Sockets for name queries |
+//! | [`resolver`], [`resolver_tcp`] | The DNS server, on UDP and on TCP |
+//! | [`forwarder`] | Forwards UDP queries to upstream servers |
 //! | [`prober`] | Measures the ways to the peers |
 //! | [`program`] | The loop that joins these parts |
 //!
@@ -29,20 +33,26 @@
 //!
 //! **Invariant**: a frame that came from another node never leaves for another node again. See [`rules`].
 
+pub mod clients;
 pub mod configuration;
 pub mod dns;
+pub mod forwarder;
 pub mod names;
 pub mod netlink;
 pub mod paths;
 pub mod plane;
 pub mod prober;
 pub mod program;
+pub mod query;
+pub mod resolv_conf;
 pub mod resolver;
+pub mod resolver_tcp;
 pub mod rules;
 pub mod services;
 pub mod sides;
 pub mod subnet;
 
+pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
 pub use configuration::{
     Configuration, Device, Member, Mode, Order, Peer, Report, Trouble, VirtualAddress,
 };

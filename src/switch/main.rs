@@ -2,8 +2,15 @@
 
 use std::process::ExitCode;
 
+use flotilla_switch::{program, resolv_conf};
+
 fn main() -> ExitCode {
-    match flotilla_switch::program::run() {
+    let mut arguments = std::env::args().skip(1);
+    let outcome = match arguments.next().as_deref() {
+        Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
+        _ => program::run(),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             eprintln!("flotilla-switch: {message}");

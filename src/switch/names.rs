@@ -1,91 +1,160 @@
-//! What a name means now: the address of the service that has it, or those of all containers that have it, on all nodes.
+//! What a name resolves to for a container: the virtual IP of the service that has it, or the addresses of all containers that
+//! have it, in the first of the container's networks that knows it.
 //!
-//! Containers that pass their health check, or have none, stand for a name. If there are none, all that run do: some answer
+//! Containers that pass their health check, or have none, stand for a name. If there are none, all running ones do: some answer
 //! is better than none while a health check is wrong.
 //!
 //! **Invariant**: a name that is known has at least one address.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use crate::Configuration;
+use crate::{Client, Configuration, Member, SingleLabels, Upstream, VirtualAddress};
 
-/// The names of a network.
+/// The largest number of unlisted addresses that are remembered as not worth waiting for.
+const MAX_UNLISTED: usize = 1024;
+
+/// The names of a switch's network and of its clients' other networks.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
-    by_name: BTreeMap<String, Vec<Ipv4Addr>>,
-    by_address: BTreeMap<Ipv4Addr, String>,
+    /// The switch's own network.
+    network: String,
+    tables: BTreeMap<String, Table>,
+    /// `None` if the manager does not list clients.
+    clients: Option<BTreeMap<Ipv4Addr, Client>>,
+    /// Addresses that the manager did not list in time.
+    unlisted: BTreeSet<Ipv4Addr>,
     own_servers: Vec<Ipv4Addr>,
     with_way_out: Option<Vec<Ipv4Addr>>,
+}
+
+/// The names of one network.
+#[derive(Debug, Clone)]
+struct Table {
+    /// A dot and the network's name, in lower case.
+    suffix: String,
+    by_name: BTreeMap<String, Vec<Ipv4Addr>>,
+    by_address: BTreeMap<Ipv4Addr, String>,
 }
 
 impl Names {
     /// The names in a configuration.
     #[must_use]
     pub fn new(configuration: &Configuration) -> Self {
-        let members = &configuration.members;
-        let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-        for is_healthy in [true, false] {
-            let mut further: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-            for member in members.iter().filter(|member| member.healthy == is_healthy) {
-                for name in &member.names {
-                    let addresses = further.entry(name.to_ascii_lowercase()).or_default();
-                    if !addresses.contains(&member.address) {
-                        addresses.push(member.address);
-                    }
-                }
-            }
-            for (name, addresses) in further {
-                by_name.entry(name).or_insert(addresses);
-            }
-        }
-        by_name.extend(of_services(configuration));
-        let network = configuration.network.to_ascii_lowercase();
-        let long = by_name
-            .iter()
-            .map(|(name, addresses)| (format!("{name}.{network}"), addresses.clone()));
-        let long: Vec<_> = long.collect();
-        for (name, addresses) in long {
-            by_name.entry(name).or_insert(addresses);
-        }
-        let first_name = |names: &[String]| Some(format!("{}.{network}", names.first()?));
+        let network = &configuration.network;
+        let own = Table::new(
+            network,
+            &configuration.members,
+            &configuration.virtual_addresses,
+        );
+        let resolution = configuration.resolution.as_ref();
+        let zones = resolution.iter().flat_map(|resolution| &resolution.zones);
+        let others = zones.map(|zone| {
+            let table = Table::new(&zone.network, &zone.members, &zone.virtual_addresses);
+            (zone.network.clone(), table)
+        });
         Self {
-            by_name,
-            by_address: members
-                .iter()
-                .filter_map(|member| Some((member.address, first_name(&member.names)?)))
-                .collect(),
+            network: network.clone(),
+            tables: others.chain([(network.clone(), own)]).collect(),
+            clients: resolution.map(|resolution| {
+                let clients = resolution.clients.iter();
+                clients.map(|one| (one.address, one.clone())).collect()
+            }),
+            unlisted: BTreeSet::new(),
             own_servers: configuration.own_servers.clone(),
             with_way_out: configuration.with_way_out.clone(),
         }
     }
 
-    /// The addresses of a name in lower case. Empty if it is unknown.
+    /// The container with this address. One that the manager has not listed is taken to be in the switch's network only, with
+    /// the switches of its other networks as its next servers.
     #[must_use]
-    pub fn addresses(&self, name: &str) -> &[Ipv4Addr] {
-        self.by_name.get(name).map_or(&[], Vec::as_slice)
-    }
-
-    /// The name of a container's address: `NAME.NETWORK`, as an engine has it.
-    #[must_use]
-    pub fn name_of(&self, address: Ipv4Addr) -> Option<&str> {
-        self.by_address.get(&address).map(String::as_str)
-    }
-
-    /// Returns true if the container with this address learns names from outside here. It does not if it has name servers of its
-    /// own, or no way out of an internal network.
-    #[must_use]
-    pub fn looks_outside(&self, client: Ipv4Addr) -> bool {
+    pub fn client(&self, address: Ipv4Addr) -> Cow<'_, Client> {
+        if let Some(listed) = self.clients.as_ref().and_then(|all| all.get(&address)) {
+            return Cow::Borrowed(listed);
+        }
         let with_way_out = self.with_way_out.as_ref();
-        let has_way_out = with_way_out.is_none_or(|all| all.contains(&client));
-        has_way_out && !self.own_servers.contains(&client)
+        let has_way_out = with_way_out.is_none_or(|all| all.contains(&address));
+        Cow::Owned(Client {
+            address,
+            networks: vec![self.network.clone()],
+            upstream: match has_way_out && !self.own_servers.contains(&address) {
+                true => Upstream::Host,
+                false => Upstream::Refuse,
+            },
+            single_labels: SingleLabels::Refuse,
+        })
+    }
+
+    /// Returns true if the next configuration should list this address: its container has probably just started.
+    #[must_use]
+    pub fn expects(&self, address: Ipv4Addr) -> bool {
+        let clients = self.clients.as_ref();
+        clients.is_some_and(|all| !all.contains_key(&address)) && !self.unlisted.contains(&address)
+    }
+
+    /// Notes that no configuration has listed this address in time, so that its queries wait only once.
+    pub fn stop_expecting(&mut self, address: Ipv4Addr) {
+        if self.unlisted.len() >= MAX_UNLISTED {
+            self.unlisted.clear();
+        }
+        self.unlisted.insert(address);
+    }
+
+    /// The addresses of a lower-case name, which may end in `.NETWORK`. Empty if the client's networks do not have it.
+    #[must_use]
+    pub fn addresses(&self, client: &Client, name: &str) -> &[Ipv4Addr] {
+        let tables = || client.networks.iter().filter_map(|it| self.tables.get(it));
+        let plain = tables().find_map(|table| table.by_name.get(name));
+        let found = plain.or_else(|| {
+            tables().find_map(|table| table.by_name.get(name.strip_suffix(&table.suffix)?))
+        });
+        found.map_or(&[], Vec::as_slice)
+    }
+
+    /// The name of a container's address in one of the client's networks: `NAME.NETWORK`, as an engine returns it.
+    #[must_use]
+    pub fn name_of(&self, client: &Client, address: Ipv4Addr) -> Option<String> {
+        client.networks.iter().find_map(|network| {
+            let name = self.tables.get(network)?.by_address.get(&address)?;
+            Some(format!("{name}.{network}"))
+        })
     }
 }
 
-/// The names of services with an address of their own, and of all their members. Services may share an alias.
-fn of_services(configuration: &Configuration) -> BTreeMap<String, Vec<Ipv4Addr>> {
+impl Table {
+    fn new(network: &str, members: &[Member], services: &[VirtualAddress]) -> Self {
+        let mut by_name = of_members(members, false);
+        by_name.extend(of_members(members, true));
+        by_name.extend(of_services(services));
+        let first_name = |member: &Member| Some((member.address, member.names.first()?.clone()));
+        Self {
+            suffix: format!(".{}", network.to_ascii_lowercase()),
+            by_name,
+            by_address: members.iter().filter_map(first_name).collect(),
+        }
+    }
+}
+
+/// The names of the healthy containers, or of the others.
+fn of_members(members: &[Member], healthy: bool) -> BTreeMap<String, Vec<Ipv4Addr>> {
     let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-    for service in &configuration.virtual_addresses {
+    for member in members.iter().filter(|member| member.healthy == healthy) {
+        for name in &member.names {
+            let addresses = by_name.entry(name.to_ascii_lowercase()).or_default();
+            if addresses.last() != Some(&member.address) {
+                addresses.push(member.address);
+            }
+        }
+    }
+    by_name
+}
+
+/// The names of services with a virtual IP, and `tasks.NAME` for their members. Services may share an alias.
+fn of_services(services: &[VirtualAddress]) -> BTreeMap<String, Vec<Ipv4Addr>> {
+    let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
+    for service in services {
         for name in service.names.iter().map(|name| name.to_ascii_lowercase()) {
             let members = by_name.entry(format!("tasks.{name}")).or_default();
             members.extend(&service.members);
@@ -98,26 +167,41 @@ fn of_services(configuration: &Configuration) -> BTreeMap<String, Vec<Ipv4Addr>>
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
-    /// The names in a text such as `web,www=10.99.1.2 web=10.99.2.2!`, where `!` marks an unhealthy container.
-    pub(crate) fn names(members: &str) -> Names {
-        let members: Vec<_> = members
-            .split_whitespace()
-            .map(|member| {
-                let (names, address) = member.split_once('=').expect("NAME=ADDRESS");
-                serde_json::json!({
-                    "names": names.split(',').collect::<Vec<_>>(),
-                    "address": address.trim_end_matches('!'),
-                    "healthy": !address.ends_with('!'),
-                })
+    /// The members in a text such as `web,www=10.99.1.2 web=10.99.2.2!`, where `!` marks an unhealthy container.
+    pub(crate) fn members(members: &str) -> Vec<Value> {
+        let member = |member: &str| {
+            let (names, address) = member.split_once('=').expect("NAME=ADDRESS");
+            json!({
+                "names": names.split(',').collect::<Vec<_>>(),
+                "address": address.trim_end_matches('!'),
+                "healthy": !address.ends_with('!'),
             })
-            .collect();
-        let configuration = serde_json::json!({
-            "format": 1, "revision": 1, "network": "Ov", "block": "10.99.1.0/24", "members": members,
-            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"}, "own_servers": ["10.99.1.53"],
+        };
+        members.split_whitespace().map(member).collect()
+    }
+
+    /// The names of network `Ov`, with further fields of the configuration.
+    pub(crate) fn names_with(own: &str, further: &Value) -> Names {
+        let mut configuration = json!({
+            "format": 1, "revision": 1, "network": "Ov", "block": "10.99.1.0/24", "members": members(own),
+            "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
         });
+        for (key, value) in further.as_object().expect("an object") {
+            configuration[key] = value.clone();
+        }
         Names::new(&serde_json::from_value(configuration).expect("a configuration"))
+    }
+
+    pub(crate) fn names(own: &str) -> Names {
+        names_with(own, &json!({}))
+    }
+
+    fn resolve<'a>(names: &'a Names, name: &str) -> &'a [Ipv4Addr] {
+        names.addresses(&names.client(Ipv4Addr::new(10, 99, 1, 7)), name)
     }
 
     #[test]
@@ -135,7 +219,7 @@ pub(crate) mod tests {
         });
         let names = Names::new(&serde_json::from_value(configuration).expect("a configuration"));
         let check = |name: &str, expected: &[&str]| {
-            let found = names.addresses(name).iter().map(ToString::to_string);
+            let found = resolve(&names, name).iter().map(ToString::to_string);
             assert_eq!(found.collect::<Vec<_>>(), expected, "{name}");
         };
         check("web", &["10.99.0.2"]);
@@ -150,27 +234,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn names_from_outside_are_for_those_that_get_there() {
-        let check = |with_way_out: Option<&str>, client: &str, expected: bool| {
-            let address = |text: &str| text.parse::<Ipv4Addr>().expect("an address");
-            let names = Names {
-                with_way_out: with_way_out.map(|one| vec![address(one)]),
-                ..names("")
-            };
-            assert_eq!(names.looks_outside(address(client)), expected, "{client}");
-        };
-        check(None, "10.99.1.2", true);
-        check(None, "10.99.1.53", false);
-        check(Some("10.99.1.2"), "10.99.1.2", true);
-        check(Some("10.99.1.2"), "10.99.1.3", false);
-        check(Some("10.99.1.53"), "10.99.1.53", false);
-    }
-
-    #[test]
     fn healthy_containers_stand_for_a_name_and_if_there_are_none_all() {
         let check = |members: &str, name: &str, expected: &[&str]| {
             let found = names(members);
-            let found = found.addresses(name).iter().map(ToString::to_string);
+            let found = resolve(&found, name).iter().map(ToString::to_string);
             assert_eq!(found.collect::<Vec<_>>(), expected, "{name} of {members}");
         };
         check("web=10.0.0.1 web=10.0.0.2!", "web", &["10.0.0.1"]);

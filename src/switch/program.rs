@@ -91,9 +91,9 @@ impl Switch {
             for path in self.prober.tell(now, false) {
                 tell(&Report::Path(path));
             }
-            let pause = self.look.min(self.prober.due()).saturating_sub(self.now());
-            let ready = self.wait(terminated, pause);
-            let [is_over, clients, engine, connections, probes, orders] = ready;
+            let due = self.look.min(self.prober.due()).min(self.resolver.due());
+            let (ready, of_resolver) = self.wait(terminated, due.saturating_sub(self.now()));
+            let [is_over, probes, orders] = ready;
             if is_over {
                 return;
             }
@@ -101,15 +101,8 @@ impl Switch {
                 let now = self.now();
                 self.prober.receive(now);
             }
-            if clients {
-                self.resolver.serve();
-            }
-            if engine {
-                self.resolver.pass_back();
-            }
-            if connections {
-                self.resolver.accept();
-            }
+            let now = self.now();
+            self.resolver.serve(&of_resolver, now);
             if orders {
                 self.read_orders();
             }
@@ -120,24 +113,26 @@ impl Switch {
         now().saturating_duration_since(self.begun)
     }
 
-    /// Waits until something can be read, and says what.
-    fn wait(&self, terminated: &UnixStream, pause: Duration) -> [bool; 6] {
+    /// Waits until something can be read. Returns which of signals, probes and orders can, and which of the resolver's sockets.
+    fn wait(&self, terminated: &UnixStream, pause: Duration) -> ([bool; 3], Vec<bool>) {
         let input = io::stdin();
-        let wait_for = |source| PollFd::from_borrowed_fd(source, PollFlags::IN);
-        let mut sources = [
-            wait_for(terminated.as_fd()),
-            wait_for(self.resolver.clients.as_fd()),
-            wait_for(self.resolver.engine.as_fd()),
-            wait_for(self.resolver.listener.as_fd()),
-            wait_for(self.prober.as_fd()),
-            wait_for(input.as_fd()),
-        ];
         // A closed input is always ready, so it is left out.
-        let count = sources.len() - usize::from(self.orders.is_none());
+        let orders = self.orders.is_some().then(|| input.as_fd());
+        let own = [terminated.as_fd(), self.prober.as_fd()];
+        let own: Vec<_> = own.into_iter().chain(orders).collect();
+        let all = own.iter().copied().chain(self.resolver.sockets());
+        let mut sources: Vec<_> = all
+            .map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN))
+            .collect();
         let pause = Timespec::try_from(pause).ok();
         // A signal can interrupt it. Then nothing is ready, and the loop comes back.
-        let outcome = poll(&mut sources[..count], pause.as_ref());
-        sources.map(|source| outcome.is_ok() && !source.revents().is_empty())
+        let outcome = poll(&mut sources, pause.as_ref());
+        let is_ready = |source: &PollFd<'_>| outcome.is_ok() && !source.revents().is_empty();
+        let (own, of_resolver) = sources.split_at(own.len());
+        (
+            std::array::from_fn(|index| own.get(index).is_some_and(is_ready)),
+            of_resolver.iter().map(is_ready).collect(),
+        )
     }
 
     /// Has the kernel follow, and tells what came of it.
@@ -176,7 +171,8 @@ impl Switch {
     }
 
     fn follow(&mut self) {
-        self.resolver.follow(Names::new(&self.configuration));
+        let now = self.now();
+        self.resolver.follow(Names::new(&self.configuration), now);
         self.prober.follow(&self.configuration);
         self.look = Duration::ZERO;
     }

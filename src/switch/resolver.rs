@@ -1,203 +1,201 @@
-//! The sockets for name queries. [`dns`] decides, this sends.
+//! The switch's DNS server. [`dns`] decides, this receives and sends.
 //!
-//! **Invariant**: clients cannot make it grow. Queries that wait for the engine have a fixed number of places, and the oldest
-//! gives way; so have connections, and one too many is closed.
+//! A container can send its first query before the manager has seen it start. Such a query is held until a configuration lists
+//! the container, because its networks and name servers are unknown until then.
+//!
+//! **Invariant**: clients cannot make it grow. When too many queries are held, the oldest is dropped.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
-use std::thread;
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::dns::{self, Decision, TCP_BYTES, UDP_BYTES};
+use crate::dns::{self, Decision, PORT};
+use crate::forwarder::{Forwarder, Request};
 use crate::names::Names;
+use crate::query::{EDNS_BYTES, Transport};
+use crate::resolver_tcp;
 
-const PORT: u16 = 53;
-/// The engine's own server, which every container of a network has.
-const ENGINE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 11), PORT);
-/// Queries that wait for the engine.
-const WAITING: usize = 1024;
-/// Open connections.
-const CONNECTIONS: usize = 16;
-/// Time limit for each step of a connection.
-const PATIENCE: Duration = Duration::from_secs(5);
-const STACK: usize = 128 * 1024;
-/// The largest packet over UDP, from clients that accept more than [`UDP_BYTES`].
-const PACKET: usize = 4096;
-/// Number of packets that are read before others have their turn.
-const AT_ONCE: usize = 64;
+/// How long a query waits for its sender to be listed. An engine gives up on a server after four seconds.
+pub const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_HELD: usize = 512;
+/// The number of packets that are read before other work is done.
+const BATCH: usize = 64;
 
-/// The names that all sockets answer with.
-pub type Shared = Arc<RwLock<Names>>;
-
-/// Replies to queries over UDP and TCP.
-#[derive(Debug)]
-pub struct Resolver {
-    names: Shared,
-    /// Where containers ask.
-    pub clients: UdpSocket,
-    /// Where the engine replies.
-    pub engine: UdpSocket,
-    /// Where containers connect.
-    pub listener: TcpListener,
-    connections: Arc<AtomicUsize>,
-    waiting: Vec<Option<Waiting>>,
-    next: u16,
-    turn: usize,
+/// The names, shared with the threads of TCP connections.
+#[derive(Debug, Default)]
+pub struct Shared {
+    names: Mutex<Names>,
+    /// Notified when the names are replaced.
+    pub replaced: Condvar,
 }
 
-/// A query that was passed on to the engine under another id.
-#[derive(Debug, Clone, Copy)]
-struct Waiting {
-    asked_as: u16,
-    id: [u8; 2],
-    client: SocketAddr,
+impl Shared {
+    /// Locks the names.
+    pub fn names(&self) -> MutexGuard<'_, Names> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Responds to queries over UDP and TCP.
+#[derive(Debug)]
+pub struct Resolver {
+    shared: Arc<Shared>,
+    socket: UdpSocket,
+    tcp: resolver_tcp::Server,
+    forwarder: Forwarder,
+    /// Queries of unlisted containers with their deadlines, oldest first.
+    held: VecDeque<(Request, Duration)>,
+    rotation: usize,
 }
 
 impl Resolver {
     /// Opens the sockets at the switch's address.
     pub fn open(own: Ipv4Addr) -> io::Result<Self> {
-        let clients = UdpSocket::bind((own, PORT))?;
-        clients.set_nonblocking(true)?;
-        let engine = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        engine.connect(ENGINE)?;
-        engine.set_nonblocking(true)?;
-        let listener = TcpListener::bind((own, PORT))?;
-        listener.set_nonblocking(true)?;
+        let socket = UdpSocket::bind((own, PORT))?;
+        Self::on(socket, TcpListener::bind((own, PORT))?)
+    }
+
+    fn on(socket: UdpSocket, listener: TcpListener) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        let shared = Arc::default();
         Ok(Self {
-            names: Shared::default(),
-            clients,
-            engine,
-            listener,
-            connections: Arc::default(),
-            waiting: vec![None; WAITING],
-            next: 0,
-            turn: 0,
+            tcp: resolver_tcp::Server::new(listener, Arc::clone(&shared))?,
+            shared,
+            forwarder: Forwarder::new(socket.try_clone()?),
+            socket,
+            held: VecDeque::new(),
+            rotation: 0,
         })
     }
 
-    /// Replaces the names.
-    pub fn follow(&mut self, names: Names) {
-        *self.names.write().unwrap_or_else(PoisonError::into_inner) = names;
-    }
-
-    /// Replies to the queries that have come, or passes them on.
-    pub fn serve(&mut self) {
-        let mut packet = [0; PACKET];
-        for _ in 0..AT_ONCE {
-            let (length, client) = match self.clients.recv_from(&mut packet) {
-                Ok(received) => received,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Err(_) => continue,
-            };
-            let query = &mut packet[..length];
-            self.turn = self.turn.wrapping_add(usize::from(dns::takes_turn(query)));
-            match decide(&self.names, query, client, self.turn, UDP_BYTES) {
-                // If a reply cannot be sent, the client asks again.
-                Decision::Reply(reply) => drop(self.clients.send_to(&reply, client)),
-                Decision::Ask => self.ask(query, client),
-                Decision::Ignore => {}
-            }
+    /// Replaces the names, and responds to the held queries of containers that are listed now.
+    pub fn follow(&mut self, names: Names, now: Duration) {
+        *self.shared.names() = names;
+        self.shared.replaced.notify_all();
+        for (request, deadline) in std::mem::take(&mut self.held) {
+            self.handle(request, deadline, now);
         }
     }
 
-    fn ask(&mut self, query: &mut [u8], client: SocketAddr) {
-        let asked_as = self.next;
-        self.next = self.next.wrapping_add(1);
-        self.waiting[usize::from(asked_as) % WAITING] = Some(Waiting {
-            asked_as,
-            id: [query[0], query[1]],
-            client,
-        });
-        query[..2].copy_from_slice(&asked_as.to_be_bytes());
-        drop(self.engine.send(query));
+    /// The sockets to wait for.
+    pub fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let own = [self.socket.as_fd(), self.tcp.as_fd()];
+        own.into_iter().chain(self.forwarder.sockets())
     }
 
-    /// Passes the engine's replies on to those who asked.
-    pub fn pass_back(&mut self) {
-        let mut packet = [0; PACKET];
-        for _ in 0..AT_ONCE {
-            let length = match self.engine.recv(&mut packet) {
-                Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Err(_) => continue,
-            };
-            let [high, low, ..] = packet;
-            let id = u16::from_be_bytes([high, low]);
-            let place = &mut self.waiting[usize::from(id) % WAITING];
-            if let Some(waiting) = place.take_if(|waiting| waiting.asked_as == id) {
-                packet[..2].copy_from_slice(&waiting.id);
-                drop(self.clients.send_to(&packet[..length], waiting.client));
-            }
-        }
+    /// The time at which [`Self::serve`] has work although no socket is readable.
+    #[must_use]
+    pub fn due(&self) -> Duration {
+        let held = self.held.front().map(|(_, deadline)| *deadline);
+        let deadlines = held.into_iter().chain(self.forwarder.due());
+        deadlines.min().unwrap_or(Duration::MAX)
     }
 
-    /// Accepts connections, each with a thread of its own.
-    pub fn accept(&mut self) {
-        while let Ok((connection, client)) = self.listener.accept() {
-            let count = Arc::clone(&self.connections);
-            if count.fetch_add(1, Ordering::Relaxed) >= CONNECTIONS {
-                count.fetch_sub(1, Ordering::Relaxed);
-                continue;
-            }
-            let names = Arc::clone(&self.names);
-            let work = move || {
-                // The client sees that the connection ends.
-                drop(converse(&names, connection, client));
-                count.fetch_sub(1, Ordering::Relaxed);
-            };
-            let thread = thread::Builder::new().stack_size(STACK).spawn(work);
-            if thread.is_err() {
-                self.connections.fetch_sub(1, Ordering::Relaxed);
-            }
-        }
-    }
-}
-
-fn decide(names: &Shared, query: &[u8], client: SocketAddr, turn: usize, limit: usize) -> Decision {
-    let SocketAddr::V4(client) = client else {
-        return Decision::Ignore;
-    };
-    let names = names.read().unwrap_or_else(PoisonError::into_inner);
-    dns::decide(&names, query, *client.ip(), turn, limit)
-}
-
-/// Replies to the queries of one connection until it ends.
-fn converse(names: &Shared, mut connection: TcpStream, client: SocketAddr) -> io::Result<()> {
-    connection.set_nonblocking(false)?;
-    connection.set_read_timeout(Some(PATIENCE))?;
-    connection.set_write_timeout(Some(PATIENCE))?;
-    for turn in 0.. {
-        let query = read(&mut connection)?;
-        let reply = match decide(names, &query, client, turn, TCP_BYTES) {
-            Decision::Reply(reply) => reply,
-            Decision::Ask => ask_by_tcp(&query)?,
-            Decision::Ignore => return Ok(()),
+    /// Does what is due. `readable` has an entry for each of [`Self::sockets`].
+    pub fn serve(&mut self, readable: &[bool], now: Duration) {
+        let [queries, connections, upstream @ ..] = readable else {
+            return;
         };
-        write(&mut connection, &reply)?;
+        self.forwarder.receive(upstream, now);
+        let expired = self.held.partition_point(|(_, deadline)| *deadline <= now);
+        for (request, deadline) in self.held.drain(..expired).collect::<Vec<_>>() {
+            self.handle(request, deadline, now);
+        }
+        if *queries {
+            self.receive(now);
+        }
+        if *connections {
+            self.tcp.accept();
+        }
     }
-    Ok(())
+
+    fn receive(&mut self, now: Duration) {
+        let mut packet = [0; EDNS_BYTES as usize];
+        for _ in 0..BATCH {
+            match self.socket.recv_from(&mut packet) {
+                Ok((length, client)) => {
+                    let query = packet[..length].to_vec();
+                    self.handle(Request { query, client }, now + HOLD_TIMEOUT, now);
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Responds to a query, forwards it, or holds it until `deadline`.
+    fn handle(&mut self, request: Request, deadline: Duration, now: Duration) {
+        let IpAddr::V4(sender) = request.client.ip() else {
+            return;
+        };
+        let mut names = self.shared.names();
+        if now >= deadline {
+            names.stop_expecting(sender);
+        }
+        let rotation = &mut self.rotation;
+        let decision = dns::decide(&names, &request.query, sender, Transport::Udp, rotation);
+        drop(names);
+        match decision {
+            // If a response cannot be sent, the client retries.
+            Decision::Reply(reply) => drop(self.socket.send_to(&reply, request.client)),
+            Decision::Forward(servers) => self.forwarder.forward(request, servers, now),
+            Decision::Wait => {
+                if self.held.len() >= MAX_HELD {
+                    self.held.pop_front();
+                }
+                self.held.push_back((request, deadline));
+            }
+            Decision::Ignore => {}
+        }
+    }
 }
 
-fn ask_by_tcp(query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut engine = TcpStream::connect_timeout(&ENGINE.into(), PATIENCE)?;
-    engine.set_read_timeout(Some(PATIENCE))?;
-    engine.set_write_timeout(Some(PATIENCE))?;
-    write(&mut engine, query)?;
-    read(&mut engine)
-}
+#[cfg(test)]
+mod tests {
+    use rustix::event::{PollFd, PollFlags, poll};
+    use serde_json::json;
+    use simple_dns::{Packet, RCODE, TYPE};
 
-/// Reads a packet with its length before it.
-fn read(connection: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut length = [0; 2];
-    connection.read_exact(&mut length)?;
-    let mut packet = vec![0; usize::from(u16::from_be_bytes(length))];
-    connection.read_exact(&mut packet)?;
-    Ok(packet)
-}
+    use super::*;
+    use crate::names::tests::{members, names_with};
+    use crate::query::tests::query;
 
-fn write(connection: &mut TcpStream, packet: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(packet.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    connection.write_all(&[&length.to_be_bytes(), packet].concat())
+    #[test]
+    fn a_first_query_waits_for_the_configuration_or_the_deadline() {
+        let loopback = (Ipv4Addr::LOCALHOST, 0);
+        let (socket, client) = (UdpSocket::bind(loopback), UdpSocket::bind(loopback));
+        let (socket, client) = (socket.unwrap(), client.unwrap());
+        client.connect(socket.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(HOLD_TIMEOUT)).unwrap();
+        let mut resolver = Resolver::on(socket, TcpListener::bind(loopback).unwrap()).unwrap();
+        let hold = |resolver: &mut Resolver| {
+            resolver.follow(names_with("", &json!({"resolution": {}})), Duration::ZERO);
+            client.send(&query("api", TYPE::A, None)).unwrap();
+            poll(&mut [PollFd::new(&resolver.socket, PollFlags::IN)], None).unwrap();
+            resolver.serve(&[true, false], Duration::ZERO);
+            assert_eq!(resolver.due(), HOLD_TIMEOUT);
+        };
+        let response = || {
+            let mut packet = [0; 512];
+            let length = client.recv(&mut packet).unwrap();
+            let response = Packet::parse(&packet[..length]).unwrap();
+            (response.rcode(), response.answers.len())
+        };
+
+        hold(&mut resolver);
+        let listed = json!({"resolution": {
+            "clients": [{"address": "127.0.0.1", "networks": ["back"], "upstream": "refuse"}],
+            "zones": [{"network": "back", "members": members("api=10.98.1.2")}],
+        }});
+        resolver.follow(names_with("", &listed), Duration::ZERO);
+        assert_eq!(response(), (RCODE::NoError, 1));
+
+        hold(&mut resolver);
+        resolver.serve(&[false, false], HOLD_TIMEOUT);
+        assert_eq!(response(), (RCODE::Refused, 0));
+        assert_eq!(resolver.due(), Duration::MAX);
+    }
 }

@@ -226,6 +226,7 @@ mod tests {
             with_way_out: None,
             service_block: Some("10.99.0.0/24".parse().expect("a block")),
             virtual_addresses: vec![],
+            resolution: None,
         }
     }
 

@@ -13,6 +13,7 @@ mod containers;
 mod images;
 mod lost_nodes;
 mod moving;
+mod name_resolution;
 mod network_check;
 mod networks;
 mod overlay;
@@ -36,6 +37,7 @@ use crate::state::Cluster;
 
 pub use calm::NotNow;
 pub use images::{Image, TagCache, moved};
+pub use name_resolution::{DnsClient, other_zones, precedence};
 pub use network_check::Switches;
 pub use networks::{Joins, called};
 pub use overlay::{

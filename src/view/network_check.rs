@@ -1,5 +1,4 @@
-//! What is known about a network that crosses hosts before its switches are asked: which there should be, which run, and
-//! which containers do not find names.
+//! What is known about a network that crosses hosts before its switches are asked: which there should be, and which run.
 //!
 //! **Invariant**: a node that has no containers of the network any more is not among its nodes, as nobody misses it there.
 
@@ -59,19 +58,16 @@ impl View<'_> {
                 mtu: overlay.mtu,
                 nodes,
                 paths: Vec::new(),
-                without_names: self.without_names(network),
+                without_names: Vec::new(),
                 problems: Vec::new(),
             },
             running,
         })
     }
 
-    /// The running containers of a network that do not find names of other hosts.
-    fn without_names(&self, network: &Network) -> Vec<MemberWithoutNames> {
-        let running = self.running_in(network.id).filter(|container| {
-            let mut memberships = container.crossing.iter();
-            memberships.any(|its| its.network == network.id && !its.finds_names)
-        });
+    /// The names and nodes of containers that do not resolve the names of other hosts.
+    pub fn without_names(&self, containers: &[ContainerId]) -> Vec<MemberWithoutNames> {
+        let running = containers.iter().filter_map(|id| self.inventory.get(id));
         let mut without: Vec<_> = running
             .map(|container| MemberWithoutNames {
                 container: container.name(),

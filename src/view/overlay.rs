@@ -215,18 +215,20 @@ impl View<'_> {
         located.collect()
     }
 
-    /// Returns false while a node that is not lost has containers of the network whose addresses nobody knows yet: the manager has
-    /// just started, and the node has not listed them.
+    /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are unknown: the
+    /// manager has just started, and has not listed and inspected them yet.
     pub fn knows_members(&self, id: NetworkId) -> bool {
         let is_seen = |container| {
             let Some(seen) = self.inventory.get(&container) else {
                 return false;
             };
             let mut memberships = seen.crossing.iter().filter(|its| its.network == id);
-            memberships.any(|its| its.address.is_some() || !seen.state.is_up())
+            let is_inspected = seen.details.is_some();
+            memberships.any(|its| (its.address.is_some() && is_inspected) || !seen.state.is_up())
         };
         let is_known = |node: NodeId| {
-            let is_listed = self.is_listed(node);
+            let seen = self.inventory.node(node);
+            let is_listed = self.is_listed(node) && seen.is_some_and(|seen| seen.usage_known);
             let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
             is_listed || is_lost
         };
@@ -250,6 +252,7 @@ impl View<'_> {
         Some(Configuration {
             members: members(located),
             virtual_addresses: self.virtual_addresses(network.id),
+            resolution: Some(self.resolution(network.id, node)),
             ..self.configuration_without_members(network, node, located)?
         })
     }
@@ -316,6 +319,7 @@ impl View<'_> {
                 .then(|| addresses(&|one| is_here(one) && self.has_way_out(one))),
             service_block: Some(division.services()),
             virtual_addresses: Vec::new(),
+            resolution: None,
         })
     }
 }
@@ -392,8 +396,15 @@ impl View<'_> {
         let joined_as = self.cluster.placement_of(container.id);
         let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
         let joined_as = joined_as.into_iter().flatten().cloned();
+        // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
+        let of_service = membership.aliases.iter().filter(|_| container.is_task());
+        let of_service = of_service.filter(|alias| !alias.starts_with("tasks."));
+        let of_service = of_service.map(|alias| format!("tasks.{alias}"));
+        let dns = container.details.as_ref().and_then(|it| it.dns.as_ref());
+        let hostname = dns.and_then(|dns| dns.hostname.clone());
         let mut names = vec![container.name()];
-        for name in given.chain(joined_as).chain([short_id]) {
+        let aliases = given.chain(joined_as).chain(of_service);
+        for name in aliases.chain([short_id]).chain(hostname) {
             if !names.contains(&name) {
                 names.push(name);
             }

@@ -5,8 +5,9 @@
 use std::net::Ipv4Addr;
 use std::sync::LazyLock;
 
-use flotilla_switch::dns::{self, Decision, UDP_BYTES};
+use flotilla_switch::dns::{self, Decision};
 use flotilla_switch::names::Names;
+use flotilla_switch::query::{EDNS_BYTES, Transport};
 
 #[cfg(not(test))]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
@@ -20,10 +21,10 @@ static NAMES: LazyLock<Names> =
 
 /// A reply fits into a packet, has the query's id, and is not replied to again.
 pub(crate) fn check(packet: &[u8]) {
-    let decide = |packet| dns::decide(&NAMES, packet, Ipv4Addr::new(10, 0, 0, 2), 1, UDP_BYTES);
-    let _ = dns::takes_turn(packet);
+    let client = Ipv4Addr::new(10, 0, 0, 2);
+    let decide = |packet| dns::decide(&NAMES, packet, client, Transport::Udp, &mut 1);
     if let Decision::Reply(reply) = decide(packet) {
-        assert!(reply.len() <= UDP_BYTES && reply[..2] == packet[..2]);
+        assert!(reply.len() <= usize::from(EDNS_BYTES) && reply[..2] == packet[..2]);
         assert_eq!(decide(&reply), Decision::Ignore);
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster says how its networks are: closed ports, switches that do not work, and containers that came late.
+//! The cluster says how its networks are: closed ports, and switches that do not work.
 
 use std::fs::File;
 use std::time::Duration;
@@ -86,21 +86,6 @@ pub(crate) fn a_switch(lab: &Lab) -> Result<()> {
     until_said(&pool, "the switch on host3 does not answer")?;
     // As the sentence advises.
     third.docker(&["rm", "-f", switch.trim()])?;
-    until_said(&pool, "Nothing is wrong")?;
-    leave(&pool)
-}
-
-pub(crate) fn a_late_container(lab: &Lab) -> Result<()> {
-    let pool = network_on_all(lab)?;
-    pool.ok("run -d --name late busybox sleep 600")?;
-    let joined = pool.ask("POST", "/networks/ov/connect", br#"{"Container":"late"}"#)?;
-    let warning = joined.json()?["Warnings"][0].to_string();
-    ensure!(
-        warning.contains("finds no names of other hosts"),
-        "{warning}"
-    );
-    until_said(&pool, "no names of other hosts for late")?;
-    pool.ok("rm -f late")?;
     until_said(&pool, "Nothing is wrong")?;
     leave(&pool)
 }

@@ -85,6 +85,7 @@ impl<'lab> Joined<'lab> {
             with_way_out: None,
             service_block: None,
             virtual_addresses: vec![],
+            resolution: None,
         });
         let joined = Self {
             configurations: configurations.collect(),

@@ -6,9 +6,11 @@
 
 mod addresses;
 mod cluster;
+mod dns;
 mod health;
 mod hidden;
 mod joined;
+mod lookups;
 mod options;
 mod services;
 
@@ -64,6 +66,14 @@ fn cases() -> Vec<Case> {
             "a_service_has_one_address_for_all_its_containers",
             services::spread,
         ),
+        case("a_udp_flow_reaches_the_next_task", services::udp_flow),
+        case("dns_knows_all_networks_of_a_container", dns::all_networks),
+        case("dns_options_and_servers_apply", dns::options),
+        case(
+            "dns_follows_connect_and_disconnect",
+            dns::connect_and_disconnect,
+        ),
+        case("dns_returns_long_answers_whole", dns::long_answers),
         case("the_cluster_joins_containers_by_name", cluster::by_name),
         case("what_is_missing_is_made_again", cluster::heals),
         case(
@@ -84,10 +94,6 @@ fn cases() -> Vec<Case> {
             health::closed_ports,
         ),
         case("a_switch_that_hangs_is_said_and_replaced", health::a_switch),
-        case(
-            "containers_that_joined_late_are_said",
-            health::a_late_container,
-        ),
         case(
             "a_chosen_address_is_kept_wherever_it_runs",
             addresses::chosen,

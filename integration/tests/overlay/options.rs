@@ -138,12 +138,12 @@ fn finds(pool: &Pool, container: &str, name: &str, expected: &[Ipv4Addr]) -> Res
 }
 
 /// The address that the name server of a host gives for any name.
-const fn outside(host: u8) -> Ipv4Addr {
+pub(crate) const fn outside(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 1 + host)
 }
 
 /// The socket that a host asks for names.
-fn name_server(host: &Host) -> Result<UdpSocket> {
+pub(crate) fn name_server(host: &Host) -> Result<UdpSocket> {
     let network = File::open(format!("/proc/{}/ns/net", host.first_pid()?))?;
     let open = || {
         move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -155,7 +155,7 @@ fn name_server(host: &Host) -> Result<UdpSocket> {
 }
 
 /// Answers one question, if there is any.
-fn answer(socket: &UdpSocket, host: u8) -> Result<()> {
+pub(crate) fn answer(socket: &UdpSocket, host: u8) -> Result<()> {
     /// A reply without error, with one question and one answer.
     const HEAD: [u8; 10] = [0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
     /// The name of the question has this IPv4 address, for no time.

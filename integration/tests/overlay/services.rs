@@ -1,7 +1,7 @@
 //! Services with an address of their own, as a manager will tell switches about them.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 
 use anyhow::{Context, Result, ensure};
 use flotilla::overlay::protocol::VirtualAddress;
@@ -9,6 +9,7 @@ use integration::lab::{Host, Lab};
 use integration::wait;
 
 use crate::joined::{FOLLOWS, Joined, Kind, within};
+use crate::lookups::Inside;
 use crate::one_each;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 5);
@@ -91,4 +92,31 @@ pub(crate) fn spread(lab: &Lab) -> Result<()> {
     let answer = answering(first, "c1")?;
     ensure!(answer.iter().eq([names[other]]), "{answer:?}");
     end(first, "c1")
+}
+
+/// A sender keeps its source port while the only task ends and another one starts.
+pub(crate) fn udp_flow(lab: &Lab) -> Result<()> {
+    const PORT: u16 = 5000;
+    let mut joined = Joined::over(lab, Kind::USUAL)?;
+    let members = one_each(lab, &joined)?;
+    let socket = |index: usize| {
+        let inside = Inside::of(lab.host(index), &format!("c{}", index + 1))?;
+        let socket = inside.run(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, PORT))?))?;
+        socket.set_nonblocking(true)?;
+        anyhow::Ok(socket)
+    };
+    let sender = socket(0)?;
+    for index in [1, 2] {
+        lead_to(&mut joined, &[])?;
+        sender.send_to(b"lost", (ADDRESS, PORT))?;
+        // The ping is answered after the switch has seen the datagram.
+        within(lab.host(0), "c1", "ping -c 1 -W 2 web")?;
+        let task = socket(index)?;
+        lead_to(&mut joined, &[members[index]])?;
+        wait::until_true("a datagram to reach the task", FOLLOWS, || {
+            sender.send_to(b"next", (ADDRESS, PORT))?;
+            Ok(task.recv(&mut [0; 8]).is_ok())
+        })?;
+    }
+    Ok(())
 }

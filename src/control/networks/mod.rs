@@ -25,7 +25,10 @@
 
 mod engines;
 mod leaving;
+mod name_servers;
 mod parts;
+
+pub(super) use name_servers::DefaultOptions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

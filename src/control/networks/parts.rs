@@ -255,7 +255,7 @@ impl Manager {
 }
 
 /// The name of a network's switches, the same on all nodes.
-fn switch_name(network: NetworkId) -> String {
+pub(super) fn switch_name(network: NetworkId) -> String {
     format!("flotilla-switch-{}", &network.to_string()[..12])
 }
 
@@ -278,7 +278,7 @@ fn no_addresses(host: &Host, network: &Network) -> Error {
     ))
 }
 
-async fn remove_switch(host: &Host, network: NetworkId) -> Result<(), engine::Error> {
+pub(super) async fn remove_switch(host: &Host, network: NetworkId) -> Result<(), engine::Error> {
     let target = format!("/containers/{}?force=1&v=1", switch_name(network));
     until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }
@@ -298,7 +298,7 @@ async fn join_uplink(host: &Host, switch: &str) -> Result<(), engine::Error> {
     Ok(())
 }
 
-async fn import_image(host: &Host, image: &SwitchImage) -> Result<(), engine::Error> {
+pub(super) async fn import_image(host: &Host, image: &SwitchImage) -> Result<(), engine::Error> {
     let call = EngineCall {
         content_type: Some(HeaderValue::from_static("application/x-tar")),
         ..EngineCall::post(image.import(), Some(image.archive().into()))

@@ -228,6 +228,7 @@ impl Watcher {
             generic: inspected.generic.clone(),
             exposed: inspected.exposed.clone(),
             needs: inspected.needs.clone(),
+            dns: inspected.dns.clone(),
             outdated: false,
         });
         container.since = Since {

@@ -161,13 +161,17 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
         }
     };
     let answer = ask(asked, host, container, &network).await?;
+    if answer.status.is_success() {
+        manager.until_names_follow(container).await;
+    }
     let Some(ours) = &ours else {
         return Ok(reply::passed_on(answer));
     };
     if asked.joins()
         && answer.status.is_success()
-        && let Some(warning) = manager.view(|view| membership::warning(view, container.id, ours))
+        && manager.failed_redirects(ours.id).contains(&container.id)
     {
+        let warning = membership::warning(container, ours);
         return reply::ok_json(&serde_json::json!({"Warnings": [warning]}));
     }
     // The network's last container has just left, and so the network was removed from its node.

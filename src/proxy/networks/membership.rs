@@ -16,7 +16,7 @@ use super::find::{Meant, find, its_place};
 use super::rows::{gather, networks};
 use crate::control;
 use crate::inventory::{Container, NodeInfo};
-use crate::model::{ContainerId, Network, NetworkId, Placement};
+use crate::model::{Network, NetworkId, Placement};
 use crate::state::Refusal;
 use crate::view::View;
 
@@ -71,20 +71,13 @@ pub(super) fn is_in(container: &Container, network: &Meant) -> bool {
     places.iter().any(|place| joined.get(&place.name).is_some())
 }
 
-/// The warning for a container that has joined a network that crosses hosts, and was made without its name server.
-pub(super) fn warning(
-    view: &View<'_>,
-    container: ContainerId,
-    network: &Network,
-) -> Option<String> {
-    let container = view.inventory.get(&container)?;
-    let mut memberships = container.crossing.iter();
-    memberships.find(|its| its.network == network.id && !its.finds_names)?;
+/// The warning for a container that has joined an overlay network, and whose `resolv.conf` could not be pointed at a switch.
+pub(super) fn warning(container: &Container, network: &Network) -> String {
     let (name, network) = (container.name(), &network.name);
-    Some(format!(
-        "container {name} reaches all addresses of network {network}, but finds no names of other hosts: make it anew with \
+    format!(
+        "container {name} reaches all addresses of network {network}, but finds no names of other hosts: recreate it with \
          --network {network}"
-    ))
+    )
 }
 
 /// A network on the engine that may still have the endpoint of a container that is gone.

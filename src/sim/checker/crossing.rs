@@ -27,6 +27,8 @@ pub struct Switch {
     pub is_up: bool,
     /// The containers that it knows, by name.
     pub known: BTreeSet<(String, Ipv4Addr)>,
+    /// The addresses of the containers that it resolves names for.
+    pub clients: BTreeSet<Ipv4Addr>,
     /// The nodes that it sends to.
     pub peers: BTreeSet<String>,
 }
@@ -95,6 +97,10 @@ fn not_joined(
         let known = &switch.known;
         return Some(format!("its switch knows {known:?}, not {names:?}"));
     }
+    let mut here = engine.members.iter().filter(|it| it.network == network);
+    if let Some(member) = here.find(|member| !switch.clients.contains(&member.address)) {
+        return Some(format!("its switch does not resolve for {}", member.name));
+    }
     let mut others = others.iter().filter(|other| other.node != engine.node);
     let is_cut_off =
         |other: &&Contents| has_members(other, network) && !switch.peers.contains(&other.node);
@@ -157,6 +163,7 @@ mod tests {
                     network: network(),
                     is_up: true,
                     known: known.split(',').map(read).collect(),
+                    clients: known.split(',').map(|text| read(text).1).collect(),
                     peers: peers.split(',').map(str::to_owned).collect(),
                 }
             });

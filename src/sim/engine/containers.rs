@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_switch::Configuration;
+use flotilla_switch::{Configuration, resolv_conf};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -83,6 +83,8 @@ pub struct Made {
     /// Why its last start failed; empty if it did not.
     pub(super) error: String,
     pub(super) network_mode: String,
+    /// `HostConfig.Dns`
+    pub(super) name_servers: Vec<String>,
     /// The networks that it joins: it is in them while it runs.
     pub networks: Vec<Joined>,
     /// Its ports that may be published, such as `80/tcp`.
@@ -120,6 +122,7 @@ impl Made {
             exit_code: 0,
             error: String::new(),
             network_mode: "bridge".to_owned(),
+            name_servers: Vec::new(),
             networks: Vec::new(),
             exposed: Vec::new(),
             bindings: Vec::new(),
@@ -228,6 +231,7 @@ impl Engine {
             policy => policy,
         };
         let command = body["Cmd"].as_array();
+        let name_servers = limits["Dns"].as_array().into_iter().flatten();
         let made = Made {
             number: next << 16 | number,
             name,
@@ -240,6 +244,7 @@ impl Engine {
             auto_remove: limits["AutoRemove"].as_bool().unwrap_or_default(),
             restart,
             network_mode,
+            name_servers: name_servers.map(text).collect(),
             networks: networks::joined(body),
             exposed: pairs(&body["ExposedPorts"])
                 .into_iter()
@@ -289,6 +294,9 @@ impl Engine {
         state.mount_events(&id, "mount");
         state.network_events(&id, "connect");
         state.container_event(&id, "start", &[]);
+        if state.known(&id)?.command.first().map(String::as_str) == Some(resolv_conf::COMMAND) {
+            state.end(&id, 0);
+        }
         Ok(true)
     }
 

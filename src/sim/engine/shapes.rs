@@ -292,6 +292,7 @@ pub(super) fn inspect(made: &Made, networks: &BTreeMap<String, Network>) -> Stri
             ("STATE", &state(made)),
             ("AUTO_REMOVE", &made.auto_remove.to_string()),
             ("RESTART", &made.restart),
+            ("DNS", &list(&made.name_servers)),
             ("MEMORY", &made.memory_bytes.to_string()),
             ("CPUS", &made.cpu_nanos.to_string()),
             ("NETWORK_MODE", &quoted(&made.network_mode)),

@@ -1,0 +1,123 @@
+//! Reads and rewrites `resolv.conf` files on a node, for containers in overlay networks.
+//!
+//! A rewrite runs the switch's program once, in a container that shares the file. That container is named and labelled as the
+//! switch of a network that does not exist. So clients never see it, and reconciliation removes one that a crash left behind.
+//!
+//! **Invariant**: a rewrite holds the lock of that network, so its container is not removed while it runs.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_compat::container_dns::default_options;
+use api_compat::json_view::View;
+use api_compat::query::Query;
+use bytes::Bytes;
+use flotilla_switch::resolv_conf;
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use super::parts::{import_image, remove_switch, switch_name};
+use crate::control::{Error, Manager};
+use crate::engine::{self, EngineCall, Host};
+use crate::model::{ContainerId, NetworkId, NodeId};
+use crate::overlay::redirect_body;
+
+/// The time limit for a read and for a rewrite.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The default resolver options of nodes, as found in the files of their switches.
+#[derive(Debug, Default)]
+pub(in crate::control) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
+
+/// The options by switch and by its start time, since an engine writes the file at each start.
+type OfNode = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
+
+impl Manager {
+    /// The resolver options that a node's engine gives a container without any. Empty if none of the networks is an overlay.
+    pub(in crate::control) async fn default_dns_options(
+        &self,
+        host: &Host,
+        networks: impl IntoIterator<Item = NetworkId>,
+    ) -> Result<Vec<String>, engine::Error> {
+        let (node, term) = (host.info.id, self.term());
+        let cached = self.view(|view| {
+            let switches = &view.inventory.switches;
+            let switch = networks.into_iter().find_map(|id| switches.of(node, id))?;
+            let mut all = term.switches.default_options.0.lock();
+            let of_node = all.entry(node).or_default();
+            of_node.retain(|(id, _), _| switches.contains(id));
+            let cell = of_node.entry((switch.id, switch.since.started));
+            Some((switch.id, Arc::clone(cell.or_default())))
+        });
+        let Some((switch, cell)) = cached else {
+            return Ok(Vec::new());
+        };
+        let read = || host.within(TIMEOUT, read_options(host, switch));
+        cell.get_or_try_init(read).await.cloned()
+    }
+
+    /// Writes name servers into the `resolv.conf` of a running container.
+    pub(in crate::control) async fn set_name_servers(
+        &self,
+        host: &Host,
+        container: ContainerId,
+        servers: &[Ipv4Addr],
+    ) -> Result<(), Error> {
+        let image = self.view(|view| view.switch_image(&host.observed()).cloned());
+        let image = image.map_err(Error::Conflict)?;
+        let id = NetworkId::from_bytes(*container.as_bytes());
+        let (name, cluster) = (switch_name(id), self.settings.cluster.to_string());
+        let body = redirect_body(&image.name(), &cluster, &container.to_string(), servers);
+        let target = format!("/containers/create?name={name}");
+        let create = EngineCall::post(target, Some(Bytes::from(body.to_string())));
+        let _lock = self.networks.turn_on(id, host.info.id).await;
+        let run = async {
+            let status = host.call(create.clone()).await?.status;
+            if status != StatusCode::CREATED {
+                match status {
+                    StatusCode::NOT_FOUND => import_image(host, &image).await?,
+                    _ => remove_switch(host, id).await?,
+                }
+                host.ask(create).await?;
+            }
+            let call = |verb: &str| EngineCall::post(format!("/containers/{name}/{verb}"), None);
+            host.ask(call("start")).await?;
+            host.ask(call("wait")).await
+        };
+        let exited = host.within(TIMEOUT, run).await;
+        // If this fails, reconciliation removes it.
+        drop(host.within(TIMEOUT, remove_switch(host, id)).await);
+        let exited = exited?;
+        let code = View::parse(&exited.body).map(|exit| exit.int_of("StatusCode"));
+        match code {
+            Ok(0) => Ok(()),
+            _ => Err(Error::Conflict(format!(
+                "{} failed: {}",
+                resolv_conf::COMMAND,
+                String::from_utf8_lossy(exited.body.trim_ascii())
+            ))),
+        }
+    }
+}
+
+/// The options in a switch's `resolv.conf`. Empty if the engine refuses to show the file.
+async fn read_options(host: &Host, switch: ContainerId) -> Result<Vec<String>, engine::Error> {
+    let mut query = Query::default();
+    query.set("path", resolv_conf::PATH);
+    let target = format!("/containers/{switch}/archive?{}", query.encode());
+    let reply = host.call(EngineCall::get(target)).await?;
+    let text = reply.status.is_success().then(|| first_file(&reply.body));
+    Ok(default_options(&text.flatten().unwrap_or_default()))
+}
+
+fn first_file(archive: &[u8]) -> Option<String> {
+    let mut archive = tar::Archive::new(archive);
+    let mut text = String::new();
+    let mut file = archive.entries().ok()?.next()?.ok()?;
+    file.read_to_string(&mut text).ok()?;
+    Some(text)
+}
