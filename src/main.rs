@@ -48,6 +48,9 @@ fn main() -> ExitCode {
 
 fn serve(config: Config) -> anyhow::Result<()> {
     log_to_stderr(&config.log)?;
+    for warning in &config.warnings {
+        tracing::warn!(%warning, "a setting is ignored");
+    }
     // Huge pages are never quite full, which counts with many engines. A kernel without them refuses, and that is fine.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     tokio::runtime::Builder::new_multi_thread()

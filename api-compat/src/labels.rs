@@ -7,7 +7,7 @@ use crate::generic;
 use crate::json_view::View;
 
 /// The prefix of all our labels.
-const OURS: &str = "com.flotilla.";
+pub const PREFIX: &str = "com.flotilla.";
 
 /// The id of the request that created the container. Hidden from clients.
 pub const ID: &str = "com.flotilla.id";
@@ -37,6 +37,8 @@ pub const INGRESS: &str = "com.flotilla.ingress";
 pub const SOCKETS: &str = "com.flotilla.sockets";
 /// The id of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
+/// The name of a task, which is also that of its container.
+pub const TASK_NAME: &str = "com.docker.swarm.task.name";
 /// Marks a container that the manager writes volumes with. It has the id of their move, or of the task that gets files. It is never
 /// shown.
 pub const HELPER: &str = "com.flotilla.helper";
@@ -82,6 +84,12 @@ pub const DRAIN: &str = "com.flotilla.drain";
 pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
 /// On a service: the range within which it scales by itself. The names of its options begin like this.
 pub const SCALE: &str = "com.flotilla.scale";
+/// On a volume: `shared` or `per-node`.
+pub const VOLUME: &str = "com.flotilla.volume";
+/// On a node or its engine: the maximum number of containers.
+pub const SLOTS: &str = "com.flotilla.slots";
+/// On an engine: `false` keeps builds away from it.
+pub const BUILDER: &str = "com.flotilla.builder";
 /// Marks a container that compose creates to replace another one.
 pub const COMPOSE_REPLACE: &str = "com.docker.compose.replace";
 /// Compose's hash of the service's configuration. Compose uses it to see whether a container is up to date.
@@ -97,7 +105,7 @@ const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 /// [`ENTRY`], or those of the same service of a compose project.
 pub fn entry_group(label: impl Fn(&str) -> Option<String>) -> Option<String> {
     if label(INGRESS).is_some()
-        && let Some(service) = label(SERVICE_ID)
+        && let Some(service) = label(SERVICE_ID).filter(|id| !id.is_empty())
     {
         return Some(service_group(&service));
     }
@@ -168,11 +176,7 @@ const OF_SERVICES: [&str; 10] = [
     SCALE,
 ];
 /// Our labels that belong on other objects.
-const OF_OTHERS: [(&str, &str); 3] = [
-    ("com.flotilla.slots", "nodes"),
-    ("com.flotilla.builder", "engines"),
-    ("com.flotilla.volume", "volumes"),
-];
+const OF_OTHERS: [(&str, &str); 3] = [(SLOTS, "nodes"), (BUILDER, "engines"), (VOLUME, "volumes")];
 /// The general form of a label for a generic resource, for messages.
 const RESOURCE: &str = "com.flotilla.resource.NAME";
 /// Maximum edit distance at which an unknown name counts as a typo.
@@ -181,7 +185,7 @@ pub(crate) const SLIP: usize = 3;
 /// Refuses a label with our prefix that would have no effect on a container, such as `com.flotilla.constraints`.
 /// Labels that clients are shown are allowed, since a copied container may have them.
 pub fn check_of_container(label: &str) -> Result<(), ApiError> {
-    if !label.starts_with(OURS)
+    if !label.starts_with(PREFIX)
         || OF_CONTAINERS.contains(&label)
         || label == NODE
         || label == SUPERSEDED
@@ -194,13 +198,13 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
         let message = format!("the label {label} would have no effect on a container: {why}");
         Err(ApiError::bad_parameter(message))
     };
-    if let Some((_, kind)) = OF_OTHERS.iter().find(|(other, _)| *other == label) {
+    if let Some(kind) = belongs_on(label) {
         return refusal(format!("it is one for {kind}"));
     }
     let known = || OF_CONTAINERS.into_iter().chain([RESOURCE]);
     // In `resource.NAME`, any name is allowed.
     let word = |label: &str| {
-        label[OURS.len()..]
+        label[PREFIX.len()..]
             .split('.')
             .next()
             .unwrap_or_default()
@@ -221,17 +225,89 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
     let has_effect = OF_SERVICES.contains(&label)
         || label.starts_with(SCALE)
         || generic::resource(label).is_some();
-    if !label.starts_with(OURS)
+    if !label.starts_with(PREFIX)
         || has_effect
         || is_hidden(label)
         || [NODE, SUPERSEDED].contains(&label)
     {
         return Ok(());
     }
+    let why = match (label, belongs_on(label), closest(label, OF_SERVICES)) {
+        (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
+        (_, None, Some(meant)) => format!("did you mean {meant}?"),
+        _ => format!(
+            "those of services are {}, {RESOURCE}",
+            OF_SERVICES.join(", ")
+        ),
+    };
     Err(ApiError::bad_parameter(format!(
-        "the label {label} would have no effect on a service: those of services are {}, {RESOURCE}",
-        OF_SERVICES.join(", ")
+        "the label {label} would have no effect on a service: {why}"
     )))
+}
+
+/// Refuses a label with our prefix on a network. Networks have none for users, and internal ones must not be forged.
+pub fn check_of_network(label: &str) -> Result<(), ApiError> {
+    check_of("network", label, &[])
+}
+
+/// Refuses a label with our prefix that would have no effect on a volume.
+pub fn check_of_volume(label: &str) -> Result<(), ApiError> {
+    check_of("volume", label, &[VOLUME])
+}
+
+/// Refuses a label with our prefix that would have no effect on a node, because of its name or its value.
+pub fn check_of_node(label: &str, value: &str) -> Result<(), ApiError> {
+    if label == SLOTS && crate::lenient::parse::<u32>(value).is_none() {
+        return Err(ApiError::bad_parameter(format!(
+            "the label {label}={value} must be a number of containers"
+        )));
+    }
+    match generic::resource(label) {
+        Some(_) => generic::check_stated(label, value),
+        None => check_of("node", label, &[SLOTS, RESOURCE]),
+    }
+}
+
+fn check_of(object: &str, label: &str, allowed: &[&str]) -> Result<(), ApiError> {
+    if !label.starts_with(PREFIX) || allowed.contains(&label) {
+        return Ok(());
+    }
+    let why = match (belongs_on(label), closest(label, allowed.iter().copied())) {
+        (Some(kind), _) => format!("it is one for {kind}"),
+        (None, Some(meant)) => format!("did you mean {meant}?"),
+        (None, None) => format!("the prefix {PREFIX} is reserved"),
+    };
+    Err(ApiError::bad_parameter(format!(
+        "the label {label} would have no effect on a {object}: {why}"
+    )))
+}
+
+/// Returns true if users can set this label on some kind of object.
+pub(crate) fn is_for_users(label: &str) -> bool {
+    belongs_on(label).is_some() || generic::resource(label).is_some()
+}
+
+/// The kind of object on which a label has an effect, in the plural.
+fn belongs_on(label: &str) -> Option<&'static str> {
+    if OF_CONTAINERS.contains(&label) {
+        return Some("containers");
+    }
+    if OF_SERVICES.contains(&label) || label.starts_with(SCALE) {
+        return Some("services");
+    }
+    let other = OF_OTHERS.iter().find(|(other, _)| *other == label);
+    other.map(|(_, kind)| *kind)
+}
+
+/// The known name of which `name` is most likely a misspelling. Ignores case.
+pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let name = name.to_ascii_lowercase();
+    let similar = known
+        .into_iter()
+        .filter(|other| other.len().abs_diff(name.len()) <= SLIP);
+    let scored = similar.map(|other| (distance(&name, &other.to_ascii_lowercase()), other));
+    let (letters, other) = scored.min()?;
+    (letters <= SLIP).then_some(other)
 }
 
 /// The edit distance between two words: the number of letters to insert, remove or change.
@@ -298,6 +374,8 @@ mod tests {
         mean("com.flotilla.resource.", RESOURCE);
         mean("com.flotilla.resources.gpu", RESOURCE);
         check("com.flotilla.slots", "it is one for nodes");
+        check("com.flotilla.route", "it is one for services");
+        check("com.flotilla.scale.cpu", "it is one for services");
         check("com.flotilla.volume", "it is one for volumes");
         let all = "those of containers are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
                    com.flotilla.entry, com.flotilla.on-node-loss, com.flotilla.min-available, com.flotilla.exclusive, \
@@ -318,6 +396,39 @@ mod tests {
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
                         com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
+    }
+
+    #[test]
+    fn misplaced_and_misspelt_labels_get_a_hint() {
+        for (checked, expected) in [
+            (check_of_service(CONSTRAINT), "use --constraint"),
+            (
+                check_of_service("com.flotilla.routes"),
+                "mean com.flotilla.route?",
+            ),
+            (
+                check_of_service("com.flotilla.depends_on"),
+                "mean com.flotilla.depends-on?",
+            ),
+            (check_of_network(NETWORK_OVERLAY), "is reserved"),
+            (
+                check_of_volume("com.flotilla.volumes"),
+                "mean com.flotilla.volume?",
+            ),
+            (check_of_volume(CONSTRAINT), "for containers"),
+            (check_of_node(BUILDER, "false"), "for engines"),
+            (check_of_node(SLOTS, "many"), "must be a number"),
+            (
+                check_of_node("com.flotilla.slot", "1"),
+                "mean com.flotilla.slots?",
+            ),
+        ] {
+            let message = checked.expect_err(expected).message;
+            assert!(message.contains(expected), "{message}");
+        }
+        assert_eq!(check_of_network(GROUP), Ok(()));
+        assert_eq!(check_of_volume(VOLUME), Ok(()));
+        assert_eq!(check_of_node("com.flotilla.resource.gpu", "1"), Ok(()));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::config::{Surroundings, default_socket};
+use crate::config::{Base, Surroundings, default_socket};
 use crate::model::{BadEndpoint, Endpoint};
 
 /// The options that select a running manager.
@@ -180,7 +180,9 @@ impl Address {
 
     /// Reads an address.
     pub(super) fn read(origin: Origin, text: &str) -> Result<Self, Error> {
-        match text.parse() {
+        let given = api_compat::lenient::trim(text);
+        let absolute = Base::working_directory(None).address(given);
+        match absolute.as_deref().unwrap_or(given).parse() {
             Ok(endpoint) => Ok(Self { endpoint, origin }),
             Err(source) => Err(Error::Bad {
                 origin,

@@ -122,7 +122,8 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
 }
 
 fn role(text: &str) -> Result<Role, &'static str> {
-    serde_json::from_value(text.into()).map_err(|_| "give look, operate or all")
+    let all = [Role::Look, Role::Operate, Role::All].map(|role| (role.name(), role));
+    api_compat::lenient::keyword(text, &all).ok_or("give look, operate or all")
 }
 
 #[cfg(test)]

@@ -3,13 +3,13 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use clap::builder::PossibleValuesParser;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use super::address::Target;
 use super::asking::{Error, ask};
 use super::decision_text::text;
+use super::keywords::one_of;
 use crate::api::{DECISIONS, Decision, ScaleDecision};
 
 /// The arguments of `flotilla explain`.
@@ -23,7 +23,7 @@ pub struct Explain {
     target: Target,
 
     /// Print JSON instead of text
-    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(["text", "json"]))]
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["text", "json"]))]
     format: Option<String>,
 }
 

@@ -17,6 +17,7 @@ mod docker_contexts;
 mod drain;
 mod explain;
 mod import_swarm;
+mod keywords;
 mod manager;
 mod network;
 mod network_text;

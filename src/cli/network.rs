@@ -8,6 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::address::Target;
 use super::asking::{Error, ask};
 use super::client::Client;
+use super::keywords::one_of;
 use super::network_text::text;
 use crate::api::{NETWORKS, NetworkCheck};
 
@@ -38,7 +39,7 @@ struct Check {
     network: Option<String>,
 
     /// Print as JSON
-    #[arg(long, value_name = "FORMAT", value_parser = ["json"])]
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["json"]))]
     format: Option<String>,
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -12,6 +11,7 @@ use super::address::Target;
 use super::asking::{Error, ask};
 use super::client::Client;
 use super::drain::{Drain, Undrain, before_removal};
+use super::keywords::one_of;
 use super::node_table::{Filter, is_wanted, table};
 use super::superseded::about;
 use crate::api::{self, AddNode, NODES, UpdateNode};
@@ -76,7 +76,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct Ls {
     /// Print one JSON object a line instead of a table
-    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(["table", "json"]))]
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["table", "json"]))]
     format: Option<String>,
 
     /// Print names only; engines that have not joined have none
@@ -134,7 +134,7 @@ struct Update {
     remove_labels: Vec<String>,
 
     /// Availability for new containers: active takes them; pause takes none; drain also moves those away that it has
-    #[arg(long, group = "change", value_name = "WORD", value_parser = PossibleValuesParser::new(["active", "pause", "drain"]))]
+    #[arg(long, group = "change", value_name = "WORD", ignore_case = true, value_parser = one_of(["active", "pause", "drain"]))]
     availability: Option<String>,
 
     /// Show its published ports with this IP address

@@ -31,7 +31,7 @@ impl Filter {
             )
         };
         let (key, value) = text.split_once('=').ok_or_else(wrong)?;
-        let key = match key {
+        let key = match &*key.trim().to_ascii_lowercase() {
             "name" => Key::Name,
             "status" => Key::Status,
             "availability" => Key::Availability,
@@ -48,7 +48,11 @@ impl Filter {
         match self.key {
             Key::Name => node.spec.name.as_deref() == Some(&self.value),
             Key::Status => word(node.status.state).eq_ignore_ascii_case(&self.value),
-            Key::Availability => node.spec.availability.to_string() == self.value,
+            Key::Availability => node
+                .spec
+                .availability
+                .to_string()
+                .eq_ignore_ascii_case(&self.value),
             Key::Label => has_label(node, &self.value),
         }
     }

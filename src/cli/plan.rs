@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Args};
 
 use super::address::Target;
 use super::asking::{Error, ask};
+use super::keywords::one_of;
 use super::plan_text::text;
 use crate::api::{AskPlan, PLAN, Plan as Answer};
 use crate::config::{read_cpus, read_size};
@@ -50,7 +50,7 @@ pub struct Plan {
     labels: Vec<String>,
 
     /// Placement strategy [default: the cluster's]
-    #[arg(long, group = "what", value_name = "WORD", value_parser = PossibleValuesParser::new(["spread", "binpack", "random"]))]
+    #[arg(long, group = "what", value_name = "WORD", ignore_case = true, value_parser = one_of(["spread", "binpack", "random"]))]
     strategy: Option<String>,
 
     /// Assume that this node is lost: show which of its containers could run elsewhere, and which could not
@@ -61,7 +61,7 @@ pub struct Plan {
     target: Target,
 
     /// Print JSON instead of text
-    #[arg(long, value_name = "FORMAT", value_parser = PossibleValuesParser::new(["text", "json"]))]
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["text", "json"]))]
     format: Option<String>,
 }
 
@@ -142,7 +142,7 @@ impl Plan {
 
 /// Parses a number of GPUs as `docker run --gpus` does. A negative number means all.
 fn read_gpus(text: &str) -> Result<i64, String> {
-    if text == "all" {
+    if api_compat::lenient::is_keyword(text, "all") {
         return Ok(-1);
     }
     let count = text.parse::<u32>().ok().filter(|count| *count > 0);

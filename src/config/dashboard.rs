@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use super::Error;
 use super::settings::Sources;
-use super::values::absolute_path;
 
 /// The listener for browsers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,12 +19,8 @@ pub struct Dashboard {
 
 pub(super) fn given(sources: &Sources) -> Result<Option<Dashboard>, Error> {
     let address = sources.one("dashboard", |from| &from.dashboard, address)?;
-    let tls = sources.one("dashboard-tls", |from| &from.dashboard_tls, absolute_path)?;
-    let proxy = sources.one(
-        "dashboard-proxy",
-        |from| &from.dashboard_proxy,
-        absolute_path,
-    )?;
+    let tls = sources.path("dashboard-tls", |from| &from.dashboard_tls)?;
+    let proxy = sources.path("dashboard-proxy", |from| &from.dashboard_proxy)?;
     if address.is_none() && (tls.is_some() || proxy.is_some()) {
         return Err(Error::Missing(
             "--dashboard-tls and --dashboard-proxy need an address: add --dashboard 0.0.0.0:8443",

@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::paths::Base;
 use super::{Error, Listen, Origin, Sources};
 use crate::engine::check_tls_files;
 use crate::model::Endpoint;
@@ -36,7 +37,7 @@ pub(super) fn engines(sources: &Sources, listen: &[Listen]) -> Result<Vec<Engine
     let mut engines = Vec::new();
     let wrong = |problem| setting(&origin, problem);
     for text in texts {
-        let engine = engine(text).map_err(&wrong)?;
+        let engine = engine(text, sources.base(&origin)).map_err(&wrong)?;
         check_engine(&engine, &engines, listen).map_err(&wrong)?;
         engines.push(engine);
     }
@@ -58,7 +59,8 @@ pub(super) fn engines(sources: &Sources, listen: &[Listen]) -> Result<Vec<Engine
         give_address(text, &mut engines).map_err(|problem| setting(&origin, problem))?;
     }
     let (texts, origin) = sources.many("engine-tls", |from| &from.engine_tls);
-    give_tls(texts, &mut engines).map_err(|problem| setting(&origin, problem))?;
+    give_tls(&texts, sources.base(&origin), &mut engines)
+        .map_err(|problem| setting(&origin, problem))?;
     Ok(engines)
 }
 
@@ -70,14 +72,15 @@ fn setting(origin: &Origin, problem: String) -> Error {
 }
 
 /// Parses `[NAME=]ADDRESS`. An equals sign after the scheme belongs to the address.
-fn engine(text: &str) -> Result<Engine, String> {
+fn engine(text: &str, base: Base<'_>) -> Result<Engine, String> {
     let scheme = text.find("://").unwrap_or(text.len());
     let (name, endpoint) = match text.get(..scheme).and_then(|before| before.split_once('=')) {
         Some((name, _)) => {
             let rest = text.get(name.len() + 1..).unwrap_or_default();
             (
                 Some(
-                    name.parse::<NodeName>()
+                    name.trim()
+                        .parse::<NodeName>()
                         .map_err(|error| error.to_string())?,
                 ),
                 rest,
@@ -85,7 +88,8 @@ fn engine(text: &str) -> Result<Engine, String> {
         }
         None => (None, text),
     };
-    let endpoint = endpoint
+    let endpoint = base
+        .address(endpoint.trim())?
         .parse::<Endpoint>()
         .map_err(|error| error.to_string())?;
     Ok(Engine {
@@ -132,7 +136,7 @@ fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result
 
 fn give_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
     let (name, address) = match text.split_once('=') {
-        Some((name, address)) => (Some(name), address),
+        Some((name, address)) => (Some(name.trim()), address.trim()),
         None => (None, text),
     };
     let address: IpAddr = address
@@ -162,10 +166,10 @@ fn give_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
 
 /// Applies `[NAME=]DIR` and `NAME=none`. The files in an endpoint's own address win over those given for its name,
 /// and these over those for all engines.
-fn give_tls(texts: &[String], engines: &mut [Engine]) -> Result<(), String> {
+fn give_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(), String> {
     let given = texts
         .iter()
-        .map(|text| tls(text))
+        .map(|text| tls(text, base))
         .collect::<Result<Vec<_>, _>>()?;
     for (at, tls) in given.iter().enumerate() {
         if given[..at].iter().any(|before| before.name == tls.name) {
@@ -203,21 +207,19 @@ struct Tls<'a> {
     dir: Option<PathBuf>,
 }
 
-fn tls(text: &str) -> Result<Tls<'_>, String> {
+fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, String> {
     let (name, dir) = match text.split_once('=') {
         // An equals sign in a path belongs to the path.
-        Some((name, dir)) if !name.contains('/') => (Some(name), dir),
+        Some((name, dir)) if !name.contains('/') => (Some(name.trim()), dir.trim()),
         _ => (None, text),
     };
-    if name.is_some() && dir == "none" {
-        return Ok(Tls { name, dir: None });
-    }
-    if !dir.starts_with('/') {
-        return Err(format!(
-            "`{dir}` must be the absolute path of a folder, as in /etc/flotilla/tls, or host1=none"
-        ));
-    }
-    let dir = Some(PathBuf::from(dir));
+    let dir = match (name, dir.eq_ignore_ascii_case("none")) {
+        (Some(_), true) => None,
+        (None, true) => {
+            return Err("`none` needs the name of an engine, as in host1=none".to_owned());
+        }
+        (_, false) => Some(base.path(dir)?),
+    };
     Ok(Tls { name, dir })
 }
 

@@ -42,7 +42,8 @@ pub(super) fn listeners(
     let is_insecure = sources.one("insecure", |from| &from.insecure, yes_or_no)?;
     let mut listeners = Vec::new();
     for text in texts {
-        let problem = match listener(text, is_insecure.unwrap_or_default()) {
+        let address = sources.base(&origin).address(text);
+        let problem = match address.and_then(|it| listener(&it, is_insecure.unwrap_or_default())) {
             Ok(listener) if listeners.contains(&listener) => {
                 format!("{listener} is given twice")
             }
@@ -71,7 +72,7 @@ pub(super) fn listeners(
 pub(super) fn tls_names(sources: &Sources) -> Result<Vec<String>, Error> {
     let (names, origin) = sources.many("tls-name", |from| &from.tls_name);
     match names.iter().find(|name| !is_name(name)) {
-        None => Ok(names.to_vec()),
+        None => Ok(names.iter().copied().map(str::to_owned).collect()),
         Some(wrong) => Err(Error::Setting {
             origin,
             problem: format!(
@@ -100,7 +101,7 @@ fn listener(text: &str, is_insecure: bool) -> Result<Listen, String> {
             return Ok(Listen::Unix(path.into()));
         }
         return Err(format!(
-            "{text} is no path of a socket: it must be absolute, as in unix:///run/flotilla.sock"
+            "{text} is no path of a socket: it must be absolute, as in unix:///run/flotilla.sock, or begin with ./"
         ));
     }
     let Some(address) = text.strip_prefix("tcp://") else {

@@ -1,6 +1,9 @@
 //! Reads the file with settings.
 
+use std::io;
 use std::path::PathBuf;
+
+use api_compat::lenient;
 
 use super::{Config, Error, Listen, Settings, Surroundings, engines};
 use crate::certificates::{TlsFiles, check_files};
@@ -13,9 +16,11 @@ impl Config {
         surroundings: &Surroundings,
     ) -> Result<Self, Error> {
         let named = surroundings.variables.get("FLOTILLA_CONFIG");
-        let named = named.filter(|name| !name.is_empty());
+        let named = named
+            .map(|name| lenient::trim(name))
+            .filter(|name| !name.is_empty());
         let file = match file.or_else(|| named.map(PathBuf::from)) {
-            Some(path) => match std::fs::read_to_string(&path) {
+            Some(path) => match std::fs::read(&path).and_then(decode) {
                 Ok(content) => Some((path, content)),
                 Err(source) => return Err(Error::File { path, source }),
             },
@@ -48,4 +53,15 @@ impl Config {
         }
         Ok(())
     }
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let unit: fn([u8; 2]) -> u16 = match bytes.first_chunk::<2>() {
+        Some([0xff, 0xfe]) => u16::from_le_bytes,
+        Some([0xfe, 0xff]) => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).map_err(io::Error::other),
+    };
+    let units: Vec<_> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
+    String::from_utf16(&units).map_err(io::Error::other)
 }

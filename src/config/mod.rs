@@ -8,13 +8,17 @@
 
 mod dashboard;
 mod engines;
+mod ineffective;
 mod listen;
 mod load;
+mod paths;
 mod policy;
 mod settings;
 mod switch_images;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod typed_input_tests;
 mod values;
 
 use std::collections::BTreeMap;
@@ -35,14 +39,15 @@ use crate::scheduler::PullTo;
 pub use dashboard::Dashboard;
 pub use engines::Engine;
 pub use listen::{Listen, default_socket};
+pub(crate) use paths::Base;
 pub use policy::{set as set_policy, shown as shown_policy};
 pub use settings::{Origin, Settings, Surroundings};
 pub use values::{duration as read_duration, read_cpus, read_size};
 
 use settings::Sources;
 use values::{
-    absolute_path, api_version, cluster_name, duration, entry_point, ip_address, log_filter,
-    log_format, manager_address, names, pull_to, services, token, yes_or_no,
+    api_version, cluster_name, duration, entry_point, ip_address, log_filter, log_format,
+    manager_address, names, pull_to, services, token, yes_or_no,
 };
 
 /// The checked settings of a manager.
@@ -92,6 +97,8 @@ pub struct Config {
     pub max_body: usize,
     /// The API version that clients are told; `None` derives it from the nodes.
     pub api_advertise: Option<ApiVersion>,
+    /// One sentence for each setting or variable that has no effect.
+    pub warnings: Vec<String>,
 }
 
 /// The form of container names in replies.
@@ -193,13 +200,14 @@ impl Config {
             flags,
             variables: Settings::from_env(&surroundings.variables),
             file,
+            home: directory(surroundings, "HOME"),
         };
         let listen = listen::listeners(&sources, surroundings)?;
         let engines = engines::engines(&sources, &listen)?;
-        Ok(Self {
+        let mut config = Self {
             listen,
             tls_names: listen::tls_names(&sources)?,
-            tls: sources.one("tls", |from| &from.tls, absolute_path)?,
+            tls: sources.path("tls", |from| &from.tls)?,
             dashboard: dashboard::given(&sources)?,
             join: sources.one("join", |from| &from.join, manager_address)?,
             force: sources
@@ -244,7 +252,11 @@ impl Config {
                 .one("max-body", |from| &from.max_body, read_size)?
                 .unwrap_or(16 << 20),
             api_advertise: sources.one("api-advertise", |from| &from.api_advertise, api_version)?,
-        })
+            warnings: ineffective::variables(surroundings),
+        };
+        let unused = ineffective::settings(&config, &sources);
+        config.warnings.extend(unused);
+        Ok(config)
     }
 }
 
@@ -269,7 +281,7 @@ impl Config {
 }
 
 fn data(sources: &Sources, surroundings: &Surroundings) -> Result<PathBuf, Error> {
-    let given = sources.one("data", |from| &from.data, absolute_path)?;
+    let given = sources.path("data", |from| &from.data)?;
     if let Some(given) = given {
         return Ok(given);
     }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use api_compat::lenient;
+
 use super::settings::Sources;
 use super::values::{
     duration, missing_bind, network_driver, node_timeout, on_node_loss, overcommit, overlay_pool,
@@ -57,9 +59,13 @@ pub(super) fn given(sources: &Sources) -> Result<BTreeMap<String, String>, Error
 
 /// Changes one setting. The error says what would be right.
 pub fn set(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
-    match key {
+    let text = lenient::trim(text);
+    let known = KEYS
+        .iter()
+        .find(|(known, _)| lenient::is_keyword(key, known));
+    match known.map_or(key, |(known, _)| *known) {
         "strategy" => policy.strategy = strategy(text)?,
-        "slots" if text == NONE => policy.slots = None,
+        "slots" if lenient::is_keyword(text, NONE) => policy.slots = None,
         "slots" => policy.slots = Some(slots(text)?),
         "reserve-cpu" => policy.reserve.cpu_nanos = read_cpus(text)?,
         "reserve-memory" => policy.reserve.memory_bytes = bytes(text)?,
@@ -151,9 +157,13 @@ fn memory(bytes: u64) -> String {
 }
 
 fn bytes(text: &str) -> Result<u64, String> {
-    match text {
-        "0" => Ok(0),
-        text => read_size(text).map(|bytes| bytes as u64),
+    // `read_size` rejects zero, but can still check its unit.
+    let unit = text
+        .strip_prefix('0')
+        .filter(|unit| !unit.contains(|c: char| c.is_ascii_digit()));
+    match unit {
+        Some(unit) if read_size(&format!("1{unit}")).is_ok() => Ok(0),
+        _ => read_size(text).map(|bytes| bytes as u64),
     }
 }
 

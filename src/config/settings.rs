@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use api_compat::lenient;
 use serde::Deserialize;
 
 use super::Error;
+use super::paths::Base;
 
 /// The settings as text, from flags, the environment or the file. `flotilla serve --help` prints the comments of the
 /// fields.
@@ -128,6 +130,7 @@ pub struct Settings {
     /// Listen on published ports of containers and forward connections to their nodes: `all`, `services` or `off`
     /// [default: all]
     #[arg(long, value_name = "WHAT")]
+    #[serde(deserialize_with = "text_or_bool")]
     pub entry_point: Option<String>,
 
     /// Listen for published ports only on this address of the machine, such as 127.0.0.1 [default: all its addresses]
@@ -137,6 +140,7 @@ pub struct Settings {
     /// Take services (`docker service`, `docker stack`): `on` from the start and for good, or once `docker swarm init` is `asked`
     /// [default: asked]
     #[arg(long, value_name = "WHEN")]
+    #[serde(deserialize_with = "text_or_bool")]
     pub services: Option<String>,
 
     /// Range for random host ports (`-p 80`) [default: 10000-29999]
@@ -218,6 +222,7 @@ pub struct Settings {
     /// The cluster survives if the reservations of any one node (CPU, memory, GPUs) fit on the others. Containers
     /// with local volumes, named or not, do not count, because they cannot move.
     #[arg(long, value_name = "WORD")]
+    #[serde(deserialize_with = "text_or_bool")]
     pub survive_node_loss: Option<String>,
 
     /// What becomes of containers with a restart policy once their node is lost: `move` or `hold` [default: move]
@@ -240,6 +245,7 @@ pub struct Settings {
     /// `auto` moves a few at a time, as `flotilla rebalance` does. With `off`, `docker info` has a warning when that
     /// would pay.
     #[arg(long, value_name = "WORD")]
+    #[serde(deserialize_with = "text_or_bool")]
     pub rebalance: Option<String>,
 
     /// The cluster's name, as `docker info` shows it [default: flotilla]
@@ -280,16 +286,12 @@ impl Settings {
         let one = |key: &str| {
             variables
                 .get(&variable(key))
-                .filter(|text| !text.is_empty())
+                .filter(|text| !lenient::trim(text).is_empty())
                 .cloned()
         };
         let many = |key: &str| {
             let text = one(key).unwrap_or_default();
-            let items = text
-                .split(',')
-                .map(str::trim)
-                .filter(|item| !item.is_empty());
-            items.map(str::to_owned).collect()
+            lenient::list(&text).map(str::to_owned).collect()
         };
         Self {
             listen: many("listen"),
@@ -340,7 +342,8 @@ impl Settings {
     }
 
     pub(super) fn from_file(path: &Path, content: &str) -> Result<Self, Error> {
-        toml::from_str(content).map_err(|error| {
+        let content = with_plain_keys(content);
+        toml::from_str(&content).map_err(|error| {
             let before = error.span().and_then(|span| content.get(..span.start));
             let line = before.map_or(1, |before| before.matches('\n').count() + 1);
             Error::Toml {
@@ -350,6 +353,19 @@ impl Settings {
             }
         })
     }
+}
+
+/// Respells `Node_Timeout = …` as `node-timeout = …`, and removes a byte order mark. Line numbers stay the same.
+fn with_plain_keys(content: &str) -> String {
+    let is_in_key = |c: char| c.is_ascii_alphanumeric() || "-_ \t".contains(c);
+    let lines = content.trim_start_matches('\u{feff}').split_inclusive('\n');
+    let lines = lines.map(|line| match line.split_once('=') {
+        Some((key, value)) if key.chars().all(is_in_key) => {
+            format!("{}={value}", key.to_ascii_lowercase().replace('_', "-"))
+        }
+        _ => line.to_owned(),
+    });
+    lines.collect()
 }
 
 /// The environment variable of a setting.
@@ -391,14 +407,16 @@ fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::
 /// Accepts a text, or true and false.
 fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected true or false")]
+    #[serde(untagged, expecting = "expected a text, true or false")]
     enum TextOrBool {
         Text(String),
         Bool(bool),
+        Number(u8),
     }
     Ok(Some(match TextOrBool::deserialize(from)? {
         TextOrBool::Text(text) => text,
         TextOrBool::Bool(is_true) => is_true.to_string(),
+        TextOrBool::Number(number) => number.to_string(),
     }))
 }
 
@@ -449,6 +467,8 @@ pub(super) struct Sources {
     pub(super) flags: Settings,
     pub(super) variables: Settings,
     pub(super) file: Option<(Settings, PathBuf)>,
+    /// The directory that `~` stands for.
+    pub(super) home: Option<PathBuf>,
 }
 
 impl Sources {
@@ -468,16 +488,38 @@ impl Sources {
         get: impl Fn(&Settings) -> &Option<String>,
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Result<Option<T>, Error> {
-        match self
-            .in_order(key)
-            .find_map(|(from, origin)| Some((get(from).as_ref()?, origin)))
-        {
-            Some((text, origin)) => {
-                let value = parse(text).map_err(|problem| Error::Setting { origin, problem })?;
-                Ok(Some(value))
-            }
-            None => Ok(None),
-        }
+        self.first(key, get, |text, _| parse(text))
+    }
+
+    /// A path, made absolute.
+    pub(super) fn path(
+        &self,
+        key: &'static str,
+        get: impl Fn(&Settings) -> &Option<String>,
+    ) -> Result<Option<PathBuf>, Error> {
+        self.first(key, get, |text, origin| self.base(origin).path(text))
+    }
+
+    /// The base of the relative paths in a source.
+    pub(super) fn base<'a>(&'a self, origin: &'a Origin) -> Base<'a> {
+        Base::of(origin, self.home.as_deref())
+    }
+
+    fn first<T>(
+        &self,
+        key: &'static str,
+        get: impl Fn(&Settings) -> &Option<String>,
+        parse: impl FnOnce(&str, &Origin) -> Result<T, String>,
+    ) -> Result<Option<T>, Error> {
+        let mut sources = self.in_order(key);
+        let found = sources.find_map(|(from, origin)| Some((get(from).as_ref()?, origin)));
+        let Some((text, origin)) = found else {
+            return Ok(None);
+        };
+        let value = parse(lenient::trim(text), &origin);
+        value
+            .map(Some)
+            .map_err(|problem| Error::Setting { origin, problem })
     }
 
     /// The list from the first source that has one. Lists from several sources are not merged.
@@ -485,10 +527,13 @@ impl Sources {
         &self,
         key: &'static str,
         get: impl Fn(&Settings) -> &Vec<String>,
-    ) -> (&[String], Origin) {
-        self.in_order(key)
+    ) -> (Vec<&str>, Origin) {
+        let (texts, origin) = self
+            .in_order(key)
             .map(|(from, origin)| (get(from).as_slice(), origin))
             .find(|(texts, _)| !texts.is_empty())
-            .unwrap_or((&[], Origin::Flag(key)))
+            .unwrap_or((&[], Origin::Flag(key)));
+        let texts = texts.iter().map(|text| lenient::trim(text));
+        (texts.collect(), origin)
     }
 }

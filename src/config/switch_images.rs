@@ -5,14 +5,13 @@
 use std::path::PathBuf;
 
 use super::settings::Sources;
-use super::values::absolute_path;
 use super::{Config, Error};
 use crate::overlay::SwitchImage;
 
 /// The paths of the files.
 pub(super) fn paths(sources: &Sources) -> Result<Vec<PathBuf>, Error> {
     let (paths, origin) = sources.many("switch-image", |from| &from.switch_image);
-    let paths = paths.iter().map(|path| absolute_path(path));
+    let paths = paths.iter().map(|path| sources.base(&origin).path(path));
     let paths = paths.collect::<Result<_, _>>();
     paths.map_err(|problem| Error::Setting { origin, problem })
 }

@@ -4,7 +4,7 @@ use super::settings::variable;
 use super::*;
 use clap::{Args as _, Command, FromArgMatches as _};
 
-fn flags(line: &str) -> Settings {
+pub(super) fn flags(line: &str) -> Settings {
     let command = Settings::augment_args(Command::new("serve").no_binary_name(true));
     let matches = command
         .try_get_matches_from(line.split_whitespace())
@@ -12,7 +12,7 @@ fn flags(line: &str) -> Settings {
     Settings::from_arg_matches(&matches).expect("settings")
 }
 
-fn surroundings(variables: &[(&str, &str)]) -> Surroundings {
+pub(super) fn surroundings(variables: &[(&str, &str)]) -> Surroundings {
     let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
     Surroundings {
         root: true,
@@ -20,17 +20,17 @@ fn surroundings(variables: &[(&str, &str)]) -> Surroundings {
     }
 }
 
-fn config(line: &str) -> Config {
+pub(super) fn config(line: &str) -> Config {
     Config::resolve(flags(line), None, &surroundings(&[])).expect("sound")
 }
 
-fn refused(line: &str) -> String {
+pub(super) fn refused(line: &str) -> String {
     Config::resolve(flags(line), None, &surroundings(&[]))
         .expect_err(line)
         .to_string()
 }
 
-fn from_file(content: &str) -> Result<Config, Error> {
+pub(super) fn from_file(content: &str) -> Result<Config, Error> {
     let file = Some((PathBuf::from("f.toml"), content.to_owned()));
     Config::resolve(Settings::default(), file, &surroundings(&[]))
 }
@@ -225,7 +225,7 @@ fn a_file_is_told_what_is_wrong_with_it() {
         strategy.contains("it is spread, binpack or random"),
         "{strategy}"
     );
-    let overcommit = problem("overcommit = \"5%\"");
+    let overcommit = problem("overcommit = \"much\"");
     assert!(
         overcommit.ends_with("as in 0.05 for 5 % more"),
         "{overcommit}"
@@ -285,7 +285,7 @@ fn what_cannot_be_is_explained() {
     check(
         "--listen unix://x.sock",
         "--listen: unix://x.sock is no path of a socket: it must be absolute, as in \
-         unix:///run/flotilla.sock",
+         unix:///run/flotilla.sock, or begin with ./",
     );
     check(
         "--listen tcp://127.0.0.1",
@@ -323,8 +323,8 @@ fn what_cannot_be_is_explained() {
         "--engine: tcp://localhost:1 is where flotilla itself would listen: let one of them be \
          elsewhere",
     );
-    check("--data x", "--data: x must be an absolute path");
-    check("--tls x", "--tls: x must be an absolute path");
+    check("--data=", "--data: the path is empty");
+    check("--tls ~/x", "--tls: cannot expand ~/x: HOME is not set");
     check(
         "--insecure=maybe",
         "--insecure: `maybe` must be `true` or `false`",
@@ -431,12 +431,8 @@ fn tls_is_for_the_engines_it_was_given_for() {
     );
     check("--engine-tls a=/x --engine-tls a=none", "a is given twice");
     check(
-        "--engine-tls x",
-        "`x` must be the absolute path of a folder, as in /etc/flotilla/tls, or host1=none",
-    );
-    check(
         "--engine-tls none",
-        "`none` must be the absolute path of a folder, as in /etc/flotilla/tls, or host1=none",
+        "`none` needs the name of an engine, as in host1=none",
     );
 }
 

@@ -1,9 +1,9 @@
 //! Parses the values of settings. Errors show a correct form.
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api_compat::lenient::{self, is_keyword};
 use api_compat::version::ApiVersion;
 
 use flotilla_switch::Subnet;
@@ -19,31 +19,49 @@ use crate::model::{
 use crate::overlay::SMALLEST_SUBNET;
 use crate::scheduler::PullTo;
 
-pub(super) fn names(text: &str) -> Result<Names, String> {
-    match text {
-        "bare" => Ok(Names::Bare),
-        "node" => Ok(Names::Node),
-        _ => Err(format!("`{text}` must be `bare` or `node`")),
+/// Parses one of several keywords. The error lists them.
+fn keyword<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
+    lenient::keyword(text, choices).ok_or_else(|| {
+        let mut words: Vec<_> = choices
+            .iter()
+            .map(|(word, _)| format!("`{word}`"))
+            .collect();
+        let last = words.pop().unwrap_or_default();
+        format!("`{text}` must be {} or {last}", words.join(", "))
+    })
+}
+
+/// Like [`keyword`], for a setting that can be switched off. Any spelling of a boolean stands for `off` or `on`.
+fn switch<T: Copy>(text: &str, choices: &[(&str, T)], off: T, on: T) -> Result<T, String> {
+    match lenient::boolean(text) {
+        Some(true) => Ok(on),
+        Some(false) => Ok(off),
+        None => keyword(text, choices),
     }
+}
+
+pub(super) fn names(text: &str) -> Result<Names, String> {
+    keyword(text, &[("bare", Names::Bare), ("node", Names::Node)])
 }
 
 pub(super) fn pull_to(text: &str) -> Result<PullTo, String> {
     match text.parse() {
-        Ok(0) | Err(_) if text != "all" => Err(format!(
+        _ if is_keyword(text, "all") => Ok(PullTo::All),
+        Ok(0) | Err(_) => Err(format!(
             "`{text}` must be `all` or the number of nodes, 1 or more"
         )),
         Ok(count) => Ok(PullTo::Nodes(count)),
-        Err(_) => Ok(PullTo::All),
     }
 }
 
 pub(super) fn entry_point(text: &str) -> Result<Scope, String> {
-    match text {
-        "off" => Ok(Scope::Off),
-        "services" => Ok(Scope::Services),
-        "all" => Ok(Scope::All),
-        _ => Err(format!("`{text}` must be `all`, `services` or `off`")),
-    }
+    use Scope::{All, Off, Services};
+    switch(
+        text,
+        &[("all", All), ("services", Services), ("off", Off)],
+        Off,
+        All,
+    )
 }
 
 pub(super) fn ip_address(text: &str) -> Result<IpAddr, String> {
@@ -52,22 +70,12 @@ pub(super) fn ip_address(text: &str) -> Result<IpAddr, String> {
 }
 
 pub(super) fn yes_or_no(text: &str) -> Result<bool, String> {
-    text.parse()
-        .map_err(|_| format!("`{text}` must be `true` or `false`"))
-}
-
-pub(super) fn absolute_path(text: &str) -> Result<PathBuf, String> {
-    match Path::new(text) {
-        path if path.is_absolute() => Ok(path.to_owned()),
-        _ => Err(format!("{text} must be an absolute path")),
-    }
+    lenient::boolean(text).ok_or_else(|| format!("`{text}` must be `true` or `false`"))
 }
 
 pub(super) fn random_ports(text: &str) -> Result<RandomPorts, String> {
-    let range = text.split_once('-').and_then(|(first, last)| {
-        let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
-        (first > 0 && first <= last).then_some(RandomPorts { first, last })
-    });
+    let range = lenient::range::<u16>(text).filter(|(first, last)| *first > 0 && first <= last);
+    let range = range.map(|(first, last)| RandomPorts { first, last });
     range.ok_or_else(|| format!("`{text}` is no range of ports such as 10000-29999"))
 }
 
@@ -82,36 +90,25 @@ pub(super) fn overlay_pool(text: &str) -> Result<Subnet, String> {
 }
 
 pub(super) fn network_driver(text: &str) -> Result<NetworkDriver, String> {
-    match text {
-        "bridge" => Ok(NetworkDriver::Bridge),
-        "overlay" => Ok(NetworkDriver::Overlay),
-        _ => Err(format!("`{text}` must be `bridge` or `overlay`")),
-    }
+    use NetworkDriver::{Bridge, Overlay};
+    keyword(text, &[("bridge", Bridge), ("overlay", Overlay)])
 }
 
 pub(super) fn service_hostconfig(text: &str) -> Result<HostOptions, String> {
-    match text {
-        "all" => Ok(HostOptions::All),
-        "resources" => Ok(HostOptions::Resources),
-        "none" => Ok(HostOptions::None),
-        _ => Err(format!("`{text}` must be `all`, `resources` or `none`")),
-    }
+    let all = [HostOptions::All, HostOptions::Resources, HostOptions::None];
+    keyword(text, &all.map(|options| (options.name(), options)))
 }
 
 pub(super) fn missing_bind(text: &str) -> Result<MissingBind, String> {
-    match text {
-        "refuse" => Ok(MissingBind::Refuse),
-        "create" => Ok(MissingBind::Create),
-        _ => Err(format!("`{text}` must be `refuse` or `create`")),
-    }
+    use MissingBind::{Create, Refuse};
+    keyword(text, &[("refuse", Refuse), ("create", Create)])
 }
 
-/// Returns true if the cluster takes services from the start.
+/// Returns true if the cluster takes services from the start. There is no `off`: `docker swarm init` always works.
 pub(super) fn services(text: &str) -> Result<bool, String> {
-    match text {
-        "on" => Ok(true),
-        "asked" => Ok(false),
-        _ => Err(format!("`{text}` must be `on` or `asked`")),
+    match lenient::boolean(text) {
+        Some(true) => Ok(true),
+        Some(false) | None => keyword(text, &[("on", true), ("asked", false)]),
     }
 }
 
@@ -120,38 +117,38 @@ pub fn read_cpus(text: &str) -> Result<u64, String> {
     decimal(text, 9).ok_or_else(|| format!("`{text}` is no number of CPUs such as 2 or 0.5"))
 }
 
+/// `true` is rejected, since it could mean either `warn` or `refuse`.
 pub(super) fn survive(text: &str) -> Result<SurviveNodeLoss, String> {
-    match text {
-        "off" => Ok(SurviveNodeLoss::Off),
-        "warn" => Ok(SurviveNodeLoss::Warn),
-        "refuse" => Ok(SurviveNodeLoss::Refuse),
-        _ => Err(format!("`{text}` must be `off`, `warn` or `refuse`")),
+    use SurviveNodeLoss::{Off, Refuse, Warn};
+    match lenient::boolean(text) {
+        Some(false) => Ok(Off),
+        Some(true) | None => keyword(text, &[("off", Off), ("warn", Warn), ("refuse", Refuse)]),
     }
 }
 
 pub(super) fn rebalance(text: &str) -> Result<Rebalance, String> {
-    match text {
-        "off" => Ok(Rebalance::Off),
-        "auto" => Ok(Rebalance::Auto),
-        _ => Err(format!("`{text}` must be `off` or `auto`")),
-    }
+    use Rebalance::{Auto, Off};
+    switch(text, &[("off", Off), ("auto", Auto)], Off, Auto)
 }
 
 pub(super) fn on_node_loss(text: &str) -> Result<OnNodeLoss, String> {
-    match text {
-        "move" => Ok(OnNodeLoss::Move),
-        "hold" => Ok(OnNodeLoss::Hold),
-        _ => Err(format!("`{text}` must be `move` or `hold`")),
-    }
+    use OnNodeLoss::{Hold, Move};
+    keyword(text, &[("move", Move), ("hold", Hold)])
 }
 
+/// Parses `0.05` or `5%` into thousandths.
 pub(super) fn overcommit(text: &str) -> Result<u64, String> {
-    let read = decimal(text, 3).filter(|share| *share <= 100_000);
+    let read = match text.strip_suffix('%') {
+        Some(percent) => decimal(percent, 1),
+        None => decimal(text, 3),
+    };
+    let read = read.filter(|share| *share <= 100_000);
     read.ok_or_else(|| format!("`{text}` must be a share from 0 to 100, as in 0.05 for 5 % more"))
 }
 
 /// Parses a decimal number in units of its last allowed decimal place.
 pub(super) fn decimal(text: &str, places: usize) -> Option<u64> {
+    let text = lenient::trim(text);
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let given = !(whole.is_empty() && part.is_empty());
@@ -176,29 +173,48 @@ pub(super) fn cluster_name(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn log_format(text: &str) -> Result<LogFormat, String> {
-    match text {
-        "text" => Ok(LogFormat::Text),
-        "json" => Ok(LogFormat::Json),
-        _ => Err(format!("`{text}` must be `text` or `json`")),
-    }
+    keyword(
+        text,
+        &[("text", LogFormat::Text), ("json", LogFormat::Json)],
+    )
 }
 
 pub(super) fn log_filter(text: &str) -> Result<String, String> {
-    match tracing_subscriber::EnvFilter::builder().parse(text) {
-        Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(format!(
-            "`{text}` is neither a level (error, warn, info, debug, trace) nor a filter: {error}"
-        )),
+    let invalid = |why: &dyn std::fmt::Display| {
+        format!("`{text}` is neither a level (error, warn, info, debug, trace) nor a filter: {why}")
+    };
+    let directives = lenient::list(text).map(|one| match is_keyword(one, "warning") {
+        true => "warn",
+        false => one,
+    });
+    let filter = directives.collect::<Vec<_>>().join(",");
+    // `tracing` takes any other word for the name of a module, and then logs nothing.
+    let is_word = filter.bytes().all(|byte| byte.is_ascii_alphabetic());
+    let is_module = ["flotilla", "raft"].contains(&&*filter);
+    if is_word
+        && !is_module
+        && filter
+            .parse::<tracing::level_filters::LevelFilter>()
+            .is_err()
+    {
+        return Err(invalid(&"a filter looks like info,flotilla::engine=debug"));
+    }
+    match tracing_subscriber::EnvFilter::builder().parse(&filter) {
+        Ok(_) => Ok(filter),
+        Err(error) => Err(invalid(&error)),
     }
 }
 
-/// Parses `10` (seconds), `1500ms` or `1m 30s`.
+/// Parses `10` (seconds), `1500ms`, `1 min` or `1m 30s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    humantime::parse_duration(text)
-        .map_err(|_| format!("`{text}` is no time such as 10, 500ms or 1m 30s"))
+    // `flotilla settings` shows long times in months and years.
+    let long = || {
+        let seconds = lenient::parse(text).map(Duration::from_secs);
+        seconds.or_else(|| humantime::parse_duration(text).ok())
+    };
+    lenient::duration(text)
+        .or_else(long)
+        .ok_or_else(|| format!("`{text}` is no time such as 10, 500ms or 1m 30s"))
 }
 
 /// Parses the node timeout. Probes run every second, and a node must miss at least two before it counts as lost.
@@ -218,6 +234,7 @@ pub(super) fn node_timeout(text: &str) -> Result<Duration, String> {
 /// size.
 pub fn read_size(text: &str) -> Result<usize, String> {
     let wrong = || format!("`{text}` is no size such as 16MiB, 1.5g or 4096");
+    let text = lenient::trim(text);
     let digits = text.trim_end_matches(|c: char| !(c.is_ascii_digit() || c == '.'));
     let unit = text[digits.len()..].trim().to_ascii_lowercase();
     let shift = match unit.as_str() {
@@ -245,7 +262,7 @@ fn whole_part(number: &str, unit: u128) -> Option<u128> {
 
 pub(super) fn api_version(text: &str) -> Result<ApiVersion, String> {
     let (min, max) = (ApiVersion::MIN, ApiVersion::MAX);
-    ApiVersion::parse(text)
+    ApiVersion::parse(text.strip_prefix(['v', 'V']).unwrap_or(text))
         .filter(|version| (min..=max).contains(version))
         .ok_or_else(|| format!("`{text}` is not an API version from {min} to {max}"))
 }

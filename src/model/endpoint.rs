@@ -94,14 +94,12 @@ impl FromStr for Endpoint {
     type Err = BadEndpoint;
 
     fn from_str(text: &str) -> Result<Self, BadEndpoint> {
-        let read = if let Some(path) = text.strip_prefix("unix://") {
-            unix(path)
-        } else if let Some(rest) = text.strip_prefix("tcp://") {
-            tcp(rest)
-        } else if let Some(rest) = text.strip_prefix("ssh://") {
-            ssh(rest)
-        } else {
-            Err("it must begin with unix://, tcp:// or ssh://")
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        let read = match &*scheme.to_ascii_lowercase() {
+            "unix" => unix(rest),
+            "tcp" => tcp(rest),
+            "ssh" => ssh(rest),
+            _ => Err("it must begin with unix://, tcp:// or ssh://"),
         };
         read.map_err(|why| BadEndpoint {
             text: text.to_owned(),

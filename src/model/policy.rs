@@ -119,12 +119,13 @@ impl FromStr for Strategy {
     type Err = NoStrategy;
 
     fn from_str(text: &str) -> Result<Self, NoStrategy> {
-        match text {
-            "spread" => Ok(Self::Spread),
-            "binpack" => Ok(Self::Binpack),
-            "random" => Ok(Self::Random),
-            _ => Err(NoStrategy(text.to_owned())),
-        }
+        let all = [
+            ("spread", Self::Spread),
+            ("binpack", Self::Binpack),
+            ("bin-pack", Self::Binpack),
+            ("random", Self::Random),
+        ];
+        api_compat::lenient::keyword(text, &all).ok_or_else(|| NoStrategy(text.to_owned()))
     }
 }
 
