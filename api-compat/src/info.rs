@@ -240,6 +240,21 @@ pub fn of_one(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, Malformed> 
     Ok(edit.finish())
 }
 
+/// An engine's response with these warnings before its own.
+pub fn with_warnings(info: &[u8], warnings: &[String]) -> Result<Vec<u8>, Malformed> {
+    let mut edit = Edit::new(info)?;
+    if !warnings.is_empty() {
+        let own = edit.root().get("Warnings");
+        let own = own
+            .iter()
+            .flat_map(View::elements)
+            .map(|it| it.as_json().to_owned());
+        let all: Vec<_> = warnings.iter().map(|it| quote(it)).chain(own).collect();
+        edit.set(&["Warnings"], &format!("[{}]", all.join(",")));
+    }
+    Ok(edit.finish())
+}
+
 /// The answer of a cluster. `infos` are the engines' last answers and may be empty. The first one supplies the
 /// settings that are not merged.
 pub fn merge(infos: &[View<'_>], pool: &Pool) -> Result<Vec<u8>, Malformed> {

@@ -245,6 +245,17 @@ pub fn pebble() -> Result<PathBuf, Unavailable> {
     Ok(root.join("usr/bin"))
 }
 
+/// The folder with a `pebble` that has ACME Renewal Information, which the one of [`pebble`] lacks.
+pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
+    let root = client("recent-pebble", |root| {
+        say("fetching a recent pebble (about 5 MB)");
+        fs::create_dir_all(root)?;
+        let unpack = |suite| Archive::open(suite)?.unpack(&["pebble"], root);
+        unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
+    })?;
+    Ok(root.join("usr/bin"))
+}
+
 /// The path of curl.
 pub fn curl() -> Result<PathBuf, Unavailable> {
     packaged("curl")

@@ -65,6 +65,7 @@ use crate::state::Cluster;
 use crate::tasks::{Lanes, Stopping, Tasks};
 
 pub use self::taken::TAKEN_PORTS_PATH;
+pub(crate) use self::web::certificate_failures;
 
 /// Most open connections through the entry point, with two sockets each. The process's limit may lower it.
 const CONNECTIONS: u64 = 32_768;

@@ -148,9 +148,11 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     let invalid_response =
         |error: Malformed| ApiError::internal(format!("an engine's info: {error}"));
     let swarm = services::in_info(proxy).await;
+    let certificates = crate::balance::certificate_failures(&proxy.manager.cluster());
     if let Some(host) = proxy.fleet.only()
         && let Some(body) = ask_only(&host, "/info", client).await
     {
+        let body = info::with_warnings(&body, &certificates).map_err(invalid_response)?;
         return Ok(reply::json(
             StatusCode::OK,
             info::of_one(&body, swarm.as_ref()).map_err(invalid_response)?,
@@ -168,6 +170,7 @@ async fn system_info(proxy: &Proxy, client: ApiVersion, peer: &Peer, is_cli: boo
     let mut pool = pool(proxy, &hosts);
     pool.swarm = swarm;
     pool.warnings.extend(tls::expiry_warning(proxy, peer));
+    pool.warnings.extend(certificates);
     let networks = proxy.manager.network_warnings().into_iter();
     pool.warnings.extend(
         networks.map(|why| format!("WARNING: {why} (`flotilla network check` says what to do)")),
@@ -298,7 +301,9 @@ fn shown_containers(
         .filter_map(|item| {
             let read = Container::read(item.as_json().as_bytes(), &host.info);
             let container = match read {
-                Ok(container) if container.switch_of.is_some() => return None,
+                Ok(container) if container.switch_of.is_some() || container.is_helper() => {
+                    return None;
+                }
                 Ok(container) => container,
                 Err(error) => return Some(Err(error.to_string())),
             };

@@ -64,7 +64,9 @@ pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
     })?;
     let leader = managers.leader()?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    let (directory, _servers) = pebble(lab, folder, lab.host(others[0]).address())?;
+    let address = lab.host(others[0]).address();
+    let ca = Pebble::start(lab, folder, address, &install::pebble()?, 60)?;
+    let directory = &ca.directory;
     managers.run(0, "swarm init")?.ok()?;
     managers
         .run(
@@ -112,39 +114,59 @@ pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
     )
 }
 
-/// Starts an authority for which all names lead to `address`, and writes its `root.pem`. Returns the URL of its directory.
-fn pebble(lab: &Lab, folder: &Path, address: &str) -> Result<(String, [Companion; 2])> {
-    let programs = install::pebble()?;
-    let free = || free_port().map(|port| format!("{}:{port}", lab.gateway()));
-    let (acme, management, dns) = (free()?, free()?, free()?);
-    let settings = serde_json::json!({"pebble": {
-        "listenAddress": acme, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
-        "certificate": folder.join("cert.pem"), "privateKey": folder.join("key.pem"), "certificateValidityPeriod": 60,
-    }});
-    fs::write(folder.join("pebble.json"), settings.to_string())?;
-    let mut names = Command::new(programs.join("pebble-challtestsrv"));
-    names.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
-    names.args([
-        "-defaultIPv4",
-        address,
-        "-dns01",
-        &dns,
-        "-management",
-        &free()?,
-    ]);
-    let mut authority = Command::new(programs.join("pebble"));
-    authority
-        .args(["-dnsserver", &dns, "-config"])
-        .arg(folder.join("pebble.json"));
-    authority.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
-    let servers = [
-        Companion::start(&names, &folder.join("names.log"))?,
-        Companion::start(&authority, &folder.join("pebble.log"))?,
-    ];
-    let root = format!(
-        "-f --cacert {0}/ca.pem -o {0}/root.pem https://{management}/roots/0",
-        folder.display()
-    );
-    wait::until("the authority's root", SETTLED, || curl(&root).map(Some))?;
-    Ok((format!("https://{acme}/dir"), servers))
+/// A running test CA.
+pub(crate) struct Pebble {
+    /// The URL of its ACME directory.
+    pub(crate) directory: String,
+    /// The URL of its management API.
+    pub(crate) management: String,
+    _servers: [Companion; 2],
+}
+
+impl Pebble {
+    /// Starts the `pebble` in `programs`, for which all names resolve to `address`, and writes its `root.pem`.
+    pub(crate) fn start(
+        lab: &Lab,
+        folder: &Path,
+        address: &str,
+        programs: &Path,
+        validity_seconds: u32,
+    ) -> Result<Self> {
+        let free = || free_port().map(|port| format!("{}:{port}", lab.gateway()));
+        let (acme, management, dns) = (free()?, free()?, free()?);
+        let settings = serde_json::json!({"pebble": {
+            "listenAddress": acme, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
+            "certificate": folder.join("cert.pem"), "privateKey": folder.join("key.pem"), "certificateValidityPeriod": validity_seconds,
+        }});
+        fs::write(folder.join("pebble.json"), settings.to_string())?;
+        let mut names = Command::new(install::pebble()?.join("pebble-challtestsrv"));
+        names.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
+        names.args([
+            "-defaultIPv4",
+            address,
+            "-dns01",
+            &dns,
+            "-management",
+            &free()?,
+        ]);
+        let mut authority = Command::new(programs.join("pebble"));
+        authority
+            .args(["-dnsserver", &dns, "-config"])
+            .arg(folder.join("pebble.json"));
+        authority.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
+        let servers = [
+            Companion::start(&names, &folder.join("names.log"))?,
+            Companion::start(&authority, &folder.join("pebble.log"))?,
+        ];
+        let root = format!(
+            "-f --cacert {0}/ca.pem -o {0}/root.pem https://{management}/roots/0",
+            folder.display()
+        );
+        wait::until("the authority's root", SETTLED, || curl(&root).map(Some))?;
+        Ok(Self {
+            directory: format!("https://{acme}/dir"),
+            management: format!("https://{management}"),
+            _servers: servers,
+        })
+    }
 }

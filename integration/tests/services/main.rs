@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "these tests happen in real time")]
 
+mod acme;
 mod addresses;
 mod as_swarm_mode;
 mod clients;
@@ -80,6 +81,10 @@ fn cases() -> Vec<Case> {
             https::from_a_secret,
         ),
         case("https_certificates_are_ordered_and_renewed", https::by_acme).long(),
+        case(
+            "acme_failures_are_reported_and_ari_renews_early",
+            acme::failures_and_early_renewal,
+        ),
         case("the_proxy_protocol_names_the_client", web::proxy_protocol),
         case("a_stack_comes_changes_and_goes", stacks::whole_life),
         case(

@@ -1,10 +1,13 @@
-//! Gets certificates from an authority by ACME (RFC 8555), and renews them after two thirds of their time.
+//! Orders certificates from a CA by ACME (RFC 8555). `renewal` decides when to renew them, and `failures` when to retry.
 //!
 //! The leader orders. The account and the certificates are secrets, so all managers and backups have them.
 //!
 //! **Invariant**: the answer to a challenge follows from its token and the account, so any manager can give it.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod failures;
+mod renewal;
+
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,13 +23,14 @@ use instant_acme::{
 };
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
+use self::failures::{Failure, backoff};
 use crate::clock;
 use crate::control::{Leader, Manager};
-use crate::model::{Caller, RequestId, ServiceFile};
+use crate::model::{Caller, FileId, Protocol, RequestId, ServiceFile};
 use crate::state::Cluster;
+
+pub(crate) use self::failures::certificate_failures;
 
 /// The path below which an authority asks for the answer to a challenge.
 pub(super) const CHALLENGES: &str = "/.well-known/acme-challenge/";
@@ -36,14 +40,14 @@ const ACCOUNT: &str = "account_key";
 const THUMBPRINT: &str = "com.flotilla.acme.thumbprint";
 /// The label of a certificate's secret with the time of its renewal.
 const RENEW: &str = "com.flotilla.acme.renew";
-/// Pause between two looks for hosts that need a certificate.
-const LOOK_AGAIN: Duration = Duration::from_secs(3);
+/// The interval at which the leader checks for hosts that need a certificate.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The time that other managers get to learn of a new route or account.
 const SPREAD: Duration = Duration::from_secs(1);
 /// Time limit for one certificate.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Seconds until a host that is still due is tried again. The last one repeats. Authorities allow few failures in an hour.
-const PAUSES: [u64; 5] = [15, 60, 300, 1200, 3600];
+const ORDER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time limit for one request for renewal information.
+const RENEWAL_INFO_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A host that needs a certificate from the authority with this directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,23 +56,83 @@ struct Wanted {
     host: String,
 }
 
+/// The leader's timers. Losing them is harmless.
+#[derive(Debug, Default)]
+struct Timers {
+    /// The number of consecutive orders that left no failure record, and the end of the backoff after them. This limits
+    /// orders if each new certificate is due at once, or if a failure cannot be committed.
+    orders: BTreeMap<Wanted, (usize, Instant)>,
+    /// The time of the next request for a certificate's renewal information.
+    renewal_info: BTreeMap<FileId, Instant>,
+}
+
 /// Orders the certificates that are missing or old, whenever this manager leads. Never returns.
 pub(in crate::balance) async fn keep_certificates(manager: &Manager) {
-    let mut tried: BTreeMap<Wanted, (usize, Instant)> = BTreeMap::new();
+    let mut timers = Timers::default();
     loop {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if manager.leader() != Leader::Me {
             continue;
         }
-        let due = due(&manager.cluster(), clock::now());
-        tried.retain(|wanted, _| due.contains(wanted));
-        for wanted in due {
-            let (step, next) = tried.entry(wanted.clone()).or_insert((0, clock::instant()));
-            if *next <= clock::instant() && manager.leader() == Leader::Me {
-                try_renewal(manager, &wanted).await;
-                *next = clock::deadline(Duration::from_secs(PAUSES[*step]));
-                *step = (*step + 1).min(PAUSES.len() - 1);
+        let mut hosts = hosts(&manager.cluster());
+        timers.poll_renewal_info(manager, &hosts).await;
+        hosts.retain(|wanted, _| is_due(&manager.cluster(), wanted, clock::now()));
+        failures::remove_stale(manager, &hosts).await;
+        timers.order_all(manager, &hosts).await;
+    }
+}
+
+impl Timers {
+    /// Requests the renewal information of one certificate at most, so that a slow CA does not hold up orders.
+    async fn poll_renewal_info(&mut self, manager: &Manager, hosts: &BTreeMap<Wanted, String>) {
+        let now = clock::instant();
+        self.renewal_info.retain(|_, next| now < *next);
+        let next = hosts.keys().find_map(|wanted| {
+            let secret = certificate(&manager.cluster(), wanted)?;
+            (!self.renewal_info.contains_key(&secret.id)).then_some((wanted, secret))
+        });
+        let Some((wanted, secret)) = next else {
+            return;
+        };
+        let polling = Box::pin(renewal::poll(manager, &wanted.directory, &secret));
+        let delay = guarded(RENEWAL_INFO_TIMEOUT, polling).await.unwrap_or_else(|error| {
+            tracing::warn!(host = %wanted.host, %error, "cannot get ACME renewal information; the planned renewal stays");
+            renewal::POLL_AFTER_ERROR
+        });
+        self.renewal_info.insert(secret.id, clock::deadline(delay));
+    }
+
+    async fn order_all(&mut self, manager: &Manager, due: &BTreeMap<Wanted, String>) {
+        let is_running = |until: Instant| clock::instant() < until;
+        self.orders
+            .retain(|wanted, (_, until)| is_running(*until) || due.contains_key(wanted));
+        for (wanted, inputs) in due {
+            let timer = self.orders.get(wanted).copied();
+            let previous = Failure::recorded(&manager.cluster(), wanted, inputs);
+            if timer.is_some_and(|(_, until)| is_running(until))
+                || previous.as_ref().is_some_and(|it| it.blocks(clock::now()))
+                || manager.leader() != Leader::Me
+            {
+                continue;
             }
+            let Wanted { directory, host } = wanted;
+            match guarded(ORDER_TIMEOUT, Box::pin(renew(manager, wanted))).await {
+                Ok(()) => tracing::info!(%host, "got a certificate"),
+                Err(why) => {
+                    tracing::warn!(%host, %directory, %why, "got no certificate: the host's name must lead to port 80 of a manager");
+                    let failure =
+                        Failure::after(previous.as_ref(), host, inputs, &why, clock::now());
+                    match failure.store(manager, wanted).await {
+                        Ok(()) => continue,
+                        Err(error) => {
+                            tracing::warn!(%host, %error, "cannot record an ACME failure")
+                        }
+                    }
+                }
+            }
+            let count = timer.map_or(0, |(count, _)| count) + 1;
+            self.orders
+                .insert(wanted.clone(), (count, clock::deadline(backoff(count))));
         }
     }
 }
@@ -94,67 +158,85 @@ pub(super) fn answer(cluster: &Cluster, directory: &str, token: &str) -> Option<
 
 /// The beginning of the names of secrets. A name has 64 letters at most.
 fn prefix(directory: &str, subject: &str) -> String {
-    let digest = digest(&SHA256, format!("{directory} {subject}").as_bytes());
-    let short = digest
-        .as_ref()
-        .first_chunk()
-        .copied()
-        .map_or(0, u64::from_be_bytes);
+    let short = short_digest(&format!("{directory} {subject}"));
     format!("acme-{subject:.30}-{short:016x}-")
 }
 
-fn due(cluster: &Cluster, now: Timestamp) -> BTreeSet<Wanted> {
-    let mut all = BTreeSet::new();
+fn short_digest(text: &str) -> u64 {
+    let digest = digest(&SHA256, text.as_bytes());
+    let first = digest.as_ref().first_chunk().copied();
+    first.map_or(0, u64::from_be_bytes)
+}
+
+/// The hosts that use ACME. Each has a digest of the settings whose change is worth an immediate retry: its services,
+/// whether they publish port 80, and their forced updates.
+fn hosts(cluster: &Cluster) -> BTreeMap<Wanted, String> {
+    let mut all: BTreeMap<Wanted, String> = BTreeMap::new();
     for service in cluster
         .services()
         .filter(|one| one.spec.text.contains(labels::TLS))
     {
-        let spec = service.spec.entry();
-        if let Some(Tls::Acme(directory)) = spec.tls {
-            all.extend(spec.routes.into_iter().map(|route| Wanted {
+        let Ok(spec) = service.spec.read() else {
+            continue;
+        };
+        let entry = spec.entry();
+        let Some(Tls::Acme(directory)) = entry.tls else {
+            continue;
+        };
+        let is_open = service.spec.ingress(Protocol::Tcp, 80).is_some();
+        for route in entry.routes {
+            let wanted = Wanted {
                 directory: directory.clone(),
                 host: route.host,
-            }));
+            };
+            let inputs = all.entry(wanted).or_default();
+            let text = format!(
+                "{inputs} {} {is_open} {}",
+                service.id, spec.task.force_update
+            );
+            *inputs = format!("{:016x}", short_digest(&text));
         }
     }
-    all.retain(|wanted| planned_renewal(cluster, wanted).is_none_or(|at| at <= now));
     all
 }
 
-fn planned_renewal(cluster: &Cluster, wanted: &Wanted) -> Option<Timestamp> {
-    let secret = secrets(cluster, &wanted.directory, &wanted.host).pop()?;
-    secret.labels.get(RENEW)?.parse().ok()
+/// The secret with a host's current certificate.
+fn certificate(cluster: &Cluster, wanted: &Wanted) -> Option<Arc<ServiceFile>> {
+    secrets(cluster, &wanted.directory, &wanted.host).pop()
 }
 
-async fn try_renewal(manager: &Manager, wanted: &Wanted) {
+fn is_due(cluster: &Cluster, wanted: &Wanted, now: Timestamp) -> bool {
+    let secret = certificate(cluster, wanted);
+    let planned = secret.and_then(|secret| secret.labels.get(RENEW)?.parse::<Timestamp>().ok());
+    planned.is_none_or(|at| at <= now)
+}
+
+/// Runs an exchange with the CA under a time limit.
+async fn guarded<T>(
+    limit: Duration,
+    exchange: impl Future<Output = Result<T>>,
+) -> Result<T, String> {
     // The library panics if a directory has a malformed URL.
-    let renewal = AssertUnwindSafe(Box::pin(renew(manager, wanted))).catch_unwind();
-    let outcome = match tokio::time::timeout(PATIENCE, renewal).await {
+    let exchange = AssertUnwindSafe(exchange).catch_unwind();
+    let outcome = match tokio::time::timeout(limit, exchange).await {
         Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => Err(anyhow!("the authority's answer is malformed")),
-        Err(_) => Err(anyhow!("the authority took too long")),
+        Ok(Err(_)) => Err(anyhow!("the CA's response is malformed")),
+        Err(_) => Err(anyhow!("the CA did not respond in time")),
     };
-    let Wanted { directory, host } = wanted;
-    match outcome.map_err(|error| format!("{error:#}")) {
-        Ok(()) => tracing::info!(%host, "got a certificate"),
-        Err(why) => {
-            tracing::warn!(%host, %directory, %why, "got no certificate: the host's name must lead to port 80 of a manager")
-        }
-    }
+    outcome.map_err(|error| format!("{error:#}"))
 }
 
 async fn renew(manager: &Manager, wanted: &Wanted) -> Result<()> {
     let account = account(manager, &wanted.directory).await?;
     tokio::time::sleep(SPREAD).await;
-    let names = [Identifier::Dns(wanted.host.clone())];
-    let mut order = account.new_order(&NewOrder::new(&names)).await?;
+    let mut order = new_order(manager, &account, wanted).await?;
     prove(&mut order).await?;
     let key = order.finalize().await?;
     let chain = order
-        .poll_certificate(&RetryPolicy::new().timeout(PATIENCE))
+        .poll_certificate(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
         .await?;
-    let at = renewal_of(&chain).context("the authority's certificate cannot be read")?;
     let pem = format!("{chain}\n{key}").into_bytes();
+    let at = renewal::default_time(&pem).context("the issued certificate cannot be parsed")?;
     store(
         manager,
         &wanted.directory,
@@ -163,6 +245,26 @@ async fn renew(manager: &Manager, wanted: &Wanted) -> Result<()> {
         pem,
     )
     .await
+}
+
+/// Starts an order. Names the certificate that it replaces, which exempts it from rate limits, if the CA accepts that.
+async fn new_order(manager: &Manager, account: &Account, wanted: &Wanted) -> Result<Order> {
+    let names = [Identifier::Dns(wanted.host.clone())];
+    let current = certificate(&manager.cluster(), wanted);
+    if let Some(secret) = current
+        && let Ok(pem) = manager.file_data(&secret).await
+        && let Some(replaced) = renewal::identifier(&pem)
+    {
+        match account
+            .new_order(&NewOrder::new(&names).replaces(replaced))
+            .await
+        {
+            Ok(order) => return Ok(order),
+            // The CA has no ARI, or an earlier order has already replaced the certificate.
+            Err(error) => tracing::info!(host = %wanted.host, %error, "ordering without ARI"),
+        }
+    }
+    Ok(account.new_order(&NewOrder::new(&names)).await?)
 }
 
 /// The cluster's account with an authority. The first use creates it.
@@ -205,14 +307,14 @@ async fn prove(order: &mut Order) -> Result<()> {
         challenge.set_ready().await?;
     }
     if order
-        .poll_ready(&RetryPolicy::new().timeout(PATIENCE))
+        .poll_ready(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
         .await?
         == OrderStatus::Ready
     {
         return Ok(());
     }
     let problem = problem_of(order).await.unwrap_or_default();
-    bail!("the authority's check has failed: {problem}")
+    bail!("validation failed: {problem}")
 }
 
 async fn problem_of(order: &mut Order) -> Option<String> {
@@ -220,14 +322,6 @@ async fn problem_of(order: &mut Order) -> Option<String> {
     let mut one = all.next().await?.ok()?;
     let mut challenges = one.refresh().await.ok()?.challenges.iter();
     challenges.find_map(|challenge| challenge.error.as_ref().map(ToString::to_string))
-}
-
-fn renewal_of(chain: &str) -> Option<Timestamp> {
-    let first = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
-    let (_, first) = x509_parser::parse_x509_certificate(&first).ok()?;
-    let valid = first.validity();
-    let (from, until) = (valid.not_before.timestamp(), valid.not_after.timestamp());
-    Timestamp::from_second(until - (until - from) / 3).ok()
 }
 
 /// Creates the next secret for a host or the account, and removes those before it.
@@ -239,22 +333,32 @@ async fn store(
     data: Vec<u8>,
 ) -> Result<()> {
     let before = secrets(&manager.cluster(), directory, subject);
+    let name = format!("{}{}", prefix(directory, subject), clock::now().as_second());
+    let labels = BTreeMap::from([(label.0.to_owned(), label.1)]);
+    create_file(manager, Kind::Secret, name, labels, data).await?;
+    for secret in before {
+        // One that a service mounts stays until a later renewal.
+        let _ = manager.remove_file(secret.id, &Caller::local()).await;
+    }
+    Ok(())
+}
+
+async fn create_file(
+    manager: &Manager,
+    kind: Kind,
+    name: String,
+    labels: BTreeMap<String, String>,
+    data: Vec<u8>,
+) -> Result<()> {
     let spec = FileSpec {
-        name: format!("{}{}", prefix(directory, subject), clock::now().as_second()),
-        labels: BTreeMap::from([(label.0.to_owned(), label.1)]),
+        name,
+        labels,
         data,
         is_template: false,
     };
-    let (request, caller) = (
-        RequestId::from_bytes(clock::random_bytes()),
-        Caller::local(),
-    );
+    let request = RequestId::from_bytes(clock::random_bytes());
     manager
-        .create_file(Kind::Secret, spec, request, &caller)
+        .create_file(kind, spec, request, &Caller::local())
         .await?;
-    for secret in before {
-        // One that a service mounts stays until a later renewal.
-        let _ = manager.remove_file(secret.id, &caller).await;
-    }
     Ok(())
 }

@@ -46,6 +46,7 @@ use super::Behind;
 use crate::control::Manager;
 use crate::tasks::{Connections, Lanes, spawn_stream};
 
+pub(crate) use self::acme::certificate_failures;
 pub(super) use self::acme::keep_certificates;
 pub(super) use self::sites::{Site, Sites};
 pub(super) use self::tls::certificate_warning;
