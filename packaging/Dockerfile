@@ -3,5 +3,7 @@
 ARG BASE=scratch
 FROM ${BASE}
 COPY image/flotilla /usr/local/bin/flotilla
+# CA roots for ACME. The whole directory is read, so the roots of a base image stay trusted.
+COPY image/ca-roots.pem /etc/ssl/certs/flotilla-ca-roots.pem
 ENTRYPOINT ["/usr/local/bin/flotilla"]
 CMD ["serve"]
