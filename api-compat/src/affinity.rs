@@ -109,7 +109,7 @@ fn read(text: &str) -> Result<Affinity, String> {
         value,
     } = constraint::split(text).map_err(|problem| problem.replace("zone==b", "container==web"))?;
     constraint::check_key(key)?;
-    let (subject, value) = match key {
+    let (subject, value) = match &*key.to_ascii_lowercase() {
         "container" => (Subject::Container, value),
         "image" => (Subject::Image, value),
         "label" => match value.split_once('=') {
@@ -127,7 +127,7 @@ fn read(text: &str) -> Result<Affinity, String> {
                 "an affinity is to containers and images: what is said of nodes is a constraint, as in constraint:{text}"
             ));
         }
-        label => (Subject::Label(label.to_owned()), value),
+        _ => (Subject::Label(key.to_owned()), value),
     };
     Ok(Affinity {
         text: text.to_owned(),

@@ -85,7 +85,7 @@ impl Constraint {
 
     /// Reads a whitelist of classic Swarm, `node==host1|host2`, as a constraint on the node's name.
     pub fn parse_whitelist(text: &str) -> Result<Self, BadConstraint> {
-        if begun(text).key == "node" {
+        if begun(text).key.eq_ignore_ascii_case("node") {
             return Self::parse(text);
         }
         Err(BadConstraint {
@@ -256,7 +256,7 @@ pub(crate) fn check_key(text: &str) -> Result<(), String> {
 
 fn read_key(text: &str) -> Result<Key, String> {
     check_key(text)?;
-    if text == "node" {
+    if text.eq_ignore_ascii_case("node") {
         return Ok(Key::Node);
     }
     if let Some(name) = behind(text, "node.labels.") {

@@ -235,7 +235,9 @@ pub fn check_content_type(content_type: Option<&str>, has_body: bool) -> Result<
 /// Returns true if the labels say that a container must not run twice.
 fn is_exclusive(labels: &[(Cow<'_, str>, Cow<'_, str>)]) -> bool {
     let mut labels = labels.iter();
-    labels.any(|(key, value)| key == labels::EXCLUSIVE && value == "true")
+    labels.any(|(key, value)| {
+        key == labels::EXCLUSIVE && crate::lenient::boolean(value) == Some(true)
+    })
 }
 
 /// A parsed body that can be changed.

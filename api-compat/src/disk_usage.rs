@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::internal_objects::is_switch_image;
 use crate::json_edit::{Edit, quote};
 use crate::json_view::{Malformed, View};
-use crate::labels;
 
 /// The values of the query parameter `type`.
 pub const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
@@ -71,11 +71,6 @@ fn set_list(edit: &mut Edit<'_>, list: &str, items: Option<String>) {
     }
 }
 
-/// Returns true for the image of the switches, which no list shows.
-fn is_of_switches(item: View<'_>) -> bool {
-    item.at(&["Labels", labels::SWITCH]).is_some()
-}
-
 /// All elements of the member `list`. Elements of several nodes with the same `key` get their node as a prefix.
 /// Elements of `besides` follow if no other has their key.
 fn concatenated(
@@ -91,7 +86,7 @@ fn concatenated(
             continue;
         };
         known = true;
-        let shown = array.elements().filter(|item| !is_of_switches(*item));
+        let shown = array.elements().filter(|item| !is_switch_image(*item));
         items.extend(shown.map(|item| (usage.node, item)));
     }
     let mut holders: BTreeMap<_, usize> = BTreeMap::new();

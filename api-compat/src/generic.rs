@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::ApiError;
 use crate::json_view::View;
+use crate::lenient;
 
 /// The prefix of such labels; the resource's name follows.
 pub const PREFIX: &str = "com.flotilla.resource.";
@@ -48,10 +49,10 @@ impl Amount {
 
     /// Reads a number, or `all`.
     fn read(text: &str) -> Option<Self> {
-        if text == ALL {
+        if lenient::is_keyword(text, ALL) {
             return Some(Self::All);
         }
-        text.parse().ok().map(Self::Count)
+        lenient::parse(text).map(Self::Count)
     }
 }
 
@@ -77,7 +78,7 @@ impl Wishes {
         let mut wishes = host.map(Self::of_devices).unwrap_or_default();
         for (key, value) in labels {
             let Some(name) = resource(&key) else { continue };
-            let amount = Amount::read(value.trim()).ok_or_else(|| {
+            let amount = Amount::read(&value).ok_or_else(|| {
                 ApiError::bad_parameter(format!(
                     "label {key}: {} is no amount: give a number, or {ALL}",
                     crate::go_text::quote(&value)
@@ -96,7 +97,7 @@ impl Wishes {
             .unwrap_or_default();
         let labels = inspect.at(&["Config", "Labels"]);
         for (key, value) in labels.iter().flat_map(View::string_pairs) {
-            if let (Some(name), Some(amount)) = (resource(&key), Amount::read(value.trim())) {
+            if let (Some(name), Some(amount)) = (resource(&key), Amount::read(&value)) {
                 wishes.set(name, amount);
             }
         }
@@ -220,12 +221,12 @@ pub fn offered(info: View<'_>) -> BTreeMap<String, u32> {
 pub fn stated(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u32)> {
     let ours = labels.range(PREFIX.to_owned()..);
     ours.take_while(|(key, _)| key.starts_with(PREFIX))
-        .filter_map(|(key, value)| Some((resource(key)?, value.trim().parse().ok()?)))
+        .filter_map(|(key, value)| Some((resource(key)?, lenient::parse(value)?)))
 }
 
 /// Refuses a node's resource label whose value is not a number.
 pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
-    let is_number = || value.trim().parse::<u32>().is_ok();
+    let is_number = || lenient::parse::<u32>(value).is_some();
     if resource(key).is_none() || is_number() {
         return Ok(());
     }

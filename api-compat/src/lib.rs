@@ -31,8 +31,10 @@ pub mod image_ref;
 pub mod info;
 pub mod ingress;
 pub mod inspect;
+pub mod internal_objects;
 pub mod json_edit;
 pub mod json_view;
+pub mod label_warnings;
 pub mod labels;
 pub mod last_known;
 pub mod lenient;
@@ -61,6 +63,7 @@ pub mod task_logs;
 pub mod timestamp;
 pub mod version;
 pub mod volume_create;
+pub mod volume_labels;
 pub mod volume_list;
 
 pub use error::ApiError;

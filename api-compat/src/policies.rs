@@ -16,7 +16,7 @@ use crate::constraint::Constraint;
 use crate::create::Body;
 use crate::error::ApiError;
 use crate::json_view::View;
-use crate::labels;
+use crate::{labels, lenient};
 
 const CONSTRAINTS: Policy = Policy {
     prefix: "constraint:",
@@ -98,7 +98,7 @@ impl Policies {
             if let Some(entries) = entries {
                 body.edit().elements(entries, |entry| {
                     let text = entry.str().unwrap_or_default();
-                    if ALL.iter().any(|policy| text.starts_with(policy.prefix)) {
+                    if is_classic_variable(&text) {
                         crate::json_edit::Change::Drop
                     } else {
                         crate::json_edit::Change::Keep
@@ -110,7 +110,7 @@ impl Policies {
         let strategy = text(body, labels::STRATEGY);
         let on_node_loss = text(body, labels::ON_NODE_LOSS);
         if let Some(count) = text(body, labels::MIN_AVAILABLE)
-            && count.parse::<u32>().is_err()
+            && lenient::parse::<u32>(&count).is_none()
         {
             return Err(ApiError::bad_parameter(format!(
                 "label {}: `{count}` must be a number of containers",
@@ -118,7 +118,7 @@ impl Policies {
             )));
         }
         if let Some(word) = text(body, labels::EXCLUSIVE)
-            && word.parse::<bool>().is_err()
+            && lenient::boolean(&word).is_none()
         {
             return Err(ApiError::bad_parameter(format!(
                 "label {}: `{word}` must be `true` or `false`",
@@ -154,6 +154,16 @@ impl Policies {
         ];
         let all = all.each_ref().map(Vec::as_slice);
         Self::parse(all, value(labels::STRATEGY), value(labels::ON_NODE_LOSS))
+    }
+
+    /// Like [`Self::of_labels`], but skips invalid labels. A container may have inherited them from its image, and they
+    /// must not cancel its own.
+    pub fn of_valid_labels(labels: &[(&str, &str)]) -> Self {
+        Self::of_labels(labels).unwrap_or_else(|_| {
+            let mut valid = labels.to_vec();
+            valid.retain(|label| Self::of_labels(&[*label]).is_ok());
+            Self::of_labels(&valid).unwrap_or_default()
+        })
     }
 
     fn parse(
@@ -225,22 +235,20 @@ pub fn check_build_arguments(json: &str) -> Result<(), ApiError> {
 }
 
 fn read_on_node_loss(text: &str) -> Result<bool, ApiError> {
-    match text {
-        "move" => Ok(true),
-        "hold" => Ok(false),
-        _ => Err(ApiError::bad_parameter(format!(
+    lenient::keyword(text, &[("move", true), ("hold", false)]).ok_or_else(|| {
+        ApiError::bad_parameter(format!(
             "label {}: `{text}` must be `move` or `hold`",
             labels::ON_NODE_LOSS
-        ))),
-    }
+        ))
+    })
 }
 
 /// Reads the reschedule policy: `off` or `on-node-failure`, at most one of them.
 fn read_rescheduling(policies: &[String]) -> Result<Option<bool>, ApiError> {
     match policies {
         [] => Ok(None),
-        [one] if one == "off" => Ok(Some(false)),
-        [one] if one == "on-node-failure" => Ok(Some(true)),
+        [one] if lenient::is_keyword(one, "off") => Ok(Some(false)),
+        [one] if lenient::is_keyword(one, "on-node-failure") => Ok(Some(true)),
         [one] => Err(ApiError::bad_parameter(format!(
             "invalid reschedule policy {}: it is on-node-failure or off",
             crate::go_text::quote(one)
@@ -253,9 +261,19 @@ fn read_rescheduling(policies: &[String]) -> Result<Option<bool>, ApiError> {
     }
 }
 
-/// Splits a list at semicolons.
+/// Returns true for a label of classic Swarm, such as `com.docker.swarm.constraints`.
+pub(crate) fn is_classic_label(label: &str) -> bool {
+    ALL.iter().any(|policy| policy.label == label)
+}
+
+/// Returns true for an environment entry of classic Swarm, such as `constraint:zone==b`.
+pub(crate) fn is_classic_variable(entry: &str) -> bool {
+    ALL.iter().any(|policy| entry.starts_with(policy.prefix))
+}
+
+/// Splits a list at semicolons and line breaks.
 fn listed(text: &str) -> impl Iterator<Item = String> {
-    let parts = text.split(';').map(str::trim);
+    let parts = lenient::trim(text).split([';', '\n']).map(lenient::trim);
     parts.filter(|part| !part.is_empty()).map(str::to_owned)
 }
 
@@ -460,6 +478,29 @@ mod tests {
     }
 
     #[test]
+    fn an_invalid_inherited_label_cancels_no_other() {
+        let labels = [
+            (labels::AFFINITY, "web"),
+            (labels::CONSTRAINT, "\"a==1\r\nb==2\""),
+        ];
+        assert_eq!(Policies::of_valid_labels(&labels).constraints.len(), 2);
+    }
+
+    #[test]
+    fn exclusive_takes_any_spelling_of_a_boolean() {
+        for (word, expected) in [("True", true), ("yes", true), ("1", true), ("No", false)] {
+            let body = format!(r#"{{"Image":"a","Labels":{{"com.flotilla.exclusive":"{word}"}}}}"#);
+            let mut body = Body::parse(body.as_bytes()).expect("a body");
+            assert_eq!(
+                body.read().expect(word).exclusive.is_some(),
+                expected,
+                "{word}"
+            );
+            Policies::take(&mut body).expect(word);
+        }
+    }
+
+    #[test]
     fn a_whitelist_is_a_constraint() {
         check(
             r#"{"Image":"a","Env":["whitelist:node==h1|h2","constraint:zone==b"]}"#,
@@ -495,7 +536,7 @@ mod tests {
             false,
             &format!(r#""Env":[],{off}"#),
         );
-        for (word, expected) in [("move", true), ("hold", false)] {
+        for (word, expected) in [("move", true), ("hold", false), (" Hold", false)] {
             let label = format!(r#""Labels":{{"com.flotilla.on-node-loss":"{word}"}}"#);
             check(&label, expected, &label);
         }

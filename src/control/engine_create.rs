@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use api_compat::container_dns::NodeOptions;
 use api_compat::create::{Body, Joined};
+use api_compat::json_view::View as Json;
 use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
 use api_compat::requested::Requested;
-use api_compat::{ApiVersion, asked_names, ingress, labels};
+use api_compat::{ApiVersion, asked_names, ingress, internal_objects, labels};
 use bytes::Bytes;
 use http::StatusCode;
 
@@ -64,6 +65,11 @@ pub(super) fn call(
     if !at_managers.is_empty() {
         ours.push((labels::INGRESS, &at_managers));
     }
+    for label in inherited_labels(view, order, prepared, &mut body) {
+        if ours.iter().all(|(own, _)| *own != label) {
+            ours.push((label, ""));
+        }
+    }
     body.add_labels(&ours);
     if let Some(image) = prepared.images.get(&*order.wanted.image) {
         body.set_image(image);
@@ -80,6 +86,24 @@ pub(super) fn call(
     query.set("name", prepared.name);
     let target = format!("/containers/create?{}", query.encode());
     Ok(EngineCall::post(target, Some(Bytes::from(body))).at(order.version))
+}
+
+/// The reserved labels that the container would inherit, for example from an image that was committed from a task.
+fn inherited_labels(
+    view: &View<'_>,
+    order: &CreateOrder<'_>,
+    prepared: &Prepared<'_>,
+    body: &mut Body<'_>,
+) -> Vec<&'static str> {
+    let reference = &*order.wanted.image;
+    let reference = prepared
+        .images
+        .get(reference)
+        .map_or(reference, String::as_str);
+    let node = view.inventory.node(prepared.choice.node);
+    let image = node.and_then(|node| node.images.find(reference));
+    let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
+    image.map_or_else(Vec::new, |image| internal_objects::inherited(image, body))
 }
 
 /// The body with the switches as name servers, if the container joins networks that cross hosts. An engine would know the

@@ -22,6 +22,7 @@ use std::time::Duration;
 use api_compat::ApiVersion;
 use api_compat::container_item::Head;
 use api_compat::filters::Filters;
+use api_compat::internal_objects::is_helper;
 use api_compat::json_view::View;
 use api_compat::labels::HELPER;
 use api_compat::query::Query;
@@ -246,7 +247,9 @@ pub(super) async fn remove_files(host: &Host, task: TaskId) -> Result<(), Error>
     let listed = host.ask(list).await?;
     let listed = View::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
     for helper in listed.elements() {
-        remove(host, container_path(&*Head::of(helper).id)).await?;
+        if is_helper(helper) {
+            remove(host, container_path(&*Head::of(helper).id)).await?;
+        }
     }
     let volume = task_files::volume_of(&task.to_string());
     remove(host, format!("/volumes/{volume}")).await

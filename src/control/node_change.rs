@@ -33,6 +33,13 @@ impl NodeChange {
                 return Err(Error::Conflict(why));
             }
         }
+        // `docker node update` sends all labels back. Those that the node already has are not checked again.
+        for (key, value) in &self.add_labels {
+            if node.labels.get(key) != Some(value) {
+                let checked = api_compat::labels::check_of_node(key, value);
+                checked.map_err(|refusal| Error::Conflict(refusal.message))?;
+            }
+        }
         labels.extend(self.add_labels.clone());
         Ok(labels)
     }

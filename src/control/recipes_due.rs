@@ -144,7 +144,7 @@ impl Manager {
         let body = Body::parse(&recipe.body).map_err(|error| unreadable(error.message))?;
         let wanted = body.read().map_err(|error| unreadable(error.message))?;
         let labels = wanted.labels.iter().map(|(key, value)| (&**key, &**value));
-        let policies = Policies::of_labels(&labels.collect::<Vec<_>>()).unwrap_or_default();
+        let policies = Policies::of_valid_labels(&labels.collect::<Vec<_>>());
         let wishes = wishes_if_lost(&wanted, &policies);
         let Some(blob) = self.seal_recipe(&recipe, request) else {
             return Ok(());

@@ -174,7 +174,7 @@ fn replicas(text: &str) -> Result<u32, String> {
 
 fn port(text: &str) -> Result<(u16, u16), String> {
     let (published, own) = text.split_once(':').unwrap_or((text, text));
-    let ports = published.parse().ok().zip(own.parse().ok());
+    let ports = published.trim().parse().ok().zip(own.trim().parse().ok());
     ports.ok_or_else(|| {
         format!("Ports: {text} is not like 8080:80, where 80 is the container's own")
     })

@@ -245,6 +245,11 @@ impl SharedInventory {
         };
         let mut unmanaged = Container::clone(&container);
         unmanaged.request = None;
+        // It has inherited these from its image, too.
+        unmanaged.ingress = None;
+        unmanaged
+            .entry
+            .take_if(|group| api_compat::labels::is_service_group(group));
         self.change(unmanaged);
     }
 

@@ -13,7 +13,8 @@ use api_compat::container_dns::ContainerDns;
 use api_compat::container_item::{Head, Mount, Network, Port, ShownAs, Template};
 use api_compat::container_status::{ContainerStatus, Since as Age};
 use api_compat::event::Origin;
-use api_compat::json_view::Malformed;
+use api_compat::internal_objects::{is_helper, is_switch_item};
+use api_compat::json_view::{Malformed, View};
 use api_compat::labels;
 use api_compat::published::is_reached_at;
 use api_compat::swarm::task_files;
@@ -324,6 +325,7 @@ pub struct Container {
     pub switch_of: Option<NetworkId>,
     /// The volumes that it mounts. Anonymous ones have their engine's name.
     pub volumes: Box<[Box<str>]>,
+    is_helper: bool,
     /// True if it mounts images.
     pub(super) mounts_images: bool,
     /// True if another cluster has made it.
@@ -385,6 +387,17 @@ impl Container {
             .filter(|_| ours)
             .and_then(|request| request.parse().ok());
         let status = ContainerStatus::parse(&head.status);
+        // An empty value overrides an inherited one, except on a task without ports.
+        let has_service = head
+            .label(labels::SERVICE_ID)
+            .is_some_and(|id| !id.is_empty());
+        let at_managers = head.label(labels::INGRESS);
+        let at_managers =
+            at_managers.filter(|ports| request.is_some() && (has_service || !ports.is_empty()));
+        let trusted = |name: &str| match name {
+            labels::INGRESS => at_managers.map(str::to_owned),
+            _ => head.label(name).map(str::to_owned),
+        };
         Ok(Self {
             id,
             host: Arc::clone(host),
@@ -396,20 +409,18 @@ impl Container {
             details: None,
             names: own_names(&head),
             links: link_names(&head),
-            entry: labels::entry_group(|name| head.label(name).map(|value| value.to_string()))
-                .map(Into::into),
-            ingress: head
-                .label(labels::INGRESS)
-                .filter(|_| request.is_some())
-                .map(|label| ingress(label, &head, host.address.as_deref())),
+            entry: labels::entry_group(trusted).map(Into::into),
+            ingress: at_managers.map(|label| ingress(label, &head, host.address.as_deref())),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
             crossing: crossing(&head, host),
             switch_of: head
                 .label(labels::SWITCH)
-                .filter(|_| ours)
+                .filter(|_| ours && is_switch_item(&head))
                 .and_then(|network| network.parse().ok()),
             volumes: volumes(&head),
+            is_helper: head.label(labels::HELPER).is_some()
+                && View::parse(raw).is_ok_and(is_helper),
             mounts_images: head.mounts.iter().any(is_image),
             is_of_another_cluster: cluster.is_some() && !ours,
             labels: label_hashes(&head, host.name.as_str()),
@@ -544,7 +555,7 @@ impl Container {
 
     /// Returns true if the manager itself made it, to copy volumes. Nobody is shown such containers.
     pub fn is_helper(&self) -> bool {
-        self.labels.contains(&label_hash(labels::HELPER, None))
+        self.is_helper
     }
 
     /// The value of one of its labels.

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use api_compat::image_list;
 use api_compat::image_ref::{ImageRef, Named};
+use api_compat::internal_objects::{is_placeholder_image, is_switch_image};
 use api_compat::json_view::View;
 use api_compat::labels;
 use bytes::Bytes;
@@ -27,6 +28,14 @@ pub struct Image {
 }
 
 impl Image {
+    /// Its list item, if that may have labels that mean something to a cluster. Few images do, and this spares a create
+    /// from parsing the others.
+    pub fn with_cluster_labels(&self) -> Option<&[u8]> {
+        let item = self.raw.get();
+        (item.contains(labels::PREFIX) || item.contains(labels::SERVICE_ID))
+            .then_some(item.as_bytes())
+    }
+
     /// Returns its list item without these tags. With `digests_follow`, a repository's digest goes with its last name.
     fn without_tags(
         &self,
@@ -121,14 +130,17 @@ impl Images {
             .iter()
             .filter_map(|item| item.parent_id.clone())
             .collect();
-        let mut labelled = items.iter().filter_map(|item| item.labels.as_ref());
-        let has_switch_image = labelled.any(|its| its.contains_key(labels::SWITCH));
+        let mut has_switch_image = false;
         let (mut images, mut hidden) = (Vec::new(), Vec::new());
         for (raw, item) in raw.into_iter().zip(items) {
-            let is_ours = |labels: &HashMap<_, _>| {
+            let is_marked = |labels: &HashMap<_, _>| {
                 labels.contains_key(labels::NOTHING) || labels.contains_key(labels::SWITCH)
             };
-            if item.labels.as_ref().is_some_and(is_ours) {
+            if item.labels.as_ref().is_some_and(is_marked)
+                && let Ok(image) = View::parse(raw.get().as_bytes())
+                && (is_switch_image(image) || is_placeholder_image(image))
+            {
+                has_switch_image |= is_switch_image(image);
                 continue;
             }
             let named = |names: Option<Vec<String>>| {

@@ -6,8 +6,8 @@ use std::fmt;
 use std::time::Duration;
 
 use api_compat::labels::SCALE;
+use api_compat::lenient;
 use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
-use api_compat::timestamp::parse_go_duration;
 
 /// The endings of the labels.
 const OPTIONS: [&str; 6] = ["", ".cpu", ".connections", ".requests", ".calm", ".mode"];
@@ -62,12 +62,12 @@ impl ScaleSpec {
         let Some((min, max)) = option(spec, "", &expected, range)? else {
             return Ok(None);
         };
-        let mode = |text: &str| matches!(text, "advise" | "auto").then_some(text == "advise");
+        let mode = |text: &str| lenient::keyword(text, &[("advise", true), ("auto", false)]);
         let read = Self {
             min,
             max,
             targets: targets(spec)?,
-            calm: option(spec, ".calm", "a time such as 5m", time)?.unwrap_or(CALM),
+            calm: option(spec, ".calm", "a time such as 5m", lenient::duration)?.unwrap_or(CALM),
             is_advice: option(spec, ".mode", "advise or auto", mode)?.unwrap_or(false),
         };
         read.check(spec).map(|()| Some(read))
@@ -141,7 +141,7 @@ fn targets(spec: &ServiceSpec) -> Result<Vec<(Measure, f64)>, String> {
     let connections = option(spec, ".connections", "a number above 0", positive)?;
     let requests = option(spec, ".requests", "a number above 0", positive)?;
     let cpu = option(spec, ".cpu", "a share such as 70%", |text| {
-        positive(text.strip_suffix('%')?)
+        positive(lenient::trim(text).strip_suffix('%')?)
     })?;
     let cpu = cpu.or(connections.or(requests).is_none().then_some(CPU));
     let nanos = match spec.task.resources.reserved_cpu_nanos {
@@ -170,19 +170,10 @@ fn option<T>(
 }
 
 fn range(text: &str) -> Option<(u64, u64)> {
-    let (min, max) = text.split_once('-')?;
-    let (min, max): (u64, u64) = (min.parse().ok()?, max.parse().ok()?);
+    let (min, max) = lenient::range::<u64>(text)?;
     (min.max(1)..=MOST).contains(&max).then_some((min, max))
 }
 
 fn positive(text: &str) -> Option<f64> {
-    text.parse::<f64>()
-        .ok()
-        .filter(|number| (1e-6..1e12).contains(number))
-}
-
-fn time(text: &str) -> Option<Duration> {
-    u64::try_from(parse_go_duration(text)?)
-        .ok()
-        .map(Duration::from_nanos)
+    lenient::parse::<f64>(text).filter(|number| (1e-6..1e12).contains(number))
 }

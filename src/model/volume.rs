@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{NodeId, Realm};
 
 /// The label with which a user sets a volume's kind: `shared` or `per-node`.
-pub const KIND_LABEL: &str = "com.flotilla.volume";
+pub const KIND_LABEL: &str = api_compat::labels::VOLUME;
 /// The driver that every engine has.
 pub const LOCAL_DRIVER: &str = "local";
 

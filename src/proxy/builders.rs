@@ -25,7 +25,7 @@ use crate::tasks::spawn_stream;
 use crate::view::moved;
 
 /// Nodes whose engine has this label set to `false` do not build.
-const BUILDER_LABEL: &str = "com.flotilla.builder";
+const BUILDER_LABEL: &str = api_compat::labels::BUILDER;
 
 /// The node of each client with open build connections.
 #[derive(Debug, Clone, Default)]
@@ -265,5 +265,5 @@ pub(super) fn may_build(host: &Arc<Host>) -> bool {
     facts
         .labels
         .get(BUILDER_LABEL)
-        .is_none_or(|value| value != "false")
+        .is_none_or(|value| api_compat::lenient::boolean(value) != Some(false))
 }

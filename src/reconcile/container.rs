@@ -333,11 +333,19 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
 /// Handles a container that carries the cluster's labels but has no record. Either the log was lost, or the
 /// container's node was down. If its resources are not known yet, it waits for a later call.
 fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Action> {
+    let id = container.id;
+    let name = container.name();
+    // The container comes from an image that was committed from a task.
+    if container.is_task()
+        && container
+            .label(labels::TASK_NAME)
+            .is_some_and(|task| task != name)
+    {
+        return vec![Action::MarkUnmanaged(id)];
+    }
     if let Some(command) = network_brought(view, container) {
         return vec![Action::Commit(command)];
     }
-    let id = container.id;
-    let name = container.name();
     let Some(holder) = view.cluster.placement_named(Realm::DEFAULT, &name) else {
         let adopted = adoption(view, container, request);
         return adopted.into_iter().map(Action::Commit).collect();

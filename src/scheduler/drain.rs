@@ -79,7 +79,7 @@ fn min_available(container: &Container) -> u32 {
         .unwrap_or_default();
     let asked = labels.iter().find(|(key, _)| key == labels::MIN_AVAILABLE);
     asked
-        .and_then(|(_, number)| number.parse().ok())
+        .and_then(|(_, number)| api_compat::lenient::parse(number))
         .unwrap_or(0)
 }
 

@@ -4,11 +4,11 @@
 use super::{Candidate, Reason};
 
 /// The labels of a node or its engine that limit its containers: Flotilla's and classic Swarm's.
-pub const SLOTS_LABELS: [&str; 2] = ["com.flotilla.slots", "containerslots"];
+pub const SLOTS_LABELS: [&str; 2] = [api_compat::labels::SLOTS, "containerslots"];
 
 /// Reads the value of such a label. Returns `None` if it is not a number.
 pub fn slots(value: &str) -> Option<u32> {
-    value.trim().parse().ok()
+    api_compat::lenient::parse(value)
 }
 
 pub(super) fn passes(candidate: &Candidate) -> bool {

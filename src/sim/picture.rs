@@ -92,10 +92,9 @@ impl World {
                 .collect(),
             volumes: made.mounts.into_iter().map(|mount| mount.volume).collect(),
             image: made.image_id,
-            is_exclusive: made
-                .labels
-                .iter()
-                .any(|(name, value)| name == labels::EXCLUSIVE && value == "true"),
+            is_exclusive: made.labels.iter().any(|(name, value)| {
+                name == labels::EXCLUSIVE && api_compat::lenient::boolean(value) == Some(true)
+            }),
             id: self.first_id(&made.id),
             name: made.name,
         };

@@ -134,7 +134,8 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
     let networks = Networks::of(task, &spec)?;
     let mut host = container.host.clone();
     host.extend(limits(&spec.task.resources));
-    host.insert("Mounts".to_owned(), json!(expanded.mounts));
+    let mounts = expanded.mounts.into_iter().map(with_normalised_kind);
+    host.insert("Mounts".to_owned(), mounts.collect());
     if let Some(driver) = &spec.task.log_driver {
         let config = json!({"Type": driver.name, "Config": driver.options});
         host.insert("LogConfig".to_owned(), config);
@@ -157,6 +158,17 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
         json!({"EndpointsConfig": networks.endpoints}),
     );
     Ok(Value::Object(body).to_string().into_bytes())
+}
+
+/// A mount whose volume has its kind in the stored spelling, see [`crate::volume_labels`].
+fn with_normalised_kind(mut mount: Value) -> Value {
+    let all = mount.pointer_mut("/VolumeOptions/Labels");
+    if let Some(label) = all.and_then(|all| all.get_mut(labels::VOLUME))
+        && let Some(kind) = label.as_str().and_then(crate::volume_labels::kind)
+    {
+        *label = json!(kind);
+    }
+    mount
 }
 
 /// Refuses a spec whose containers could never be made: a broken template, a path that is none, two mounts at one path.
@@ -344,7 +356,9 @@ fn labels_of(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, Str
         .labels
         .iter()
         .filter(|(label, _)| generic::resource(label).is_some());
-    let own = own.chain(&spec.task.container.labels);
+    let of_container = spec.task.container.labels.iter();
+    let own =
+        own.chain(of_container.filter(|(label, _)| !crate::internal_objects::is_reserved(label)));
     // The scheduler reads generic resources there, as of any container.
     let reserved = spec.task.resources.reserved_generic.iter();
     let reserved =
@@ -357,7 +371,7 @@ fn labels_of(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, Str
         ("com.docker.swarm.service.name", task.service_name),
         ("com.docker.swarm.task", ""),
         ("com.docker.swarm.task.id", task.task_id),
-        ("com.docker.swarm.task.name", &task.name()),
+        (labels::TASK_NAME, &task.name()),
         (labels::INGRESS, &ingress::write(&ingress)),
     ];
     all.extend(of_task.map(|(key, value)| (key.to_owned(), value.to_owned())));

@@ -58,7 +58,7 @@ pub struct Mount {
     /// Options for the driver of a new volume. May contain templates.
     pub(super) driver_options: BTreeMap<String, String>,
     /// The whole mount, as an engine takes it.
-    pub(super) json: Map<String, Value>,
+    pub(crate) json: Map<String, Value>,
 }
 
 /// A secret or a config that becomes a file of a task.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::error::ApiError;
 use crate::labels::DEPENDS_ON;
+use crate::lenient;
 
 /// The label with the name of a service's stack.
 const STACK: &str = "com.docker.stack.namespace";
@@ -37,27 +38,49 @@ pub fn read(name: &str, labels: &BTreeMap<String, String>) -> Result<Vec<Depende
     };
     let refusal = |why| ApiError::bad_parameter(format!("the label {DEPENDS_ON}={text} {why}"));
     let stack = labels.get(STACK).map(String::as_str);
-    let all = text
-        .split(',')
-        .map(|one| match dependency(one.trim(), stack) {
-            Some(one) if one.service == name => Err(refusal("names the service itself")),
-            Some(one) => Ok(one),
-            None => Err(refusal(
-                "must be a list such as cache:started,db:healthy,migrate:completed",
-            )),
-        });
+    let all =
+        lenient::trim(text)
+            .split(',')
+            .map(|one| match dependency(lenient::trim(one), stack) {
+                Some(one) if one.service == name => Err(refusal("names the service itself")),
+                Some(one) => Ok(one),
+                None => Err(refusal(
+                    "must be a list such as cache:started,db:healthy,migrate:completed",
+                )),
+            });
     all.collect()
 }
 
 fn dependency(text: &str, stack: Option<&str>) -> Option<Dependency> {
     let (name, condition) = text.split_once(':').unwrap_or((text, "started"));
-    let condition = match condition {
-        "started" | "service_started" => Condition::Started,
-        "healthy" | "service_healthy" => Condition::Healthy,
-        "completed" | "service_completed_successfully" => Condition::Completed,
-        _ => return None,
-    };
+    let name = name.trim_end();
+    let conditions = [
+        ("started", Condition::Started),
+        ("service_started", Condition::Started),
+        ("healthy", Condition::Healthy),
+        ("service_healthy", Condition::Healthy),
+        ("completed", Condition::Completed),
+        ("service_completed_successfully", Condition::Completed),
+    ];
+    let condition = lenient::keyword(condition, &conditions)?;
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
     let service = stack.map_or_else(|| name.to_owned(), |stack| format!("{stack}_{name}"));
     (!name.is_empty() && name.chars().all(is_allowed)).then_some(Dependency { service, condition })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_ignore_case_and_spaces() {
+        let parsed = |text: &str| {
+            read(
+                "web",
+                &BTreeMap::from([(DEPENDS_ON.to_owned(), text.to_owned())]),
+            )
+        };
+        let expected = parsed("db:healthy,cache:started").expect("valid");
+        assert_eq!(parsed("\"db : Service_Healthy, cache\"\r\n"), Ok(expected));
+    }
 }

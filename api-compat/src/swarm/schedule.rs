@@ -8,11 +8,22 @@ use jiff::Timestamp;
 use super::service_spec::ServiceSpec;
 use crate::error::ApiError;
 use crate::labels::SCHEDULE;
+use crate::lenient;
 
 /// The number of minutes for which a missed run is made up.
 const MADE_UP_MINUTES: i64 = 60;
 /// The number of fields before the time zone.
 const FIELDS: usize = 5;
+/// The abbreviations that cron has for schedules.
+const MACROS: [(&str, &str); 7] = [
+    ("@hourly", "0 * * * *"),
+    ("@daily", "0 0 * * *"),
+    ("@midnight", "0 0 * * *"),
+    ("@weekly", "0 0 * * 0"),
+    ("@monthly", "0 0 1 * *"),
+    ("@yearly", "0 0 1 1 *"),
+    ("@annually", "0 0 1 1 *"),
+];
 
 /// The times at which a job runs.
 #[derive(Debug, Clone)]
@@ -49,21 +60,40 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
 
 fn check_text(text: &str) -> Result<(), String> {
     crontab(text)?;
-    let in_utc: Vec<_> = text.split_ascii_whitespace().take(FIELDS).collect();
+    let mut in_utc = words(text);
+    in_utc.truncate(FIELDS);
     let first = crontab(&in_utc.join(" "))?.find_next(Timestamp::UNIX_EPOCH);
     first
         .map(drop)
         .map_err(|_| format!("names a day that does not come in four years: {text}"))
 }
 
+/// The fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the end.
+fn words(text: &str) -> Vec<String> {
+    let mut given = lenient::trim(text).split_whitespace().peekable();
+    let zone = given.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
+    let zone = zone
+        .and_then(|word| word.split_once('='))
+        .map(|(_, zone)| zone);
+    let expanded =
+        given.flat_map(|word| lenient::keyword(word, &MACROS).unwrap_or(word).split(' '));
+    let mut words: Vec<_> = expanded.chain(zone).map(str::to_owned).collect();
+    words
+        .iter_mut()
+        .take(FIELDS)
+        .for_each(|field| field.make_ascii_uppercase());
+    words
+}
+
 fn crontab(text: &str) -> Result<Crontab, String> {
+    let text = words(text).join(" ");
     let form = "must be like `0 3 * * *` or `0 3 * * MON Europe/Berlin`";
     if !text.is_ascii() {
         return Err(form.to_owned());
     }
     let mut options = ParseOptions::default();
     options.fallback_timezone_option = FallbackTimezoneOption::UTC;
-    cronexpr::parse_crontab_with(text, options).map_err(|why| format!("{form}: {why}"))
+    cronexpr::parse_crontab_with(&text, options).map_err(|why| format!("{form}: {why}"))
 }
 
 #[cfg(test)]
@@ -87,6 +117,15 @@ mod tests {
             ("*/10 * * * *", "00:00", "03:35", Some("03:30")),
             ("0 3 * * * Europe/Berlin", "00:00", "01:00", Some("01:00")),
             ("0 3 * * * Europe/Berlin", "00:00", "03:00", None),
+            ("\"0  3 * jul wed\"\r\n", "00:00", "03:00", Some("03:00")),
+            ("@Hourly", "00:00", "03:10", Some("03:00")),
+            ("@daily Europe/Berlin", "00:00", "22:00", Some("22:00")),
+            (
+                "CRON_TZ=Europe/Berlin 0 3 * * *",
+                "00:00",
+                "01:00",
+                Some("01:00"),
+            ),
         ] {
             let due = Schedule(crontab(text).expect(text)).due(at(since), at(now));
             assert_eq!(due, expected.map(at), "{text} at {now}");

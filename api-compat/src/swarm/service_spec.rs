@@ -18,8 +18,7 @@ use super::task_spec::{NetworkAttachment, TaskSpec};
 use super::{container_body, names};
 use crate::error::ApiError;
 use crate::go_text::quote;
-use crate::labels;
-use crate::timestamp::parse_go_duration;
+use crate::{labels, lenient};
 
 /// The spec of a service.
 #[derive(Debug, Clone, PartialEq)]
@@ -267,10 +266,12 @@ impl ServiceSpec {
             )));
         }
         match self.labels.get(labels::DRAIN) {
-            Some(text) if drain(text).is_none() => Err(ApiError::bad_parameter(format!(
-                "the label {}={text} must be a time such as 30s",
-                labels::DRAIN
-            ))),
+            Some(text) if lenient::duration(text).is_none() => {
+                Err(ApiError::bad_parameter(format!(
+                    "the label {}={text} must be a time such as 30s",
+                    labels::DRAIN
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -288,13 +289,10 @@ impl ServiceSpec {
     /// The time that the open connections of a task have before it stops.
     pub fn drain(&self) -> Duration {
         let label = self.labels.get(labels::DRAIN);
-        label.and_then(|text| drain(text)).unwrap_or(DRAIN)
+        label
+            .and_then(|text| lenient::duration(text))
+            .unwrap_or(DRAIN)
     }
-}
-
-fn drain(text: &str) -> Option<Duration> {
-    let nanos = parse_go_duration(text)?;
-    u64::try_from(nanos).ok().map(Duration::from_nanos)
 }
 
 /// Returns true if an update from one spec to another replaces tasks. A spec that cannot be read is another one.

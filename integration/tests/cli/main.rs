@@ -18,6 +18,7 @@ mod finding;
 mod http2;
 mod image_faults;
 mod images;
+mod inherited_labels;
 mod lies;
 mod midway;
 mod network_faults;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         old_clients::cases(),
         bad_input::cases(),
         binds::cases(),
+        inherited_labels::cases(),
         volumes::cases(),
     ];
     harness::side_by_side(3, Spec::hosts(3), cases.into_iter().flatten().collect())

@@ -11,7 +11,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_compat::container_item::Head;
 use api_compat::filters::Filters;
+use api_compat::internal_objects::{SWITCH_NAME_PREFIX, is_switch_image, is_switch_item};
+use api_compat::json_view::View as Json;
 use api_compat::labels;
 use api_compat::query::Query;
 use bytes::Bytes;
@@ -256,7 +259,7 @@ impl Manager {
 
 /// The name of a network's switches, the same on all nodes.
 pub(super) fn switch_name(network: NetworkId) -> String {
-    format!("flotilla-switch-{}", &network.to_string()[..12])
+    format!("{SWITCH_NAME_PREFIX}{}", &network.to_string()[..12])
 }
 
 /// Returns true if the container runs now. It may have run before.
@@ -315,16 +318,35 @@ async fn has_switches(host: &Host) -> Result<bool, engine::Error> {
     query.set("filters", &filters.to_json());
     let target = format!("/containers/json?{}", query.encode());
     let listed = host.ask(EngineCall::get(target)).await?;
-    Ok(listed.body.trim_ascii() != b"[]")
+    let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    Ok(listed
+        .elements()
+        .any(|item| is_switch_item(&Head::of(item))))
 }
 
 /// Removes the switches' images, also those of earlier versions, unless a container has them.
 async fn prune_images(host: &Host) -> Result<(), engine::Error> {
     let mut filters = Filters::default();
-    filters.add("dangling", "false");
     filters.add("label", labels::SWITCH);
     let mut query = Query::default();
     query.set("filters", &filters.to_json());
-    let target = format!("/images/prune?{}", query.encode());
-    host.ask(EngineCall::post(target, None)).await.map(drop)
+    let list = EngineCall::get(format!("/images/json?{}", query.encode()));
+    let listed = host.ask(list).await?;
+    let listed = Json::parse(&listed.body).map_err(|why| host.client.invalid_response(why))?;
+    // A prune by label would also take the images of users that have it.
+    let ours = listed.elements().filter(|image| is_switch_image(*image));
+    let targets: Vec<_> = ours
+        .map(|image| format!("/images/{}", image.text_of("Id")))
+        .collect();
+    for target in targets {
+        match host.ask(EngineCall::delete(target)).await {
+            Err(engine::Error::Refused {
+                status: StatusCode::CONFLICT,
+                ..
+            }) => {}
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }

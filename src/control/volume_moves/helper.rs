@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use api_compat::container_item::Head;
 use api_compat::filters::Filters;
+use api_compat::internal_objects::is_helper;
 use api_compat::json_view::View;
 use api_compat::labels;
 use api_compat::query::Query;
@@ -79,7 +80,7 @@ pub(super) async fn remove_all(host: &Host, needed: &BTreeSet<String>) -> Result
         // Helpers of tasks have other ids.
         let id = head.label(labels::HELPER);
         let is_left = id.is_some_and(|id| id.parse::<RequestId>().is_ok() && !needed.contains(id));
-        if is_left {
+        if is_left && is_helper(item) {
             gone(in_time(host, host.ask(removal(&head.id))).await)?;
             // Another helper may have the same image, which is then removed with that one.
             let image = EngineCall::delete(format!("/images/{}", head.image_id));

@@ -39,7 +39,7 @@ pub(super) async fn of(host: &Host, volumes: &BTreeSet<String>) -> Result<Users,
         let head = Head::of(item);
         let mut mounts = head.mounts.iter();
         let is_user = mounts.any(|mount| volumes.contains(&*mount.name));
-        if !is_user || head.label(api_compat::labels::HELPER).is_some() {
+        if !is_user || api_compat::internal_objects::is_helper(item) {
             continue;
         }
         let seen = ask(host, &format!("/containers/{}/json", head.id)).await?;

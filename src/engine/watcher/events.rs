@@ -5,9 +5,9 @@
 use std::time::{Duration, Instant};
 
 use api_compat::event::Event;
+use api_compat::internal_objects::{SWITCH_IMAGE_PREFIX, is_switch_event, may_be_helper_event};
 use api_compat::json_edit::Edit;
 use api_compat::json_view::Malformed;
-use api_compat::labels;
 use api_compat::swarm::task_files;
 use bytes::{Buf as _, BytesMut};
 
@@ -22,8 +22,6 @@ use crate::model::{ContainerId, RequestId};
 
 /// Longest line of an event stream.
 const EVENT_MAX_BYTES: usize = 4 << 20;
-/// The beginning of the names of switches' images.
-const SWITCH_IMAGES: &str = "flotilla-switch:";
 /// Time by which the lists show a change whose event came early.
 const TOLD_EARLY: Duration = Duration::from_millis(250);
 
@@ -59,7 +57,7 @@ impl Watcher {
 
     fn take_event(&mut self, event: &Event<'_>, history: (i64, Instant)) {
         let at = event.time_nanos;
-        if !self.recent.note(event) || event.attribute(labels::HELPER).is_some() {
+        if !self.recent.note(event) || self.is_of_helper(event) {
             return;
         }
         self.tell_clients(event);
@@ -72,6 +70,12 @@ impl Watcher {
             Subject::Image => self.image_event(event),
             Subject::Listed(object) => self.changed(object, &event.action),
         }
+    }
+
+    /// Returns true for the events of a helper. A container in the inventory is none, whatever its labels.
+    fn is_of_helper(&self, event: &Event<'_>) -> bool {
+        let is_known = |id: ContainerId| self.inventory.get(&id).is_some();
+        may_be_helper_event(event) && !event.actor.parse().is_ok_and(is_known)
     }
 
     /// Passes an event on to clients, unless it is about a switch, or the volume with a task's secrets.
@@ -119,7 +123,7 @@ impl Watcher {
     fn is_of_switch(&mut self, event: &Event<'_>) -> bool {
         let name = event.attribute("name").unwrap_or_default();
         match event.kind.as_ref() {
-            "container" if event.attribute(labels::SWITCH).is_some() => {
+            "container" if is_switch_event(event) => {
                 if let Ok(id) = event.actor.parse() {
                     self.switches.insert(id);
                     if event.action == "destroy" {
@@ -137,7 +141,7 @@ impl Watcher {
             }
             "image" => [name, &*event.actor]
                 .iter()
-                .any(|name| name.starts_with(SWITCH_IMAGES)),
+                .any(|name| name.starts_with(SWITCH_IMAGE_PREFIX)),
             _ => false,
         }
     }

@@ -7,10 +7,11 @@ use api_compat::create::{Body, check_name};
 use api_compat::error::ApiError;
 use api_compat::features;
 use api_compat::json_edit::{Edit, quote};
-use api_compat::labels;
+use api_compat::json_view::View as Json;
 use api_compat::policies::Policies;
 use api_compat::requested::Requested;
 use api_compat::restart_policy::RestartPolicy;
+use api_compat::{internal_objects, label_warnings, labels, volume_labels};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
 
@@ -30,7 +31,13 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         .strip_prefix('/')
         .unwrap_or(query.text("name"))
         .to_owned();
+    let corrected;
     let mut body = Body::parse(&bytes)?;
+    let reserved = internal_objects::clear_reserved(&mut body);
+    if volume_labels::normalise_mounts(&mut body)? || !reserved.is_empty() {
+        corrected = body.finish();
+        body = Body::parse(&corrected)?;
+    }
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::nobody(proxy));
     }
@@ -89,6 +96,13 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             "the label {label} claims nothing, since no node says how much it has: `flotilla node update NODE --label-add \
              {label}=COUNT` does"
         )
+    }));
+    warnings.extend(reserved.into_iter().map(label_warnings::reserved));
+    warnings.extend(proxy.manager.view(|view| {
+        let node = view.inventory.node_called(created.node.as_str());
+        let image = node.and_then(|node| node.images.find(&wanted.image));
+        let image = image.and_then(|image| Json::parse(image.with_cluster_labels()?).ok());
+        label_warnings::of_container(&wanted, image)
     }));
     if sees_one_node {
         warnings.push(format!(

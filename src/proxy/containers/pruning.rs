@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use api_compat::filters::Filters;
+use api_compat::internal_objects::is_switch;
 use api_compat::labels;
 use api_compat::query::Query;
 use api_compat::route::Operation;
@@ -26,6 +27,7 @@ pub(super) struct Stopped {
     /// Seconds since 1970.
     created: i64,
     size_rw: i64,
+    names: Option<Vec<String>>,
     labels: Option<BTreeMap<String, String>>,
 }
 
@@ -53,7 +55,8 @@ impl Stopped {
     pub(super) fn is_awaited(&self, cluster: &Cluster) -> bool {
         let request = self.label(labels::ID).and_then(|id| id.parse().ok());
         let placement = request.and_then(|request: RequestId| cluster.placement(request));
-        self.label(labels::SWITCH).is_some()
+        let mut names = self.names.iter().flatten();
+        names.any(|name| is_switch(name, |label| self.label(label).is_some()))
             || placement.is_some_and(|placement| placement.must_be_gone())
     }
 

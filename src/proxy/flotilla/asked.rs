@@ -63,7 +63,7 @@ pub(super) fn max_moves(query: &Query) -> Result<Option<u32>, ApiError> {
 pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>), ApiError> {
     let asked: AddNode = read_json(body)?;
     let bad = |error: &dyn std::error::Error| ApiError::bad_parameter(error.to_string());
-    let endpoint = asked.endpoint.parse().map_err(|error| bad(&error))?;
+    let endpoint = asked.endpoint.trim().parse().map_err(|error| bad(&error))?;
     let name = asked.name.as_deref().map(str::parse::<NodeName>);
     let member = Member {
         endpoint,
@@ -114,7 +114,7 @@ pub(super) fn read_json<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T
 }
 
 fn address(text: &str) -> Result<String, ApiError> {
-    match text.parse::<IpAddr>() {
+    match text.trim().parse::<IpAddr>() {
         Ok(address) if !address.is_unspecified() => Ok(address.to_string()),
         _ => Err(ApiError::bad_parameter(format!(
             "`{text}` is not an IP address that clients could reach, as in 10.0.0.5"
@@ -133,12 +133,12 @@ fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), ApiError> {
                  and /"
             )));
         }
-        api_compat::generic::check_stated(key, value)?;
         if SLOTS_LABELS.contains(&key.as_str()) && slots(value).is_none() {
             return Err(ApiError::bad_parameter(format!(
                 "label {key} says how many containers a node takes at most, and {value:?} is no number"
             )));
         }
+        api_compat::labels::check_of_node(key, value)?;
         if value.contains(char::is_control) {
             return Err(ApiError::bad_parameter(format!(
                 "the value of label {key} holds a control character"

@@ -23,6 +23,10 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         Some(_) => exchange.read_body().await?,
         None => exchange.read_json().await?,
     };
+    // Also with a single engine: a network with internal labels would pass for one of the cluster.
+    for (label, _) in Create::read(&body).iter().flat_map(|asked| &asked.labels) {
+        labels::check_of_network(label)?;
+    }
     let manager = &proxy.manager;
     let rewritten = match manager.cluster().swarm() {
         Some(_) => from_swarm_scope(&body)?,

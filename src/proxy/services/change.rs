@@ -123,6 +123,8 @@ async fn warnings(proxy: &Proxy, id: ServiceId, mut warnings: Vec<String>) -> Ve
     if let Some(service) = service {
         warnings.extend(proxy.entry.service_warnings(&service).await);
         warnings.extend(proxy.manager.socket_warning(&service));
+        let spec = service.spec.read();
+        warnings.extend(spec.iter().flat_map(api_compat::label_warnings::of_service));
     }
     warnings
 }

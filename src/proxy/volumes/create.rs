@@ -6,6 +6,7 @@ use api_compat::error::ApiError;
 use api_compat::labels::GROUP;
 use api_compat::route::Operation;
 use api_compat::volume_create::VolumeCreate;
+use api_compat::volume_labels;
 use http::StatusCode;
 
 use super::super::exchange::Exchange;
@@ -22,18 +23,20 @@ use crate::state::Refusal;
 
 /// Creates a volume, or a record of one.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    let cluster = proxy.manager.cluster();
-    if let Some(host) = proxy
-        .fleet
-        .only()
-        .filter(|_| !cluster.has_superseded_volumes() && !cluster.has_deferred())
-    {
-        return make_on_the_only_one(&host, exchange).await;
-    }
     if proxy.fleet.hosts().is_empty() {
         return Err(nodes::nobody(proxy));
     }
-    let body = exchange.read_json().await?;
+    let cluster = proxy.manager.cluster();
+    let only = proxy.fleet.only();
+    let only = only.filter(|_| !cluster.has_superseded_volumes() && !cluster.has_deferred());
+    let body = match &only {
+        Some(_) => exchange.read_body().await?,
+        None => exchange.read_json().await?,
+    };
+    let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
+    if let Some(host) = only {
+        return make_on_the_only_one(&host, exchange.again(body)).await;
+    }
     let wanted = VolumeCreate::parse(&body)?;
     check_supported(&wanted)?;
     let labels = wanted.labels.as_ref();

@@ -9,7 +9,7 @@ use api_compat::volume_create::{
 
 use super::find::{ambiguous, find};
 use crate::inventory::Node;
-use crate::model::{KIND_LABEL, LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
+use crate::model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
 use crate::view::View;
 
 /// The next step of a create.
@@ -79,21 +79,8 @@ fn spec(
         options: wanted.options,
         labels,
     };
-    check_kind(&spec)?;
     check_driver(view, &spec)?;
     Ok(spec)
-}
-
-fn check_kind(spec: &VolumeSpec) -> Result<(), ApiError> {
-    let kind = spec.labels.as_ref().and_then(|all| all.get(KIND_LABEL));
-    let Some(kind) = kind.filter(|kind| !matches!(kind.as_str(), "shared" | "per-node")) else {
-        return Ok(());
-    };
-    Err(ApiError::bad_parameter(format!(
-        "create {}: the label {KIND_LABEL} is {kind:?}: it may be \"shared\" (the same on every node) or \
-         \"per-node\" (one on each)",
-        spec.name
-    )))
 }
 
 fn check_driver(view: &View<'_>, spec: &VolumeSpec) -> Result<(), ApiError> {
@@ -225,11 +212,6 @@ mod tests {
         check(
             json!({"Name": "data", "DriverOpts": {"x": "y"}}),
             "record data true host1",
-        );
-        let kind = json!({KIND_LABEL: "mine"});
-        check(
-            json!({"Name": "new", "Labels": kind}),
-            "400 create new: the label com.flotilla.volume is \"mine\"",
         );
     }
 }

@@ -37,7 +37,7 @@ impl CreateSpec {
         let labels: Vec<_> = labels.map(|(key, value)| (&**key, &**value)).collect();
         let owned = labels.iter();
         Some(Self {
-            policies: Policies::of_labels(&labels).ok()?,
+            policies: Policies::of_valid_labels(&labels),
             needs: wanted.needed().collect(),
             networks: wanted.networks.iter().map(ToString::to_string).collect(),
             image: wanted.image.to_string(),
@@ -75,7 +75,7 @@ pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<Cr
     let own = labels.clone().filter(|label| !of_image.contains(label));
     let own: Vec<_> = own.map(|(key, value)| (&**key, &**value)).collect();
     Some(CreateSpec {
-        policies: Policies::of_labels(&own).unwrap_or_default(),
+        policies: Policies::of_valid_labels(&own),
         image: head.image.to_string(),
         labels: labels
             .map(|(key, value)| (key.to_string(), value.to_string()))

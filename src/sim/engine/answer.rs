@@ -190,7 +190,6 @@ impl Engine {
         };
         Ok(match (&asked.method, parts) {
             (&Method::GET, [_, "json"]) => json(200, self.list_images()),
-            (&Method::POST, [_, "prune"]) => json(200, self.prune_images(&filter(query).labels)),
             (&Method::POST, [_, "load"]) => json(200, self.load_images(&asked.body)?),
             (&Method::POST, [_, "create"]) if given("fromSrc") == "-" => {
                 let changes = values(query, "changes");

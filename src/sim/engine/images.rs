@@ -4,8 +4,6 @@
 //!
 //! **Invariant**: a tag means one image.
 
-use std::collections::BTreeSet;
-
 use api_compat::image_ref::Named;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -185,26 +183,6 @@ impl Engine {
             state.image_event(&known, "load", &id);
         }
         Ok(told)
-    }
-
-    /// Removes the images that have one of these labels, and that no container has.
-    pub(super) fn prune_images(&self, labels: &[String]) -> String {
-        let mut state = self.lock();
-        let used = state.containers.values().map(|made| &made.image_id);
-        let used: BTreeSet<_> = used.cloned().collect();
-        let is_labelled = |image: &&Image| image.labels.iter().any(|(key, _)| labels.contains(key));
-        let all = state.images.values().filter(is_labelled);
-        let unused: Vec<_> = all
-            .filter(|image| !used.contains(&image.id))
-            .cloned()
-            .collect();
-        for image in &unused {
-            state.images.remove(&image.id);
-            state.image_event(image, "delete", &image.id);
-        }
-        let deleted = unused.iter().map(|image| json!({ "Deleted": image.id }));
-        let deleted: Vec<_> = deleted.collect();
-        line(&json!({ "ImagesDeleted": deleted, "SpaceReclaimed": 0 }))
     }
 
     /// Makes an image of nothing, with a tag and the labels that `changes` set.

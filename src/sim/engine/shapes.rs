@@ -167,6 +167,18 @@ pub(super) fn volume(volume: &Volume) -> String {
     )
 }
 
+/// The size of an image in bytes.
+fn size(image: &Image) -> &'static str {
+    match image
+        .labels
+        .iter()
+        .any(|(key, _)| key == api_compat::labels::NOTHING)
+    {
+        true => "0",
+        false => "1984233",
+    }
+}
+
 /// An image as lists show it.
 pub(super) fn image_item(image: &Image) -> String {
     let labels = match image.labels.as_slice() {
@@ -179,6 +191,7 @@ pub(super) fn image_item(image: &Image) -> String {
             ("ID", &image.id),
             ("CREATED", &image.created.to_string()),
             ("TAGS", &list(&image.tags)),
+            ("SIZE", size(image)),
             ("LABELS", &labels),
         ],
     )
@@ -191,6 +204,7 @@ pub(super) fn image(image: &Image) -> String {
             ("ID", &image.id),
             ("CREATED", &moment(image.created * NANOS)),
             ("TAGS", &list(&image.tags)),
+            ("SIZE", size(image)),
             ("LABELS", &labels(&image.labels)),
         ],
     )

@@ -1,0 +1,104 @@
+//! Labels that a container inherits from its image, or that a client forges, do not change what the cluster takes it for.
+
+use anyhow::{Result, ensure};
+use integration::harness::{Case, case};
+use integration::lab::Lab;
+use integration::pool::Pool;
+
+use crate::{SOON, contains, now};
+
+pub(crate) fn cases() -> Vec<Case> {
+    vec![
+        case("internal_labels_of_an_image_hide_nothing", of_an_image),
+        case("a_committed_task_is_a_plain_container", of_a_task),
+    ]
+}
+
+fn of_an_image(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    let id = "0a".repeat(16);
+    let host = lab.host(0);
+    host.docker(&["create", "--name=base", "busybox"])?;
+    for (name, value) in [
+        ("helper", &*id),
+        ("switch", &*id.repeat(2)),
+        ("nothing", "1"),
+    ] {
+        let (label, image) = (
+            format!("LABEL com.flotilla.{name}={value}"),
+            format!("{name}:1"),
+        );
+        host.docker(&["commit", "-c", &label, "base", &image])?;
+        pool.comes_to_say(&format!("images --format {{{{.Tag}}}} {name}"), "1", SOON)?;
+        let since = now();
+        pool.ok(&format!("run -di --name={name} {image} cat"))?;
+        let state = format!("ps -a --filter name={name} --format {{{{.State}}}}");
+        pool.says(&state, "running")?;
+        // The manager learns of this from the container's events alone.
+        let node = pool.node_of(name)?;
+        let engine = (0..pool.size())
+            .map(|index| lab.host(index))
+            .find(|it| it.name() == node);
+        engine.unwrap_or(host).docker(&["kill", name])?;
+        pool.comes_to_say(&state, "exited", SOON)?;
+        let events = format!(
+            "events --since {since} --until {} -f container={name}",
+            now()
+        );
+        contains(&pool.ok(&events)?, "container create")?;
+        pool.ok(&format!("rm {name}"))?;
+    }
+    // The removal of the last switch takes the switch image with it, and no other.
+    pool.ok("network create -d overlay --attachable wide")?;
+    pool.ok(&format!(
+        "run --rm --network wide -e constraint:node=={} busybox true",
+        host.name()
+    ))?;
+    pool.ok("network rm wide")?;
+    let labelled = [
+        "images",
+        "--format={{.Repository}}",
+        "-f",
+        "label=com.flotilla.switch",
+    ];
+    integration::wait::until_true("only the user's image", SOON, || {
+        Ok(host.docker(&labelled)?.trim() == "switch")
+    })
+}
+
+fn of_a_task(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    pool.ok("swarm init")?;
+    pool.ok(
+        "service create -d --name web --no-resolve-image --stop-signal KILL busybox sleep 600",
+    )?;
+    let service = pool.ok("service inspect -f {{.ID}} web")?;
+    let label = format!("com.docker.swarm.service.id={}", service.trim());
+    let tasks = format!("ps --filter label={label} --format {{{{.State}}}}");
+    pool.comes_to_say(&tasks, "running", SOON)?;
+    let task = pool.ok(&format!("ps -q --filter label={label}"))?;
+    pool.ok(&format!(
+        "commit -c 'LABEL com.flotilla.restart=always com.flotilla.strategy=binpack' {} copy:1",
+        task.trim()
+    ))?;
+    let inherited = pool.run("run -di --name=inherited copy:1 cat")?;
+    contains(&inherited.stderr, "com.flotilla.strategy was not applied")?;
+    let forged = pool.run(&format!("run -di --name=forged -l {label} busybox cat"))?;
+    contains(&forged.stderr, "reserved for the cluster")?;
+    inherited.ok()?;
+    forged.ok()?;
+    pool.says(&tasks, "running")?;
+    let node = pool.node_of("inherited")?;
+    let format = r#"{{index .Config.Labels "com.flotilla.restart"}}"#;
+    for host in (0..pool.size())
+        .map(|index| lab.host(index))
+        .filter(|it| it.name() == node)
+    {
+        let policy = host.docker(&["inspect", "-f", format, "inherited"])?;
+        ensure!(
+            policy.trim().is_empty(),
+            "inherited the restart policy {policy}"
+        );
+    }
+    Ok(())
+}
