@@ -76,6 +76,10 @@ pub const ROUTE: &str = "com.flotilla.route";
 pub const TLS: &str = "com.flotilla.tls";
 /// The version of the PROXY protocol that the tasks of a service expect: `v1` or `v2`.
 pub const PROXY_PROTOCOL: &str = "com.flotilla.proxy-protocol";
+/// The version of HTTP that the tasks of a service get in HTTP mode: `http1` or `h2c`.
+pub const BACKEND_PROTOCOL: &str = "com.flotilla.backend-protocol";
+/// The addresses and subnets of the proxies whose `X-Forwarded-*` headers reach the tasks of a service.
+pub const TRUSTED_PROXIES: &str = "com.flotilla.trusted-proxies";
 /// The only address of the managers on which the ports of a service are open.
 pub const LISTEN: &str = "com.flotilla.listen";
 /// The time that open connections have before a task of the service stops, such as `30s`.
@@ -163,10 +167,12 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 10] = [
+const OF_SERVICES: [&str; 12] = [
     HTTP,
     ROUTE,
     TLS,
+    BACKEND_PROTOCOL,
+    TRUSTED_PROXIES,
     PROXY_PROTOCOL,
     LISTEN,
     HOST_CONFIG,

@@ -6,12 +6,23 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use super::service_spec::{PortConfig, PublishMode};
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
+use super::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use crate::error::ApiError;
-use crate::labels::{HTTP, LISTEN, PROXY_PROTOCOL, ROUTE, TLS};
+use crate::labels::{BACKEND_PROTOCOL, HTTP, LISTEN, PROXY_PROTOCOL, ROUTE, TLS, TRUSTED_PROXIES};
+use crate::lenient;
 
 /// All labels that are read here.
-pub(super) const LABELS: [&str; 5] = [HTTP, ROUTE, TLS, PROXY_PROTOCOL, LISTEN];
+pub(super) const LABELS: [&str; 7] = [
+    HTTP,
+    ROUTE,
+    TLS,
+    BACKEND_PROTOCOL,
+    TRUSTED_PROXIES,
+    PROXY_PROTOCOL,
+    LISTEN,
+];
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// What a service wants of the entry point.
@@ -26,6 +37,9 @@ pub struct EntrySpec {
     pub proxy_protocol: Option<ProxyProtocol>,
     /// The only address on which its ports are open.
     pub listen: Option<IpAddr>,
+    /// The version of HTTP that its tasks get. Without one it depends on the request.
+    pub backend_protocol: Option<BackendProtocol>,
+    trusted_proxies: Vec<Subnet>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -39,7 +53,7 @@ enum HttpPorts {
 /// A host and the beginning of a path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Route {
-    /// A name in lower case, which may begin with `*.`. Empty for all hosts.
+    /// A name in lower-case ASCII (Punycode), which may begin with `*.`. Empty for all hosts.
     pub host: String,
     /// Whole segments, without a slash at the end. Empty for all paths.
     pub path: String,
@@ -63,6 +77,22 @@ pub enum ProxyProtocol {
     V2,
 }
 
+/// The version of HTTP between the managers and a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackendProtocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2 without TLS, with prior knowledge.
+    Http2,
+}
+
+/// A range of IP addresses in CIDR notation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Subnet {
+    address: IpAddr,
+    prefix: u32,
+}
+
 impl EntrySpec {
     pub(super) fn read(
         labels: &BTreeMap<String, String>,
@@ -84,7 +114,7 @@ impl EntrySpec {
             labels,
             HTTP,
             "true, false, or published ports such as 80,443",
-            HttpPorts::read,
+            |text| HttpPorts::read(text, ports),
         )?;
         let implied = (routes.is_some() || tls.is_some()).then_some(HttpPorts::All);
         let read = Self {
@@ -92,7 +122,20 @@ impl EntrySpec {
             routes: routes.unwrap_or_default(),
             tls,
             proxy_protocol: label(labels, PROXY_PROTOCOL, "v1 or v2", ProxyProtocol::read)?,
-            listen: label(labels, LISTEN, "an IP address", |text| text.parse().ok())?,
+            listen: label(labels, LISTEN, "an IP address", address)?,
+            backend_protocol: label(
+                labels,
+                BACKEND_PROTOCOL,
+                "http1 or h2c",
+                BackendProtocol::read,
+            )?,
+            trusted_proxies: label(
+                labels,
+                TRUSTED_PROXIES,
+                "a list such as 10.0.0.0/8,192.0.2.7",
+                |text| list(text, Subnet::read),
+            )?
+            .unwrap_or_default(),
         };
         match read.lack(ports) {
             Some((name, what)) => Err(ApiError::bad_parameter(format!(
@@ -109,6 +152,12 @@ impl EntrySpec {
             HttpPorts::All => true,
             HttpPorts::Only(ports) => ports.contains(&published),
         }
+    }
+
+    /// Returns true if this address is one of the service's trusted proxies.
+    pub fn trusts(&self, address: IpAddr) -> bool {
+        let mut subnets = self.trusted_proxies.iter();
+        subnets.any(|subnet| subnet.contains(address.to_canonical()))
     }
 
     /// The first label that cannot work, and what it needs.
@@ -133,9 +182,21 @@ impl EntrySpec {
         let has_names = !self.routes.is_empty() && self.routes.iter().all(Route::has_one_host);
         let is_acme = matches!(self.tls, Some(Tls::Acme(_)));
         let http_port = "a published port in HTTP mode, as by -p 80:8080";
+        let http_mode =
+            "a published port in HTTP mode, as by -p 80:8080 and com.flotilla.http=true";
         let lacks = [
             (!self.routes.is_empty() && !has_http, ROUTE, http_port),
             (self.tls.is_some() && !has_http, TLS, http_port),
+            (
+                self.backend_protocol.is_some() && !has_http,
+                BACKEND_PROTOCOL,
+                http_mode,
+            ),
+            (
+                !self.trusted_proxies.is_empty() && !has_http,
+                TRUSTED_PROXIES,
+                http_mode,
+            ),
             (
                 !has_its_ports,
                 HTTP,
@@ -163,6 +224,15 @@ impl EntrySpec {
     }
 }
 
+impl ServiceSpec {
+    /// Returns true if the service publishes a port at the managers.
+    pub fn has_ingress_ports(&self) -> bool {
+        self.ports
+            .iter()
+            .any(|port| port.mode == PublishMode::Ingress)
+    }
+}
+
 fn label<T>(
     labels: &BTreeMap<String, String>,
     name: &str,
@@ -173,19 +243,29 @@ fn label<T>(
         return Ok(None);
     };
     let refusal = || ApiError::bad_parameter(format!("the label {name}={text} must be {form}"));
-    read(text).map(Some).ok_or_else(refusal)
+    read(lenient::trim(text)).map(Some).ok_or_else(refusal)
 }
 
+/// Reads a list that is not empty. Spaces separate items too.
 fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
-    text.split(',').map(|one| read(one.trim())).collect()
+    let items = lenient::list(text).flat_map(str::split_whitespace);
+    let items: Vec<T> = items.map(read).collect::<Option<_>>()?;
+    (!items.is_empty()).then_some(items)
+}
+
+/// Reads an IP address. That of IPv6 may be in brackets.
+fn address(text: &str) -> Option<IpAddr> {
+    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    bare.unwrap_or(text).parse().ok()
 }
 
 impl HttpPorts {
-    fn read(text: &str) -> Option<Self> {
-        match text {
-            "true" => Some(Self::All),
-            "false" => Some(Self::None),
-            _ => list(text, |port| {
+    fn read(text: &str, ports: &[PortConfig]) -> Option<Self> {
+        let is_port_one = text == "1" && ports.iter().any(|port| port.published == 1);
+        match lenient::boolean(text).filter(|_| !is_port_one) {
+            Some(true) => Some(Self::All),
+            Some(false) => Some(Self::None),
+            None => list(text, |port| {
                 port.parse::<u16>().ok().filter(|port| *port > 0)
             })
             .map(Self::Only),
@@ -194,26 +274,20 @@ impl HttpPorts {
 }
 
 impl Route {
-    /// Reads `example.org/api`, `*.example.org` or `/api`.
+    /// Reads `example.org/api`, `*.example.org` or `/api`. Hosts and paths are converted to the ASCII that clients send.
     pub fn read(text: &str) -> Option<Self> {
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
-        let is_word = |word: &str| {
-            !word.is_empty()
-                && word
-                    .bytes()
-                    .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+        let host = match host.strip_prefix("*.") {
+            Some(parent) => format!("*.{}", ascii_host(parent)?),
+            None if host.is_empty() => String::new(),
+            None => ascii_host(host)?,
         };
-        let is_host = host.is_empty()
-            || host
-                .strip_prefix("*.")
-                .unwrap_or(host)
-                .split('.')
-                .all(is_word);
+        let path = utf8_percent_encode(path, &AsciiSet::EMPTY).to_string();
         let is_path = path
             .bytes()
             .all(|it| it.is_ascii_graphic() && !b"?#*".contains(&it));
-        (!text.is_empty() && is_host && is_path).then(|| Self {
-            host: host.to_ascii_lowercase(),
+        (!text.is_empty() && is_path).then(|| Self {
+            host,
             path: path.trim_end_matches('/').to_owned(),
         })
     }
@@ -221,6 +295,18 @@ impl Route {
     fn has_one_host(&self) -> bool {
         !self.host.is_empty() && !self.host.starts_with('*')
     }
+}
+
+/// Converts a host name to lower-case ASCII without a final dot.
+fn ascii_host(name: &str) -> Option<String> {
+    let name = match name.is_ascii() {
+        true => name.to_ascii_lowercase(),
+        false => idna::domain_to_ascii(name).ok()?,
+    };
+    let name = name.strip_suffix('.').unwrap_or(&name);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_allowed);
+    name.split('.').all(is_label).then(|| name.to_owned())
 }
 
 impl fmt::Display for Route {
@@ -237,22 +323,63 @@ impl fmt::Display for Route {
 impl Tls {
     fn read(text: &str) -> Option<Self> {
         let is_url = |url: &str| url.starts_with("https://") && url.parse::<http::Uri>().is_ok();
-        match text.split_once(':') {
-            None if text == "acme" => Some(Self::Acme(LETS_ENCRYPT.to_owned())),
-            Some(("acme", url)) if is_url(url) => Some(Self::Acme(url.to_owned())),
-            Some(("secret", name)) if !name.is_empty() => Some(Self::Secret(name.to_owned())),
-            _ => None,
+        let Some((kind, value)) = text.split_once(':') else {
+            return lenient::is_keyword(text, "acme").then(|| Self::Acme(LETS_ENCRYPT.to_owned()));
+        };
+        let value = lenient::trim(value);
+        if lenient::is_keyword(kind, "acme") && is_url(value) {
+            return Some(Self::Acme(value.to_owned()));
         }
+        let is_secret = lenient::is_keyword(kind, "secret") && !value.is_empty();
+        is_secret.then(|| Self::Secret(value.to_owned()))
     }
 }
 
 impl ProxyProtocol {
     fn read(text: &str) -> Option<Self> {
-        match text {
-            "v1" => Some(Self::V1),
-            "v2" => Some(Self::V2),
-            _ => None,
+        let versions = [
+            ("v1", Self::V1),
+            ("1", Self::V1),
+            ("v2", Self::V2),
+            ("2", Self::V2),
+        ];
+        lenient::keyword(text, &versions)
+    }
+}
+
+impl BackendProtocol {
+    fn read(text: &str) -> Option<Self> {
+        let is_any = |words: &[&str]| words.iter().any(|word| lenient::is_keyword(text, word));
+        if is_any(&["h2c", "h2", "http2", "http/2", "grpc"]) {
+            return Some(Self::Http2);
         }
+        is_any(&["http1", "http1.1", "http/1.1", "http"]).then_some(Self::Http1)
+    }
+}
+
+impl Subnet {
+    /// Reads `10.0.0.0/8`, or a single address.
+    fn read(text: &str) -> Option<Self> {
+        let (first, prefix) = text
+            .split_once('/')
+            .map_or((text, None), |(first, prefix)| (first, Some(prefix)));
+        let address = address(first)?.to_canonical();
+        let bits = if address.is_ipv4() { 32 } else { 128 };
+        let prefix = prefix.map_or(Some(bits), |prefix| prefix.parse().ok())?;
+        (prefix <= bits).then_some(Self { address, prefix })
+    }
+
+    fn contains(self, address: IpAddr) -> bool {
+        let common = match (self.address, address) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(own), IpAddr::V6(other)) => {
+                (own.to_bits() ^ other.to_bits()).leading_zeros()
+            }
+            _ => return false,
+        };
+        common >= self.prefix
     }
 }
 
@@ -260,9 +387,9 @@ impl ProxyProtocol {
 mod tests {
     use super::*;
 
-    /// `expected` has the ports in HTTP mode, or words of the refusal.
-    fn check(labels: &str, expected: &str) {
-        let pairs = labels.split(' ').filter_map(|pair| pair.split_once('='));
+    /// Reads labels that are separated by `|`, for a service with the ports 22 and 80.
+    fn read(labels: &str) -> Result<EntrySpec, ApiError> {
+        let pairs = labels.split('|').filter_map(|pair| pair.split_once('='));
         let pairs = pairs.map(|(name, text)| (format!("com.flotilla.{name}"), text.to_owned()));
         let ports = [22, 80].map(|published| PortConfig {
             name: String::new(),
@@ -271,7 +398,12 @@ mod tests {
             published,
             mode: PublishMode::Ingress,
         });
-        let said = match EntrySpec::read(&pairs.collect(), &ports) {
+        EntrySpec::read(&pairs.collect(), &ports)
+    }
+
+    /// `expected` has the ports in HTTP mode, or words of the refusal.
+    fn check(labels: &str, expected: &str) {
+        let said = match read(&labels.replace(' ', "|")) {
             Ok(spec) => format!(
                 "{:?}",
                 Vec::from_iter([22, 80].into_iter().filter(|port| spec.is_http(*port)))
@@ -291,8 +423,19 @@ mod tests {
         check("http=false route=/", "in HTTP mode");
         check("http=true proxy-protocol=v1", "not in HTTP mode");
         check("route=*.a.org tls=acme", "without *");
+        check("backend-protocol=h2c", "com.flotilla.http=true");
+        check("trusted-proxies=10.0.0.1", "com.flotilla.http=true");
         for bad in [
-            "http=yes",
+            "http=maybe",
+            "http=",
+            "route=.",
+            "route=a..org",
+            "route=*.",
+            "route=a.org:80",
+            "backend-protocol=h3",
+            "trusted-proxies=",
+            "trusted-proxies=10.0.0.0/33",
+            "trusted-proxies=proxy.example.org",
             "route=",
             "route=http://a.org",
             "route=a.org/*",
@@ -300,6 +443,54 @@ mod tests {
             "listen=a",
         ] {
             check(bad, "must be");
+        }
+    }
+
+    #[test]
+    fn ordinary_variations_mean_the_same() {
+        for (typed, plain) in [
+            ("http=True", "http=true"),
+            ("http= yes\r\n", "http=true"),
+            ("http=1", "http=true"),
+            ("http=Off", "http=false"),
+            ("http=22 , 80,", "http=22,80"),
+            ("proxy-protocol=V2", "proxy-protocol=v2"),
+            ("listen=\"[::1]\"", "listen=::1"),
+            ("tls=Secret: Site.pem", "tls=secret:Site.pem"),
+            ("route=a.org|tls=ACME", "route=a.org|tls=acme"),
+            ("route=A.Org./Api/ b.org,", "route=a.org/Api,b.org"),
+            ("route=B\u{dc}cher.example.", "route=xn--bcher-kva.example"),
+            (
+                "route=*.\u{4f8b}\u{3048}\u{3002}jp",
+                "route=*.xn--r8jz45g.jp",
+            ),
+            ("route=stra\u{df}e.de", "route=xn--strae-oqa.de"),
+            ("route=/caf\u{e9}", "route=/caf%C3%A9"),
+            (
+                "http=on|backend-protocol=gRPC",
+                "http=true|backend-protocol=h2c",
+            ),
+        ] {
+            let plain = read(plain).expect("valid labels");
+            assert_eq!(read(typed).ok(), Some(plain), "{typed:?}");
+        }
+    }
+
+    #[test]
+    fn trusted_proxies_are_addresses_and_subnets() {
+        let spec = read("http=true|trusted-proxies=10.1.2.3/16, 192.0.2.7 fd00::/8")
+            .expect("valid labels");
+        for (address, expected) in [
+            ("10.1.255.255", true),
+            ("10.0.255.255", false),
+            ("192.0.2.7", true),
+            ("192.0.2.6", false),
+            ("::ffff:10.1.0.1", true),
+            ("fdff::1", true),
+            ("fe00::1", false),
+        ] {
+            let trusts = spec.trusts(address.parse().expect("an address"));
+            assert_eq!(trusts, expected, "{address}");
         }
     }
 }
