@@ -22,7 +22,7 @@ use crate::model::{
     Caller, IfLost, NodeId, Owner, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
 };
 use crate::state::{Cluster, Reservation};
-use crate::view::{Image, View};
+use crate::view::{Image, View, with_ingress_network};
 
 const NEEDS_RESERVE: &str = "autoscaling has added it, and with it the pool could not lose any one node: it waits for more room";
 
@@ -220,6 +220,7 @@ impl Waiting {
         mut reserved: Reservation,
     ) -> Result<(Reservation, Vec<u8>), Unplaceable> {
         let body = with_node_facts(view, reserved.node, |facts| self.body(facts))?;
+        let body = with_ingress_network(body, view.cluster, &self.spec);
         // Names of volumes may have the node's name in them, which the draft did not know.
         let there = Body::parse(&body).map_err(conflict)?;
         let there = there.read().map_err(conflict)?;

@@ -11,6 +11,7 @@
 mod calm;
 mod containers;
 mod images;
+mod isolation;
 mod lost_nodes;
 mod moving;
 mod name_resolution;
@@ -37,6 +38,7 @@ use crate::state::Cluster;
 
 pub use calm::NotNow;
 pub use images::{Image, TagCache, moved};
+pub use isolation::{is_isolated, with_ingress_network};
 pub use name_resolution::{DnsClient, other_zones, precedence};
 pub use network_check::Switches;
 pub use networks::{Joins, called};
