@@ -4,7 +4,7 @@
 //!
 //! **Invariant**: a limited number of clients waits, each for a limited time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -51,6 +51,8 @@ pub(super) struct Target {
 #[derive(Debug)]
 pub(super) struct Backends {
     turns: Mutex<Turns<Target>>,
+    /// The running containers with their ports, including those that are draining and get no new clients.
+    running: ArcSwap<BTreeSet<(ContainerId, u16)>>,
     /// The time until which a task may begin to answer. `None` if none will.
     first_answer_by: Mutex<Option<Timestamp>>,
     waiting: Semaphore,
@@ -63,6 +65,7 @@ impl Default for Backends {
     fn default() -> Self {
         Self {
             turns: Mutex::default(),
+            running: ArcSwap::default(),
             first_answer_by: Mutex::default(),
             waiting: Semaphore::new(WAITING),
             counters: ArcSwap::default(),
@@ -80,8 +83,16 @@ pub(super) struct Waiting<'a> {
 }
 
 impl Backends {
-    /// Replaces the containers behind the port. `first_answer_by` is for those that are not among them yet.
-    pub(super) fn set(&self, targets: Vec<Target>, first_answer_by: Option<Timestamp>) {
+    /// Replaces the containers behind the port. `targets` are those of `running` that take new clients, and
+    /// `first_answer_by` is for containers that are not among them yet.
+    pub(super) fn set(
+        &self,
+        running: &[Backend],
+        targets: Vec<Target>,
+        first_answer_by: Option<Timestamp>,
+    ) {
+        let running = running.iter().map(|one| (one.container, one.port));
+        self.running.store(Arc::new(running.collect()));
         let mut turns = lock(&self.turns);
         let mut kept: BTreeMap<_, _> = turns
             .ways()
@@ -92,6 +103,13 @@ impl Backends {
             (one.backend, one)
         }));
         *lock(&self.first_answer_by) = first_answer_by;
+    }
+
+    /// Returns true if the container still runs behind the port, whether or not it takes new clients.
+    pub(super) fn is_running(&self, backend: Backend) -> bool {
+        self.running
+            .load()
+            .contains(&(backend.container, backend.port))
     }
 
     /// Returns the containers in the order in which the next client tries them.

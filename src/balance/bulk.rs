@@ -35,7 +35,7 @@ impl Pipe {
     pub(super) async fn carry(
         self,
         from: &OwnedReadHalf,
-        mut to: OwnedWriteHalf,
+        to: &mut OwnedWriteHalf,
     ) -> io::Result<()> {
         loop {
             let mut held = self.fill(from.as_ref()).await?;
@@ -84,15 +84,18 @@ mod tests {
         for bytes in [0, 1, PIPE_BYTES - 1, 3 * PIPE_BYTES + 7] {
             let sent: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
             let ((mut client, from), (to, mut server)) = (pair().await, pair().await);
-            let ((from, _from), (_to, to)) = (from.into_split(), to.into_split());
+            let ((from, _from), (_to, mut to)) = (from.into_split(), to.into_split());
             let pipe = Pipe::new().expect("a pipe");
             let mut came = Vec::new();
             let send = async {
                 client.write_all(&sent).await?;
                 client.shutdown().await
             };
-            let (up, carried, down) =
-                tokio::join!(send, pipe.carry(&from, to), server.read_to_end(&mut came));
+            let (up, carried, down) = tokio::join!(
+                send,
+                pipe.carry(&from, &mut to),
+                server.read_to_end(&mut came)
+            );
             assert!(up.is_ok() && carried.is_ok() && down.is_ok());
             assert!(came == sent, "{} of {bytes}", came.len());
         }

@@ -11,7 +11,9 @@
 //! | `warnings` | what users are told about ports that do not lead to their container; pure |
 //! | `taken` | ports that other programs use on the managers' machines |
 //! | `backends` | the containers behind a port, shared by its connections |
+//! | `bind`, `local_addresses` | listening sockets; which node is this machine |
 //! | `tcp`, `udp` | passing data on |
+//! | `keepalive`, `linger` | detecting dead peers; closing without a reset |
 //! | `services` | the services behind a port, and what their labels ask for |
 //! | `web` | HTTP mode: routes, certificates, connections to tasks |
 //! | `proxy_protocol` | the header with a client's address; pure |
@@ -21,8 +23,12 @@
 //! not: the engine listens there.
 
 mod backends;
+mod bind;
 mod book;
 mod bulk;
+mod keepalive;
+mod linger;
+mod local_addresses;
 mod proxy_protocol;
 mod services;
 mod taken;
@@ -35,22 +41,25 @@ mod web;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use raft_store::watch;
 use rustix::process::Resource;
-use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio::sync::Semaphore;
 
 use self::backends::{Backends, Target};
+use self::bind::{bind_tcp, bind_udp, is_taken};
 use self::book::{Backend, Book, EntryPort, Serving};
+use self::local_addresses::resolves_here;
 use self::services::{Publisher, proxy_protocol_of};
 use self::taken::TakenElsewhere;
 use self::traffic::Counters;
-use self::warnings::{is_closed, is_closed_to_service, leads_to, leads_to_container, why_closed};
+use self::warnings::{
+    closed_by_networks, is_closed, is_closed_to_service, leads_to, leads_to_container, why_closed,
+};
 use self::web::{Sites, Web};
 use crate::clock;
 use crate::control::{Created, Manager, UnderWay};
@@ -79,8 +88,6 @@ const LISTED_PERIOD: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
 /// Most time that a change of a container waits for its ports. Names of nodes may have to be resolved first.
 const FOLLOW_PATIENCE: Duration = Duration::from_secs(1);
-/// Connections that may wait to be accepted on one port.
-const BACKLOG: u32 = 1024;
 
 /// The ports on which the managers listen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -111,6 +118,8 @@ pub struct EntryPoint {
     here: Mutex<BTreeMap<NodeId, bool>>,
     taken_elsewhere: TakenElsewhere,
     room: Arc<Semaphore>,
+    /// Limits the UDP flows of all ports.
+    flows: Arc<Semaphore>,
     web: Arc<Web>,
     counters: Mutex<BTreeMap<ServiceId, Arc<Counters>>>,
     /// The containers to which ports lead, and those with open connections.
@@ -187,6 +196,7 @@ impl EntryPoint {
             here: Mutex::default(),
             taken_elsewhere,
             room: Arc::new(Semaphore::new(connections())),
+            flows: Arc::new(Semaphore::new(connections().min(udp::MAX_FLOWS))),
             open: UnderWay::default(),
             arranged: watch::Sender::new(0),
         });
@@ -352,6 +362,9 @@ impl EntryPoint {
     pub async fn service_warnings(&self, service: &Service) -> Vec<String> {
         let listen = service.spec.entry().listen;
         let mut warnings = Vec::from_iter(web::certificate_warning(&self.manager, service).await);
+        if let Ok(spec) = service.spec.read() {
+            warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
+        }
         for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
             let port = EntryPort {
                 protocol: port.protocol,
@@ -541,9 +554,10 @@ impl EntryPoint {
         let span = tracing::info_span!("entry", port = port.number, protocol = %port.protocol);
         match port.protocol {
             Protocol::Udp => {
-                let socket = bind_udp(address, port.number)?;
+                let socket = udp::PortSocket::new(bind_udp(address, port.number)?)?;
+                let (backends, flows) = (Arc::clone(&behind.backends), Arc::clone(&self.flows));
                 self.tasks.spawn(span, async move {
-                    udp::serve(port, socket, Arc::clone(&behind.backends), told).await;
+                    udp::serve(port, socket, backends, flows, told).await;
                     closed.send_replace(true);
                 });
             }
@@ -628,73 +642,6 @@ fn reached_at(host: &NodeInfo) -> &str {
     given
         .or_else(|| host.endpoint.published_address())
         .unwrap_or("127.0.0.1")
-}
-
-/// Returns true if a name or address belongs to this machine: only such addresses can be bound. `None` if the name cannot
-/// be resolved, or if nothing can be bound now.
-async fn resolves_here(name: &str) -> Option<bool> {
-    let mut is_known = true;
-    for address in tokio::net::lookup_host((name, 0)).await.ok()? {
-        if address.ip().is_loopback() {
-            return Some(true);
-        }
-        match UdpSocket::bind(address).await {
-            Ok(_) => return Some(true),
-            Err(error) => is_known &= error.kind() == io::ErrorKind::AddrNotAvailable,
-        }
-    }
-    is_known.then_some(false)
-}
-
-/// Opens a port on this address. Without one, on all addresses of this machine, IPv4 and IPv6.
-fn bind<T>(
-    address: Option<IpAddr>,
-    number: u16,
-    bind: impl Fn(SocketAddr) -> io::Result<T>,
-) -> io::Result<T> {
-    if let Some(address) = address {
-        return bind((address, number).into());
-    }
-    match bind((Ipv6Addr::UNSPECIFIED, number).into()) {
-        Err(error) if has_no_v6(&error) => bind((Ipv4Addr::UNSPECIFIED, number).into()),
-        bound => bound,
-    }
-}
-
-/// Returns true if a process of this machine listens on the port.
-fn is_taken(address: Option<IpAddr>, protocol: Protocol, number: u16) -> bool {
-    let in_use =
-        |bound: io::Result<()>| bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
-    match protocol {
-        Protocol::Tcp => in_use(bind_tcp(address, number).map(drop)),
-        Protocol::Udp => in_use(bind_udp(address, number).map(drop)),
-        _ => false,
-    }
-}
-
-fn bind_tcp(address: Option<IpAddr>, number: u16) -> io::Result<TcpListener> {
-    bind(address, number, |address| {
-        let socket = match address {
-            SocketAddr::V6(_) => TcpSocket::new_v6(),
-            SocketAddr::V4(_) => TcpSocket::new_v4(),
-        }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        socket.listen(BACKLOG)
-    })
-}
-
-fn bind_udp(address: Option<IpAddr>, number: u16) -> io::Result<UdpSocket> {
-    bind(address, number, |address| {
-        let socket = std::net::UdpSocket::bind(address)?;
-        socket.set_nonblocking(true)?;
-        UdpSocket::from_std(socket)
-    })
-}
-
-fn has_no_v6(error: &io::Error) -> bool {
-    // EAFNOSUPPORT (97) has no `ErrorKind` of its own.
-    error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(97)
 }
 
 fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -73,7 +73,9 @@ impl EntryPoint {
             Some(first) => self.lead_to_tasks(port, &behind.backends, first.service.id),
             None => {
                 let containers = lock(&self.book).backends(port);
-                behind.backends.set(self.targets(&containers), None);
+                behind
+                    .backends
+                    .set(&containers, self.targets(&containers), None);
                 behind.backends.count_with(Arc::default());
             }
         }
@@ -89,7 +91,7 @@ impl EntryPoint {
             site
         });
         behind.sites.store(Some(Arc::new(Sites::new(sites))));
-        behind.backends.set(Vec::new(), None);
+        behind.backends.set(&[], Vec::new(), None);
     }
 
     fn lead_to_tasks(&self, port: EntryPort, backends: &Backends, service: ServiceId) {
@@ -105,7 +107,7 @@ impl EntryPoint {
             .or(may_sleep.then_some(Timestamp::MAX));
         backends.wake_with(may_sleep.then(|| (Arc::clone(&self.manager), service)));
         backends.count_with(self.counters_of(service));
-        backends.set(self.targets(&tasks), answers);
+        backends.set(&tasks, self.targets(&tasks), answers);
     }
 
     /// Closes connections to tasks that were idle for long, and forgets the traffic of removed services. Never returns.

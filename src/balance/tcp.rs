@@ -3,6 +3,7 @@
 //! **Invariant**: an idle connection has no buffer. It costs only two sockets and a task.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use tracing::Instrument as _;
 use super::backends::{Backends, Target};
 use super::book::EntryPort;
 use super::bulk::Pipe;
-use super::{Behind, proxy_protocol, web};
+use super::{Behind, keepalive, linger, proxy_protocol, web};
+use crate::clock;
+use crate::engine::Host;
 use crate::metrics::Metrics;
 use crate::tasks::spawn_stream;
 
@@ -29,6 +32,10 @@ const LAST_ATTEMPT: Duration = Duration::from_secs(3);
 const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes after which a stream counts as long.
 const LONG_BYTES: usize = 1 << 20;
+/// A client that closes its sending side within this time of connecting is taken to wait for the response.
+const HALF_CLOSE_WITHIN: Duration = Duration::from_secs(1);
+/// Time limit for delivering what a peer sent before it reset its connection.
+const AFTER_RESET: Duration = Duration::from_secs(5);
 /// Pause after an error of the machine itself, such as no free file descriptors.
 const BREATHER: Duration = Duration::from_millis(50);
 
@@ -92,34 +99,93 @@ fn note_end(ended: io::Result<()>) {
 }
 
 async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) -> io::Result<()> {
-    let _counted = backends.count();
+    let counted = backends.count();
+    keepalive::configure(&client);
     // The target is kept as long as the connection is open.
     let Some((target, mut container)) = connect(&client, backends).await else {
         metrics.not_connected();
         // Closed with a reset, as on a port where nobody listens.
         return client.set_zero_linger();
     };
-    let _open = metrics.connected();
-    // Bytes are passed on at once. The sender decides how they are packed.
-    let _ = (client.set_nodelay(true), container.set_nodelay(true));
+    let open = metrics.connected();
+    keepalive::configure(&container);
     if let Some(version) = target.proxy_protocol {
         let header = proxy_protocol::header(version, client.peer_addr()?, client.local_addr()?);
         container.write_all(&header).await?;
     }
-    let (from_client, to_client) = client.into_split();
-    let (from_container, to_container) = container.into_split();
-    let up = copy(&from_client, to_container);
-    let down = copy(&from_container, to_client);
-    tokio::try_join!(up, down).map(drop)
+    let (mut client, mut container) = (client.into_split(), container.into_split());
+    let Err(error) = relay(&mut client, &mut container, &target.host).await else {
+        return Ok(());
+    };
+    if linger::is_reset(&error) {
+        drop((container, target, counted, open));
+        Box::pin(linger::close(client.0.as_ref())).await;
+    } else {
+        // A peer has vanished. After a FIN, the other one would take a truncated stream for a complete one.
+        for (from, to) in [client, container] {
+            let _ = from.as_ref().set_zero_linger();
+            to.forget();
+        }
+    }
+    Err(error)
+}
+
+/// Copies both ways until both directions have ended, or one has failed.
+async fn relay(
+    (from_client, to_client): &mut (OwnedReadHalf, OwnedWriteHalf),
+    (from_container, to_container): &mut (OwnedReadHalf, OwnedWriteHalf),
+    host: &Host,
+) -> io::Result<()> {
+    let (from_client, from_container) = (&*from_client, &*from_container);
+    let both = async {
+        let mut up = pin!(copy(from_client, to_container));
+        let mut down = pin!(copy(from_container, to_client));
+        let (first, source, other) = tokio::select! {
+            biased;
+            ended = &mut up => (ended, from_client, down),
+            ended = &mut down => (ended, from_container, up),
+        };
+        match first {
+            Ok(()) => tokio::select! {
+                biased;
+                ended = other => ended,
+                // Nothing reads from this socket any more, so a failed keep-alive would go unnoticed.
+                _ = source.ready(Interest::ERROR) => source.as_ref().take_error()?.map_or(Ok(()), Err),
+            },
+            // A server that rejects an upload responds, and then resets the connection.
+            Err(error) if linger::is_reset(&error) => {
+                let _ = Box::pin(tokio::time::timeout(AFTER_RESET, other)).await;
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = both => ended,
+        never = keepalive::watch_node(from_container.as_ref(), host) => match never {},
+    }
 }
 
 /// Connects to a container behind the port. Waits for one that may soon accept, for as long as the client does.
 async fn connect(client: &TcpStream, backends: &Backends) -> Option<(Target, TcpStream)> {
-    let mut waiting = None;
+    let (mut waiting, mut is_half_closed) = (None, false);
+    let prompt_until = clock::deadline(HALF_CLOSE_WITHIN);
     loop {
         let connected = connect_now(backends).await;
-        if connected.is_some() || has_closed(client) || !backends.will_answer(&mut waiting).await {
+        if connected.is_some() {
             return connected;
+        }
+        if !is_half_closed && has_closed(client) {
+            // A client that closes right after its request waits for the response. Any other has given up.
+            let has_request = matches!(client.peek(&mut [0]).now_or_never(), Some(Ok(1)));
+            is_half_closed = has_request && clock::instant() < prompt_until;
+            if !is_half_closed {
+                return None;
+            }
+        }
+        if !backends.will_answer(&mut waiting).await {
+            return None;
         }
     }
 }
@@ -156,8 +222,16 @@ pub(super) async fn attempt(target: &Target, patience: Duration) -> io::Result<T
     connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Copies until the reading side ends, then ends the writing side.
-async fn copy(from: &OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
+/// Copies until the reading side ends or either side is reset, then ends the writing side.
+async fn copy(from: &OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
+    let copied = copy_to_end(from, to).await;
+    if copied.as_ref().is_err_and(linger::is_reset) {
+        let _ = to.shutdown().await;
+    }
+    copied
+}
+
+async fn copy_to_end(from: &OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
     let mut brought: usize = 0;
     loop {
         from.readable().await?;

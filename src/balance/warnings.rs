@@ -5,9 +5,13 @@
 use std::io;
 use std::net::IpAddr;
 
+use api_compat::swarm::service_spec::ServiceSpec;
+
 use super::book::EntryPort;
 use crate::inventory::Container;
 use crate::model::{NodeName, PortClaim};
+use crate::state::Cluster;
+use crate::view::is_isolated;
 
 /// The warning for a container on `node` if its port leads to `other`. On the same node the engine refuses the port.
 pub(super) fn leads_to(other: &Container, node: &NodeName, claim: &PortClaim) -> Option<String> {
@@ -44,6 +48,16 @@ pub(super) fn leads_to_container(port: EntryPort, other: &Container) -> String {
 pub(super) fn is_closed_to_service(port: EntryPort, why: &str) -> String {
     let EntryPort { protocol, number } = port;
     format!("port {number}/{protocol} is not open at the manager: {why}")
+}
+
+/// The warning for a service whose ports no engine will publish.
+pub(super) fn closed_by_networks(cluster: &Cluster, spec: &ServiceSpec) -> Option<String> {
+    let has_only_host_ports = !spec.ports.is_empty() && !spec.has_ingress_ports();
+    (has_only_host_ports && is_isolated(cluster, spec)).then(|| {
+        "ports with mode=host stay closed, because all networks of the service are internal: add another network, or use \
+         mode=ingress"
+            .to_owned()
+    })
 }
 
 /// The reason why a port could not be opened on this address, or on all.

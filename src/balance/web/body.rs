@@ -42,7 +42,12 @@ impl http_body::Body for Body {
             Self::Own(bytes) => Poll::Ready(bytes.take().map(Frame::data).map(Ok)),
             Self::Passed(body, lease) => {
                 let frame = ready!(Pin::new(&mut *body).poll_frame(context));
-                if let Some(lease) = lease.take_if(|_| frame.is_none() || body.is_end_stream()) {
+                let is_last = match &frame {
+                    Some(Ok(frame)) => frame.is_trailers() || body.is_end_stream(),
+                    Some(Err(_)) => false,
+                    None => true,
+                };
+                if let Some(lease) = lease.take_if(|_| is_last) {
                     lease.give_back();
                 }
                 Poll::Ready(frame)

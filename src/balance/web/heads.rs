@@ -1,14 +1,40 @@
-//! Rewrites the heads of requests and responses for the next hop. Tasks always get HTTP/1.1.
+//! Rewrites the headers of requests and responses for the next hop.
 //!
-//! **Invariant**: a task sees the host by which the request was routed, and no client address but the one that we saw.
+//! **Invariant**: a task sees the host by which the request was routed, and no client address but the one that we saw and
+//! those that a trusted proxy reports.
 
 use std::borrow::Cow;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TRANSFER_ENCODING, UPGRADE};
+use api_compat::swarm::entry_spec::BackendProtocol;
+use http::header::{
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Uri, Version};
 
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// The connection on which a request arrived.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Origin<'a> {
+    /// The IP address of the peer.
+    pub(super) address: &'a HeaderValue,
+    pub(super) is_tls: bool,
+    /// True if the peer is one of the service's trusted proxies.
+    pub(super) is_trusted: bool,
+}
+
+impl Origin<'_> {
+    /// Returns true if the request came over TLS, to this manager or to a trusted proxy.
+    pub(super) fn is_https(&self, headers: &HeaderMap) -> bool {
+        let is_https = |scheme: &str| scheme.eq_ignore_ascii_case("https");
+        self.is_tls
+            || self.is_trusted
+                && items(headers, &FORWARDED_PROTO)
+                    .next()
+                    .is_some_and(is_https)
+    }
+}
 
 /// The host that a request names, with its port. `None` if it names two, or a user.
 pub(super) fn authority<B>(request: &Request<B>) -> Option<HeaderValue> {
@@ -37,37 +63,75 @@ pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
     }
 }
 
-/// Makes a client's request one for a task.
-pub(super) fn for_task<B>(
+/// Turns a client's request into an HTTP/1.1 request for a task.
+pub(super) fn for_task<B: http_body::Body>(
     request: &mut Request<B>,
     host: HeaderValue,
-    client: HeaderValue,
-    is_tls: bool,
+    origin: &Origin<'_>,
 ) {
     if request.uri().authority().is_some() {
         let path = request.uri().path_and_query().cloned();
         *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
     }
     let version = std::mem::replace(request.version_mut(), Version::HTTP_11);
+    let has_body = !request.body().is_end_stream();
     let headers = request.headers_mut();
+    let takes_trailers = items(headers, &TE).any(|it| it.eq_ignore_ascii_case("trailers"));
     let upgrade = headers
         .get(UPGRADE)
         .filter(|to| version == Version::HTTP_11 && may_upgrade(to))
         .cloned();
-    remove(headers, |name| is_of_one_hop(name) || is_of_proxies(name));
+    // A proxy sets the names with hyphens, and may let a client's `X_Forwarded_For` through.
+    let is_believed = |name: &str| origin.is_trusted && !name.contains('_');
+    remove(headers, |name| {
+        is_of_one_hop(name) || is_of_proxies(name) && !is_believed(name)
+    });
     if version == Version::HTTP_2 {
-        join_cookies(headers);
+        join(headers, &COOKIE, "; ");
+        // hyper would drop the body of a GET that has no length.
+        if has_body && !headers.contains_key(CONTENT_LENGTH) {
+            headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+    }
+    if takes_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     if let Some(upgrade) = upgrade {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, upgrade);
     }
     headers.insert(HOST, host);
-    headers.insert(&FORWARDED_FOR, client);
-    headers.insert(
-        &FORWARDED_PROTO,
-        HeaderValue::from_static(if is_tls { "https" } else { "http" }),
-    );
+    if headers.append(&FORWARDED_FOR, origin.address.clone()) {
+        join(headers, &FORWARDED_FOR, ", ");
+    }
+    let scheme = if origin.is_tls { "https" } else { "http" };
+    headers
+        .entry(&FORWARDED_PROTO)
+        .or_insert(HeaderValue::from_static(scheme));
+}
+
+/// Returns true if a request goes to its task over HTTP/2. Without a label only gRPC does, which has no HTTP/1.1 form.
+pub(super) fn needs_http2(headers: &HeaderMap, protocol: Option<BackendProtocol>) -> bool {
+    let is_grpc = |kind: &HeaderValue| {
+        let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+        matches!(rest, Some([] | [b'+' | b';', ..]))
+    };
+    let is_wanted = match protocol {
+        Some(protocol) => protocol == BackendProtocol::Http2,
+        None => headers.get(CONTENT_TYPE).is_some_and(is_grpc),
+    };
+    // HTTP/2 has no `Upgrade`.
+    is_wanted && !headers.contains_key(UPGRADE)
+}
+
+/// Turns the result of [`for_task`] into an HTTP/2 request. `None` if its host is invalid.
+pub(super) fn to_http2<B>(request: &mut Request<B>) -> Option<()> {
+    let host = request.headers_mut().remove(HOST)?;
+    let path = request.uri().path_and_query().map_or("/", |it| it.as_str());
+    let uri = Uri::builder().scheme("http").authority(host.as_bytes());
+    *request.uri_mut() = uri.path_and_query(path).build().ok()?;
+    *request.version_mut() = Version::HTTP_2;
+    Some(())
 }
 
 /// Makes a task's response one for a client.
@@ -106,12 +170,7 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
-    let lists = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|list| list.to_str().ok());
-    let named = lists.flat_map(|list| list.split(',')).map(str::trim);
-    let named = named
+    let named = items(headers, &CONNECTION)
         .filter(|name| !is_of_one_hop(name))
         .filter_map(|name| name.parse::<HeaderName>().ok());
     let unwanted = headers.keys().filter(|name| is_unwanted(name.as_str()));
@@ -121,17 +180,24 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     }
 }
 
-/// HTTP/2 may have a header for each cookie. HTTP/1.1 has one for all.
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<_> = headers
-        .get_all(COOKIE)
+/// The items of a header that is a comma-separated list.
+fn items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    let lists = headers.get_all(name).into_iter();
+    let lists = lists.filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim)
+}
+
+/// Merges the headers of one name. Many servers read only the first, and HTTP/2 may have one for each cookie.
+fn join(headers: &mut HeaderMap, name: &HeaderName, separator: &str) {
+    let values: Vec<_> = headers
+        .get_all(name)
         .iter()
         .map(HeaderValue::as_bytes)
         .collect();
-    if cookies.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    if values.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&values.join(separator.as_bytes()))
     {
-        headers.insert(COOKIE, joined);
+        headers.insert(name, joined);
     }
 }
 
@@ -139,14 +205,31 @@ fn join_cookies(headers: &mut HeaderMap) {
 mod tests {
     use super::*;
 
-    fn check(target: &str, headers: &str, expected: Option<&str>) {
+    fn request(target: &str, headers: &str) -> Request<String> {
         let pairs = headers.split(' ').filter_map(|pair| pair.split_once('='));
         let request = pairs.fold(Request::get(target), |request, (name, value)| {
             request.header(name, value)
         });
-        let mut request = request.body(()).expect("a request");
+        request.body(String::new()).expect("a request")
+    }
+
+    fn check(target: &str, headers: &str, expected: Option<&str>) {
+        check_from(false, target, headers, expected);
+    }
+
+    fn check_from(is_trusted: bool, target: &str, headers: &str, expected: Option<&str>) {
+        let mut request = request(target, headers);
+        let address = &HeaderValue::from_static("us");
         let said = authority(&request).map(|host| {
-            for_task(&mut request, host, HeaderValue::from_static("us"), false);
+            for_task(
+                &mut request,
+                host,
+                &Origin {
+                    address,
+                    is_tls: false,
+                    is_trusted,
+                },
+            );
             let all = request
                 .headers()
                 .iter()
@@ -186,6 +269,30 @@ mod tests {
             "host=a upgrade=websocket",
             Some("/ a upgrade us websocket"),
         );
+    }
+
+    #[test]
+    fn a_trusted_proxy_extends_the_chain_of_addresses() {
+        let headers = "host=a x-forwarded-for=1 x-forwarded-for=2 x_forwarded_for=3 x-real-ip=4";
+        check_from(true, "/", headers, Some("/ 1, 2, us 4 a"));
+        check_from(true, "/", "host=a", Some("/ a us"));
+    }
+
+    #[test]
+    fn grpc_and_the_label_select_http2() {
+        use BackendProtocol::{Http1, Http2};
+        for (headers, label, expected) in [
+            ("content-type=application/grpc", None, true),
+            ("content-type=application/grpc+proto", None, true),
+            ("content-type=application/grpc-web", None, false),
+            ("content-type=application/grpc", Some(Http1), false),
+            ("", None, false),
+            ("", Some(Http2), true),
+            ("upgrade=websocket", Some(Http2), false),
+        ] {
+            let found = needs_http2(request("/", headers).headers(), label);
+            assert_eq!(found, expected, "{headers} {label:?}");
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! | `routes`, `heads` | which service a request is for, and what its task sees; pure |
 //! | `sites` | the services behind a port |
 //! | `upstream`, `body` | connections to tasks |
+//! | `socket` | the TCP connections below hyper |
 //! | `tls`, `acme` | certificates |
 //!
 //! **Invariant**: a client's connection is tied to no task between two requests.
@@ -14,11 +15,13 @@ mod body;
 mod heads;
 mod routes;
 mod sites;
+mod socket;
 mod tls;
 mod upstream;
 
 use std::convert::Infallible;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +33,6 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::upgrade::{self, OnUpgrade};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustix::net::sockopt;
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
@@ -41,8 +43,10 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use self::body::Body;
+use self::heads::Origin;
+use self::socket::{Peer, Socket, Transport};
 use self::upstream::Lease;
-use super::Behind;
+use super::{Behind, linger};
 use crate::control::Manager;
 use crate::tasks::{Connections, Lanes, spawn_stream};
 
@@ -52,12 +56,22 @@ pub(super) use self::sites::{Site, Sites};
 pub(super) use self::tls::certificate_warning;
 pub(super) use self::upstream::Idle;
 
-/// Time limit for a client to shake hands or to send the head of its next request, and for any peer to take bytes.
-const PATIENCE: Duration = Duration::from_secs(75);
+/// Time limit for a client's TLS handshake, and for the headers of its next request.
+const TIMEOUT: Duration = Duration::from_secs(75);
 /// The first byte of a TLS handshake. No request begins with it.
 const HANDSHAKE: u8 = 0x16;
-/// Limit for the head of a request.
+/// The start of HTTP/2's connection preface. No HTTP/1 request begins with it.
+const PREFACE: &[u8] = b"PRI ";
+/// Pause while a client's first bytes do not yet tell its protocol.
+const PEEK_INTERVAL: Duration = Duration::from_millis(50);
+/// Limit for the size of a request's headers.
 const HEAD_BYTES: u32 = 64 << 10;
+/// Limit for the number of headers in a request or a response.
+const MAX_HEADERS: usize = 1024;
+/// Unread bytes that an HTTP/2 client may send on one stream.
+const STREAM_WINDOW: u32 = 1 << 20;
+/// The same for all its streams. It is larger, so that one task that does not read blocks no other request.
+const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
 /// What all ports in HTTP mode share.
 #[derive(Debug)]
@@ -81,40 +95,67 @@ enum Failure {
     NoAnswer,
 }
 
+/// What a client speaks, according to its first bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Opening {
+    Tls,
+    Http1,
+    Http2,
+}
+
 /// The connection of a client.
 struct Client {
     behind: Arc<Behind>,
+    socket: Arc<Socket>,
+    ip: IpAddr,
+    /// `ip` as text.
     address: HeaderValue,
     is_tls: bool,
-    _permit: OwnedSemaphorePermit,
 }
 
 /// Answers the requests of a client until it leaves.
 pub(super) async fn serve(
     stream: TcpStream,
     behind: Arc<Behind>,
-    permit: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 ) -> io::Result<()> {
-    tune(&stream);
-    let address = stream.peer_addr()?.ip().to_canonical().to_string();
-    let mut first = [0];
-    timeout(PATIENCE, stream.peek(&mut first)).await??;
+    let ip = stream.peer_addr()?.ip().to_canonical();
+    let opening = timeout(TIMEOUT, opening(&stream)).await??;
+    let (socket, transport, released) = Socket::share(stream, Peer::Client);
     let client = Arc::new(Client {
         behind,
-        address: HeaderValue::try_from(address).map_err(io::Error::other)?,
-        is_tls: first == [HANDSHAKE],
-        _permit: permit,
+        socket: Arc::clone(&socket),
+        ip,
+        address: HeaderValue::try_from(ip.to_string()).map_err(io::Error::other)?,
+        is_tls: opening == Opening::Tls,
     });
-    match client.is_tls {
-        true => Box::pin(client.serve_tls(stream)).await,
-        false => client.serve_http1(stream).await,
+    let served = match opening {
+        Opening::Tls => Box::pin(client.serve_tls(transport)).await,
+        Opening::Http2 => Box::pin(client.serve_http2(transport)).await,
+        Opening::Http1 => client.serve_http1(transport).await,
+    };
+    let _ = released.await;
+    linger::close(&socket.stream).await;
+    served
+}
+
+async fn opening(stream: &TcpStream) -> io::Result<Opening> {
+    let mut buffer = [0; PREFACE.len()];
+    loop {
+        let length = stream.peek(&mut buffer).await?;
+        match &buffer[..length] {
+            [HANDSHAKE, ..] => return Ok(Opening::Tls),
+            PREFACE => return Ok(Opening::Http2),
+            start if start.is_empty() || !PREFACE.starts_with(start) => return Ok(Opening::Http1),
+            _ => tokio::time::sleep(PEEK_INTERVAL).await,
+        }
     }
 }
 
 /// The connection.
 impl Client {
-    async fn serve_tls(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
-        let stream = timeout(PATIENCE, self.shake_hands(stream)).await??;
+    async fn serve_tls(self: Arc<Self>, stream: Transport) -> io::Result<()> {
+        let stream = timeout(TIMEOUT, self.shake_hands(stream)).await??;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]);
         match is_http2 {
             true => self.serve_http2(stream).await,
@@ -122,7 +163,7 @@ impl Client {
         }
     }
 
-    async fn shake_hands(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    async fn shake_hands(&self, stream: Transport) -> io::Result<TlsStream<Transport>> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let host =
             heads::host_name(begun.client_hello().server_name().unwrap_or_default()).into_owned();
@@ -144,21 +185,32 @@ impl Client {
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
+        let socket = Arc::clone(&self.socket);
         let service = service_fn(move |request| Arc::clone(&self).answer(request));
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(PATIENCE)
+            .header_read_timeout(TIMEOUT)
             .max_buf_size(HEAD_BYTES as usize)
+            .max_headers(MAX_HEADERS)
+            .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
-        connection.with_upgrades().await.map_err(io::Error::other)
+        tokio::select! {
+            biased;
+            served = connection.with_upgrades() => served.map_err(io::Error::other),
+            () = socket.abandoned() => Ok(()),
+        }
     }
 
-    async fn serve_http2(self: Arc<Self>, stream: TlsStream<TcpStream>) -> io::Result<()> {
+    /// Sends no pings: one would queue behind a slow download and time out. TCP keep-alive detects dead clients.
+    async fn serve_http2(
+        self: Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> io::Result<()> {
         let service = service_fn(move |request| Arc::clone(&self).answer(request));
         let connection = http2::Builder::new(Connections)
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PATIENCE)
             .max_header_list_size(HEAD_BYTES)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .serve_connection(TokioIo::new(stream), service);
         connection.await.map_err(io::Error::other)
     }
@@ -187,7 +239,12 @@ impl Client {
             return Ok(text(StatusCode::OK, proof));
         }
         let site = self.site(&host, request.uri().path())?;
-        if site.spec.tls.is_some() && !self.is_tls {
+        let origin = Origin {
+            address: &self.address,
+            is_tls: self.is_tls,
+            is_trusted: site.spec.trusts(self.ip),
+        };
+        if site.spec.tls.is_some() && !origin.is_https(request.headers()) {
             return to_https(
                 if site.has_https_port {
                     &host
@@ -197,13 +254,23 @@ impl Client {
                 request.uri(),
             );
         }
-        heads::for_task(
-            &mut request,
-            authority.clone(),
-            self.address.clone(),
-            self.is_tls,
-        );
+        let host = match authority.is_empty() {
+            true => self.local_authority().ok_or(Failure::BadHost)?,
+            false => authority.clone(),
+        };
+        heads::for_task(&mut request, host, &origin);
+        if heads::needs_http2(request.headers(), site.spec.backend_protocol) {
+            heads::to_http2(&mut request).ok_or(Failure::BadHost)?;
+        }
         self.pass_on(&site, request).await
+    }
+
+    /// The address to which the client connected. It stands in for the host that an HTTP/1.0 client may omit, since
+    /// servers reject an empty one.
+    fn local_authority(&self) -> Option<HeaderValue> {
+        let local = self.socket.stream.local_addr().ok()?;
+        let local = SocketAddr::new(local.ip().to_canonical(), local.port());
+        HeaderValue::try_from(local.to_string()).ok()
     }
 
     fn site(&self, host: &str, path: &str) -> Result<Arc<Site>, Failure> {
@@ -306,12 +373,4 @@ fn text(status: StatusCode, text: String) -> Response<Body> {
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
-}
-
-/// Has a socket send at once, and fail if its peer has vanished. It works without either.
-fn tune(stream: &TcpStream) {
-    let _ = stream.set_nodelay(true);
-    let _ = sockopt::set_socket_keepalive(stream, true);
-    let _ = sockopt::set_tcp_keepidle(stream, PATIENCE);
-    let _ = sockopt::set_tcp_user_timeout(stream, PATIENCE.as_millis() as u32);
 }

@@ -27,7 +27,7 @@ impl<T> Routes<T> {
     /// The place to which a request leads. `host` is in lower case and has no port.
     pub(super) fn find(&self, host: &str, path: &str) -> Option<&T> {
         self.first(host, |prefix, _| {
-            let rest = path.strip_prefix(prefix);
+            let rest = strip_prefix(path, prefix);
             rest.is_some_and(|rest| prefix.is_empty() || rest.is_empty() || rest.starts_with('/'))
         })
     }
@@ -41,6 +41,16 @@ impl<T> Routes<T> {
     }
 }
 
+/// Removes a prefix from a path. Clients write the digits of an escape such as `%C3` in either case.
+fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, rest) = path.split_at_checked(prefix.len())?;
+    let prefix = prefix.as_bytes();
+    let is_escaped = |at: usize| prefix[at.saturating_sub(2)..at].contains(&b'%');
+    let mut pairs = start.bytes().zip(prefix).enumerate();
+    let is_equal = pairs.all(|(at, (a, b))| a == *b || a.eq_ignore_ascii_case(b) && is_escaped(at));
+    is_equal.then_some(rest)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,7 +58,14 @@ mod tests {
     #[test]
     fn the_host_counts_first_and_then_the_longest_path() {
         let mut routes = Routes::new();
-        for text in ["A.org", "a.org/api/", "*.a.org", "x.a.org/x", "/static"] {
+        for text in [
+            "A.org",
+            "a.org/api/",
+            "*.a.org",
+            "x.a.org/x",
+            "/static",
+            "/\u{e9}",
+        ] {
             routes.add(&Route::read(text).expect("a route"), text);
         }
         for (host, path, expected) in [
@@ -59,6 +76,8 @@ mod tests {
             ("x.a.org", "/x", Some("x.a.org/x")),
             ("x.a.org", "/", Some("*.a.org")),
             ("y.x.a.org", "/", None),
+            ("", "/%c3%A9/1", Some("/\u{e9}")),
+            ("", "/Static", None),
             ("", "/static/1", Some("/static")),
         ] {
             assert_eq!(routes.find(host, path).copied(), expected, "{host}{path}");
