@@ -5,8 +5,10 @@
 mod acme;
 mod addresses;
 mod as_swarm_mode;
+mod backend;
 mod clients;
 mod files;
+mod forwarding;
 mod https;
 mod images;
 mod import;
@@ -15,6 +17,7 @@ mod leaders;
 mod logs;
 mod lost_node;
 mod many;
+mod proxying;
 mod reached;
 mod rotation;
 mod scaling;
@@ -86,6 +89,22 @@ fn cases() -> Vec<Case> {
             acme::failures_and_early_renewal,
         ),
         case("the_proxy_protocol_names_the_client", web::proxy_protocol),
+        case("ingress_copes_with_unusual_http", proxying::http1),
+        case("ingress_carries_grpc_and_http2", proxying::http2),
+        case("ingress_completes_a_slow_download", proxying::slow_download).long(),
+        case("ingress_serves_every_udp_client", forwarding::udp_flows),
+        case(
+            "ingress_replies_from_the_right_address",
+            forwarding::several_addresses,
+        ),
+        case(
+            "ingress_closes_connections_to_a_lost_node",
+            forwarding::lost_node,
+        ),
+        case(
+            "ingress_reaches_an_internal_network",
+            forwarding::internal_network,
+        ),
         case("a_stack_comes_changes_and_goes", stacks::whole_life),
         case(
             "a_stack_outlives_a_host_and_the_leader",

@@ -153,7 +153,7 @@ pub(crate) fn connect(address: &str) -> Result<TcpStream> {
 }
 
 /// Sends a text, and reads until the wanted one has come.
-fn talk(stream: &mut TcpStream, text: &str, wanted: &str) -> Result<()> {
+pub(crate) fn talk(stream: &mut TcpStream, text: &str, wanted: &str) -> Result<()> {
     stream.write_all(text.as_bytes())?;
     let (mut came, mut buffer) = (String::new(), [0; 1024]);
     while !came.contains(wanted) {
