@@ -398,7 +398,8 @@ mod tests {
         }
         let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
         let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
-                        com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.proxy-protocol, com.flotilla.listen, \
+                        com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
+                        com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
                         com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
