@@ -5,6 +5,7 @@
 //! cluster make them.
 
 mod addresses;
+mod aliases;
 mod cluster;
 mod dns;
 mod health;
@@ -75,6 +76,10 @@ fn cases() -> Vec<Case> {
         ),
         case("dns_returns_long_answers_whole", dns::long_answers),
         case("the_cluster_joins_containers_by_name", cluster::by_name),
+        case(
+            "a_created_container_gets_an_alias_by_connecting_again",
+            aliases::connected_again,
+        ),
         case("what_is_missing_is_made_again", cluster::heals),
         case(
             "containers_are_reached_while_their_engine_restarts",

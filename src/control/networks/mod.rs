@@ -315,9 +315,11 @@ impl Manager {
         aliases: Vec<String>,
         caller: &Caller,
     ) -> Result<Joining, Error> {
-        // Of other networks, the engine knows all names. It refuses to join one a second time.
+        // Of other networks, the engine knows all names. It refuses to connect a running container a second time,
+        // but updates the endpoint of any other.
         let crosses_hosts = self.expect_network(id)?.crosses_hosts();
-        let aliases = match crosses_hosts && !container.networks.contains(&id) {
+        let is_refused = container.state.is_up() && container.networks.contains(&id);
+        let aliases = match crosses_hosts && !is_refused {
             true => aliases,
             false => Vec::new(),
         };

@@ -1,0 +1,28 @@
+//! Aliases that a container gets after its create.
+
+use anyhow::Result;
+use integration::lab::Lab;
+use integration::pool::Pool;
+
+use crate::cluster::{WHO, nothing_is_left, reaches, run};
+
+/// An engine lets a container that is not running connect to a network that it is already in, to change its aliases.
+pub(crate) fn connected_again(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    pool.ok("network create -d overlay --attachable ov")?;
+    run(lab, &pool, 0, "client", "")?;
+    let node = lab.host(1).name();
+    pool.ok(&format!(
+        "create --name web --hostname web --network ov -e constraint:node=={node} {WHO}"
+    ))?;
+    pool.ok("network connect --alias www ov web")?;
+    pool.ok("start web")?;
+    reaches(&pool, "client", "www", "web")?;
+    pool.says(
+        "inspect -f {{.NetworkSettings.Networks.ov.Aliases}} web",
+        "[www]",
+    )?;
+    pool.ok("rm -f client web")?;
+    pool.ok("network rm ov")?;
+    nothing_is_left(lab)
+}
