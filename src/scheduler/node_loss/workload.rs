@@ -108,7 +108,10 @@ impl Scheduler {
             tied.or_else(unseen).or_else(path)
         };
         let asked = placement.if_lost.asked.filter(|_| !plan.is_asked());
+        let has_label = |name: &str| spec.labels.iter().any(|(key, _)| key == name);
         let tie = match asked {
+            // A hook's data is its service's, so the service's container decides for both.
+            _ if api_compat::compose::is_hook(has_label) => None,
             // It would go without its data, but that was on its way elsewhere.
             Some(OnNodeLoss::Move) => match view.cluster.volumes_leave(placement) {
                 Some(_) if plan.because == MoveReason::Lost => data(),
