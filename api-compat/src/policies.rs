@@ -310,16 +310,21 @@ impl Policy {
         let before = kept.len();
         let entries = body.edit().root().get_folded("Env");
         let entries = entries.iter().flat_map(View::elements);
-        kept.extend(entries.filter_map(|entry| {
+        let entries = entries.filter_map(|entry| {
             let text = entry.str()?;
             Some(text.strip_prefix(self.prefix)?.to_owned())
-        }));
+        });
+        let mut entries: Vec<_> = entries.collect();
+        let in_environment = !entries.is_empty();
+        // A request that was copied from an inspect has each entry in the label too.
+        entries.retain(|entry| !kept.contains(entry));
+        kept.extend(entries);
         let list = self.list.and_then(|list| label(body, list)?.str());
         let listed = listed(list.as_deref().unwrap_or_default());
         let mut all = kept.clone();
         all.splice(before..before, listed);
         Ok(Wishes {
-            in_environment: kept.len() > before,
+            in_environment,
             policy: self,
             all,
             kept,

@@ -417,7 +417,12 @@ fn taken_port(lab: &Lab) -> Result<()> {
     let free_is_chosen = |managers: &Managers<'_>| {
         let ok = |line| managers.run(leader, line)?.ok();
         ok("create --name=web -p 80 busybox")?;
-        let bindings = ok("inspect -f '{{json .HostConfig.PortBindings}}' web")?;
+        // Only the engine shows the chosen port of a container that has not been started.
+        let node = ok("inspect -f {{.Node.Name}} web")?;
+        let format = "{{json .HostConfig.PortBindings}}";
+        let bindings = lab
+            .host_named(&node)?
+            .docker(&["inspect", "-f", format, "web"])?;
         ok("rm web")?;
         ensure!(bindings.contains("24001"), "{bindings}");
         anyhow::Ok(())
