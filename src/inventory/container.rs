@@ -409,7 +409,9 @@ impl Container {
             details: None,
             names: own_names(&head),
             links: link_names(&head),
-            entry: labels::entry_group(trusted).map(Into::into),
+            entry: labels::entry_group(trusted)
+                .filter(|_| !compose::is_hook(|name| head.label(name).is_some()))
+                .map(Into::into),
             ingress: at_managers.map(|label| ingress(label, &head, host.address.as_deref())),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
