@@ -29,8 +29,14 @@ pub fn contents(
     let container = &spec.task.container;
     let files = task_files::files(container);
     let context = task.templates(&spec);
-    // The first variable of a name counts.
+    // Templates see the variables as the container does. The first variable of a name counts.
     let env = container.env.iter().rev();
+    let env = env
+        .filter_map(|entry| entry.split_once('='))
+        .map(|(name, value)| context.expand(value).map(|value| (name, value)));
+    let env: Vec<_> = env
+        .collect::<Result<_, _>>()
+        .map_err(|error| Rejected(format!("expanding env failed: {error}")))?;
     let by_target = |is_secret: bool| {
         let all = files.iter().zip(payloads);
         let of_kind = all.filter(move |(file, _)| file.is_secret == is_secret);
@@ -38,7 +44,10 @@ pub fn contents(
         named.collect::<BTreeMap<_, _>>()
     };
     let known = Payloads {
-        env: env.filter_map(|entry| entry.split_once('=')).collect(),
+        env: env
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect(),
         secrets: by_target(true),
         configs: by_target(false),
     };
@@ -87,7 +96,7 @@ mod tests {
         let file = |target: &str| json!({"Name": target});
         let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {
             "Image": "a",
-            "Env": ["A=1", "A=2"],
+            "Env": ["A=1-{{.Task.Slot}}", "A=2"],
             "Secrets": [{"SecretID": "i", "SecretName": "key", "File": file("key")}],
             "Configs": [{"ConfigID": "i", "ConfigName": "conf", "File": file("/etc/conf")}],
         }}});
@@ -120,8 +129,8 @@ mod tests {
             "{{.Service.Name}} {{env \"A\"}} {{secret \"key\"}}",
         )
         .expect("valid");
-        // What a template reads is not expanded again.
-        assert_eq!([&*secret, &*config], ["3", "web 1 {{.Task.Slot}}"]);
+        // A secret that a template reads is not expanded again.
+        assert_eq!([&*secret, &*config], ["3", "web 1-3 {{.Task.Slot}}"]);
     }
 
     #[test]
