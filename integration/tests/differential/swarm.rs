@@ -14,7 +14,7 @@ use crate::transcript::Step::{
 };
 
 /// Prints what a task's process sees of its spec.
-const SURROUNDINGS: &str = "hostname; id; pwd; env | sort; ulimit -n; grep db /etc/hosts; \
+const SURROUNDINGS: &str = "hostname; id; pwd; env | sort; grep locks /proc/1/limits; grep db /etc/hosts; \
      stat -Lc '%n %a %u:%g' /run/secrets/key /etc/app.conf; cat /run/secrets/key /etc/app.conf";
 
 /// Which updates replace tasks, and what tasks see.
@@ -27,7 +27,7 @@ const UPDATES: &[Step] = &[
     Do(
         "service create -d --no-resolve-image --name web --stop-signal KILL \
         --hostname {{.Service.Name}}-{{.Task.Slot}} --env SLOT={{.Task.Slot}} --workdir /tmp --user 7:8 \
-        --host db:10.1.1.1 --ulimit nofile=500:600 --mount type=tmpfs,target=/cache,tmpfs-size=1m \
+        --host db:10.1.1.1 --ulimit locks=500:600 --mount type=tmpfs,target=/cache,tmpfs-size=1m \
         --secret source=key,uid=7,mode=0400 --config source=conf,target=/etc/app.conf busybox sleep 600",
     ),
     Tasks("web"),

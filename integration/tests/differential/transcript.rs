@@ -94,10 +94,12 @@ impl<'a> Side<'a> {
             Step::Inspect(name) => {
                 let service = self.get(&format!("/services/{name}"))?;
                 let full = self.get(&format!("/services/{name}?insertDefaults=true"))?;
+                // Swarm mode fills in `Endpoint.Spec` only once it allocates a port or an address; a cluster always does.
+                let has_ports = service["Spec"]["EndpointSpec"]["Ports"].is_array();
                 let specs = json!({
+                    "Endpoint.Spec": has_ports.then(|| &service["Endpoint"]["Spec"]),
                     "Spec": service["Spec"],
                     "PreviousSpec": service["PreviousSpec"],
-                    "Endpoint.Spec": service["Endpoint"]["Spec"],
                     "insertDefaults": full["Spec"],
                 });
                 Ok(format!("{specs:#}"))
