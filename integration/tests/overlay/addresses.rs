@@ -83,7 +83,7 @@ pub(crate) fn joined_later(lab: &Lab) -> Result<()> {
         "www",
     )?;
     pool.ok("network disconnect ov web")?;
-    let is_unknown = || Ok(pool.run("exec here nslookup www")?.code != 0);
+    let is_unknown = || Ok(pool.run("exec here nslookup www.")?.code != 0);
     wait::until_true("the name to go", MOVED, is_unknown)?;
     pool.ok("rm -f here web")?;
     pool.ok("network rm ov")?;

@@ -177,10 +177,10 @@ fn names(lab: &Lab) -> Result<()> {
         let container = format!("c{}", index + 1);
         reaches(host, &container, "db", "c3")?;
         reaches(host, &container, "c2.ov", "c2")?;
-        let both = within(host, &container, "nslookup web")?;
+        let both = within(host, &container, "nslookup web.")?;
         let has = |address: Ipv4Addr| both.contains(&address.to_string());
         ensure!(has(a) && has(b) && !has(c), "{both}");
-        let unknown = within(host, &container, "time nslookup nothing 2>&1; true")?;
+        let unknown = within(host, &container, "time nslookup nothing. 2>&1; true")?;
         ensure!(!unknown.contains("timed out"), "{unknown}");
     }
     Ok(())

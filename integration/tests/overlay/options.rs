@@ -123,7 +123,7 @@ fn finds(pool: &Pool, container: &str, name: &str, expected: &[Ipv4Addr]) -> Res
         &format!("{container} to find {name} at {expected:?}"),
         FOLLOWS,
         || {
-            let said = pool.ok(&format!("exec {container} nslookup -type=a {name}"))?;
+            let said = pool.ok(&format!("exec {container} nslookup -type=a {name}."))?;
             let lines = said
                 .lines()
                 .filter_map(|line| line.strip_prefix("Address: "));

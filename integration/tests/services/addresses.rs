@@ -35,7 +35,7 @@ fn answer(pool: &Pool, from: &str, name: &str, servers: usize) -> Result<BTreeSe
 
 /// Fails unless a name means this address alone.
 fn means(pool: &Pool, from: &str, name: &str, address: &str) -> Result<()> {
-    let said = pool.ok(&format!("exec {from} nslookup -type=a {name}"))?;
+    let said = pool.ok(&format!("exec {from} nslookup -type=a {name}."))?;
     let answer = said.split_once("\n\n").map_or("", |(_, answer)| answer);
     let found: Vec<_> = answer
         .lines()

@@ -67,7 +67,7 @@ pub(crate) fn ports(lab: &Lab) -> Result<()> {
 
 /// Waits until a name means so many addresses for a container of the network `ov`.
 fn means(pool: &Pool, name: &str, addresses: usize) -> Result<()> {
-    let ask = format!("exec asks nslookup -type=a {name}");
+    let ask = format!("exec asks nslookup -type=a {name}.");
     wait::until_true(
         &format!("{name} to mean {addresses} addresses"),
         SETTLED,
