@@ -41,7 +41,7 @@ def timestamp(text: str) -> None:
 # The document calls most of these plain strings. The client of docker 29 parses them unless they are empty, and fails the whole
 # response if one is malformed. The first pattern that matches the end of a value's path applies.
 PARSED: list[tuple[str, Callable[[str], object]]] = [
-    (r"Containers\.\w+\.IPv[46]Address|VirtualIPs\[\]\.Addr|Addresses\[\]", prefix),
+    (r"Containers\.[^.]+\.IPv[46]Address|VirtualIPs\[\]\.Addr|Addresses\[\]", prefix),
     (r"Subnet|IPRange|Range|DefaultAddrPool\[\]|InsecureRegistryCIDRs\[\]|Base", prefix),
     (r"IP|HostIp|Host IP|VIP|EndpointIP|(IPv6)?Gateway|IPAddress|(Global)?IPv[46]Address", ipaddress.ip_address),
     (r"Dns\[\]|Nameservers\[\]|LinkLocalIPs\[\]|NodeAddr|Status\.Addr", ipaddress.ip_address),
