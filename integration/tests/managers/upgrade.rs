@@ -118,6 +118,11 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
 /// Creates an overlay with a task and a client on each host.
 fn deploy(lab: &Lab, managers: &Managers<'_>) -> Result<()> {
     let docker = |line: &str| managers.run(0, line)?.ok();
+    // The old release needs the address of a node that it knows by host name.
+    for host in lab.hosts() {
+        let update = format!("node update {} --address {}", host.name(), host.address());
+        managers.flotilla(0, &update)?.ok()?;
+    }
     docker("swarm init")?;
     docker("network create -d overlay --attachable back")?;
     let secret = ["secret", "create", "key", "-"];
