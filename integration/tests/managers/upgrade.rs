@@ -151,7 +151,7 @@ fn exercise(lab: &Lab, managers: &Managers<'_>, stage: &str) -> Result<()> {
             "run -d --name {name} --network back -e constraint:node=={node} {SLEEP}"
         ))?;
         let fetch = format!(
-            "exec client-{index} sh -c 'ping -q -c 1 -W 2 {name} >&2 && wget -T 2 -qO- web/key'"
+            "exec client-{index} sh -c 'ping -q -c 1 -W 2 {name} >&2 && timeout 2 wget -qO- web/key'"
         );
         wait::until_true(&format!("{name} and web to be reachable"), SETTLED, || {
             Ok(docker(&fetch)? == "content")
