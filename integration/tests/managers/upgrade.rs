@@ -53,10 +53,9 @@ pub(crate) fn from_format_1(lab: &Lab) -> Result<()> {
     pool.ok("run --rm -e constraint:zone==a --network front -v data:/data busybox sh -c 'ping -c 1 db && ls /data/kept'")?;
     // What the old release stored is enough to reschedule a container.
     pool.flotilla(&format!("node drain {third}"))?.ok()?;
-    ensure!(
-        pool.node_of("movable")? == first,
-        "movable was not rescheduled"
-    );
+    wait::until_true("movable to be rescheduled", SETTLED, || {
+        Ok(pool.node_of("movable")? == first)
+    })?;
     pool.says(inspect, &before)?;
     pool.ok("update --restart always drained")?;
     wait::until_true("drained to be rescheduled", SETTLED, || {
