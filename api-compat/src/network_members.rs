@@ -7,10 +7,11 @@
 
 use std::net::Ipv4Addr;
 
+use crate::asked_names::texts;
 use crate::create::{kind_of, syntax_error, with_network_id};
 use crate::error::ApiError;
 use crate::json_edit::{Edit, quote};
-use crate::json_view::View;
+use crate::json_view::{Malformed, View};
 
 /// The direction of the change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +91,33 @@ pub fn with_ids(body: &[u8], container: &str, network: &str) -> Result<Vec<u8>, 
         && let Some(told) = with_network_id(endpoint, network)
     {
         edit.replace(endpoint, told);
+    }
+    Ok(edit.finish())
+}
+
+/// Returns an inspect with the aliases that connect requests gave the container, as pairs of a network's name and its aliases.
+///
+/// An engine ignores a second connect to a bridge, which implements an overlay on each node, so it may not know them.
+pub fn with_aliases(inspect: &[u8], given: &[(&str, &[String])]) -> Result<Vec<u8>, Malformed> {
+    let mut edit = Edit::new(inspect)?;
+    let root = edit.root();
+    let id = root.text_of("Id");
+    let hostname = root.at(&["Config", "Hostname"]).and_then(|name| name.str());
+    // Older API versions list the short ID and the hostname among the aliases.
+    let is_implicit =
+        |alias: &str| id.get(..12) == Some(alias) || hostname.as_deref() == Some(alias);
+    for &(network, aliases) in given {
+        let path = ["NetworkSettings", "Networks", network, "Aliases"];
+        let Some(endpoint) = root.at(&path[..3]) else {
+            continue;
+        };
+        let mut shown = aliases.to_vec();
+        for alias in endpoint.get("Aliases").map(texts).unwrap_or_default() {
+            if is_implicit(&alias) && !shown.contains(&alias) {
+                shown.push(alias);
+            }
+        }
+        edit.set(&path, &serde_json::Value::from(shown).to_string());
     }
     Ok(edit.finish())
 }

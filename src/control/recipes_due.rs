@@ -10,6 +10,7 @@ use std::time::Duration;
 use api_compat::asked_names;
 use api_compat::create::Body;
 use api_compat::json_view::Malformed;
+use api_compat::network_members::with_aliases;
 use api_compat::policies::Policies;
 use api_compat::restart_policy;
 use parking_lot::Mutex;
@@ -139,6 +140,8 @@ impl Manager {
             None => answer.body.to_vec(),
         };
         let inspect = asked_names::restored(&inspect).map_err(malformed)?;
+        let aliases = cluster.connected_aliases(container);
+        let inspect = with_aliases(&inspect, &aliases).map_err(malformed)?;
         let recipe = Recipe::inspected(before, &inspect, &host.facts().hostname);
         let recipe = recipe.map_err(malformed)?;
         let body = Body::parse(&recipe.body).map_err(|error| unreadable(error.message))?;

@@ -475,6 +475,14 @@ impl Cluster {
         self.networks.get(&id)
     }
 
+    /// The aliases that a container got by connecting to overlay networks, with the name of each network.
+    pub fn connected_aliases(&self, container: ContainerId) -> Vec<(&str, &[String])> {
+        let placement = self.placement_of(container).into_iter();
+        let all = placement.flat_map(|placement| placement.aliases.iter());
+        all.filter_map(|(id, aliases)| Some((self.network(*id)?.name.as_str(), aliases.as_slice())))
+            .collect()
+    }
+
     /// The network with this name.
     pub fn network_named(&self, realm: Realm, name: &str) -> Option<&Arc<Network>> {
         match self.index.names.get(&Name::network(realm, name))? {

@@ -395,6 +395,9 @@ impl View<'_> {
         let given = membership.aliases.iter().map(|alias| alias.to_string());
         let joined_as = self.cluster.placement_of(container.id);
         let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
+        // The aliases of a connect replace those of the create.
+        let is_replaced = joined_as.is_some();
+        let given = given.filter(|_| !is_replaced);
         let joined_as = joined_as.into_iter().flatten().cloned();
         // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
         let of_service = membership.aliases.iter().filter(|_| container.is_task());

@@ -1,6 +1,6 @@
 //! Aliases that a container gets after its create.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use integration::lab::Lab;
 use integration::pool::Pool;
 
@@ -13,15 +13,16 @@ pub(crate) fn connected_again(lab: &Lab) -> Result<()> {
     run(lab, &pool, 0, "client", "")?;
     let node = lab.host(1).name();
     pool.ok(&format!(
-        "create --name web --hostname web --network ov -e constraint:node=={node} {WHO}"
+        "create --name web --hostname web --network ov --network-alias first -e constraint:node=={node} {WHO}"
     ))?;
     pool.ok("network connect --alias www ov web")?;
     pool.ok("start web")?;
     reaches(&pool, "client", "www", "web")?;
-    pool.says(
-        "inspect -f {{.NetworkSettings.Networks.ov.Aliases}} web",
-        "[www]",
-    )?;
+    let aliases = &pool.inspect("web")?["NetworkSettings"]["Networks"]["ov"]["Aliases"];
+    ensure!(
+        aliases[0] == "www" && !aliases.to_string().contains("first"),
+        "{aliases}"
+    );
     pool.ok("rm -f client web")?;
     pool.ok("network rm ov")?;
     nothing_is_left(lab)

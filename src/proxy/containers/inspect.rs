@@ -4,6 +4,7 @@
 use api_compat::error::ApiError;
 use api_compat::inspect::{self, Node, ShownAs};
 use api_compat::json_view::Malformed;
+use api_compat::network_members::with_aliases;
 use api_compat::restart_policy;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
@@ -70,6 +71,11 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut body = inspect::edit(&answer.body, &shown).map_err(unreadable)?;
     if let Some(policy) = proxy.manager.restart_policy(&container) {
         body = restart_policy::shown_in(&body, policy).map_err(unreadable)?;
+    }
+    let cluster = proxy.manager.cluster();
+    let aliases = cluster.connected_aliases(container.id);
+    if !aliases.is_empty() {
+        body = with_aliases(&body, &aliases).map_err(unreadable)?;
     }
     let length = body.len();
     let mut edited = reply::passed_on(answer);
