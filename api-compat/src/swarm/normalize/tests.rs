@@ -59,14 +59,15 @@ fn full() -> Value {
 /// Rebuilds a value with the fields that `keep` accepts, in lower case. The maps of `full` have lower-case keys.
 fn lower_case(value: &Value, keep: &mut impl FnMut(&str) -> bool) -> Value {
     match value {
-        Value::Object(members) => Value::Object(
-            members
-                .iter()
-                .filter_map(|(name, value)| {
-                    keep(name).then(|| (name.to_lowercase(), lower_case(value, keep)))
-                })
-                .collect(),
-        ),
+        Value::Object(members) => {
+            let mut kept = serde_json::Map::new();
+            for (name, value) in members {
+                if keep(name) {
+                    kept.insert(name.to_lowercase(), lower_case(value, keep));
+                }
+            }
+            Value::Object(kept)
+        }
         Value::Array(items) => items.iter().map(|item| lower_case(item, keep)).collect(),
         other => other.clone(),
     }
