@@ -207,13 +207,11 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
 
 /// Parses `10` (seconds), `1500ms`, `1 min` or `1m 30s`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    // `flotilla settings` shows long times in months and years.
-    let long = || {
-        let seconds = lenient::parse(text).map(Duration::from_secs);
-        seconds.or_else(|| humantime::parse_duration(text).ok())
-    };
-    lenient::duration(text)
-        .or_else(long)
+    // humantime comes first: it knows months and years, and `6M` must keep meaning six months.
+    humantime::parse_duration(lenient::trim(text))
+        .ok()
+        .or_else(|| lenient::parse(text).map(Duration::from_secs))
+        .or_else(|| lenient::duration(text))
         .ok_or_else(|| format!("`{text}` is no time such as 10, 500ms or 1m 30s"))
 }
 
