@@ -104,7 +104,7 @@ fn unknown(lab: &Lab) -> Result<()> {
         contains(&refusal, wanted).with_context(|| format!("docker {line}"))?;
     }
     // The CLI asks for every kind of object, and then prints its own message.
-    pool.refuses("inspect nosuch", "No such object: nosuch")
+    pool.refuses("inspect nosuch", "no such object: nosuch")
 }
 
 fn strange_names(lab: &Lab) -> Result<()> {
@@ -225,19 +225,21 @@ fn names_with_node(lab: &Lab) -> Result<()> {
     let noded = Pool::of(&lab.endpoints(), &["--names=node"])?;
     pool.ok("run -d --name=web busybox sleep 600")?;
     let node = pool.node_of("web")?;
-    noded.comes_to_say(
-        "ps --format {{.Names}}",
-        &format!("{node}/web"),
-        crate::SOON,
-    )?;
+    // The CLI shows a name with a slash only with `--no-trunc`.
+    let both = format!("{node}/web,web");
+    noded.comes_to_say("ps --no-trunc --format {{.Names}}", &both, crate::SOON)?;
+    noded.says("ps --format {{.Names}}", "web")?;
+    let list = noded.ask("GET", "/containers/json", b"")?.json()?;
+    let names = serde_json::json!([format!("/{node}/web")]);
+    ensure!(list[0]["Names"] == names, "{list}");
     noded.says("inspect -f {{.Name}} web", &format!("/{node}/web"))?;
     for filter in [
         "web".to_owned(),
         "^/web$".to_owned(),
         format!("^/{node}/web$"),
     ] {
-        let line = format!("ps --filter name={filter} --format {{{{.Names}}}}");
-        noded.says(&line, &format!("{node}/web"))?;
+        let line = format!("ps --no-trunc --filter name={filter} --format {{{{.Names}}}}");
+        noded.says(&line, &both)?;
     }
     noded.says(&format!("exec {node}/web echo hi"), "hi")?;
     pool.says("ps --format {{.Names}}", "web")

@@ -17,6 +17,24 @@ pub(super) fn with_image_label(item: &[u8], image: &str) -> Vec<u8> {
     [before, image.as_bytes(), &rest[end..]].concat()
 }
 
+/// Returns true for the `User-Agent` of a docker CLI that takes each name with a slash for a link, and leaves it out of `docker ps`.
+pub(super) fn hides_qualified_names(agent: &str) -> bool {
+    let version = agent.strip_prefix("Docker-Client/");
+    let major = version.and_then(|version| version.split('.').next()?.parse::<u32>().ok());
+    major.is_some_and(|major| major >= 29)
+}
+
+/// Adds `/name` to an item whose only own name is `/node/name`. `None` if it needs none. No name contains a bracket or an escape.
+pub(super) fn with_bare_name(item: &[u8]) -> Option<Vec<u8>> {
+    const NAMES: &[u8] = b"\"Names\":[";
+    let start = memchr::memmem::find(item, NAMES)? + NAMES.len();
+    let end = start + memchr::memchr(b']', &item[start..])?;
+    let names = std::str::from_utf8(&item[start..end]).ok()?.split(',');
+    let shortest = names.min_by_key(|name| name.matches('/').count())?;
+    let (_node, name) = shortest.strip_prefix("\"/")?.split_once('/')?;
+    Some([&item[..end], b",\"/", name.as_bytes(), &item[end..]].concat())
+}
+
 /// The sizes that an engine adds to an item on request.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -60,6 +78,22 @@ mod tests {
             r#"{"Labels":{"com.docker.compose.image":"sha256:b","x":"y"}}"#,
         );
         check(r#"{"Labels":{"x":"y"}}"#, r#"{"Labels":{"x":"y"}}"#);
+    }
+
+    #[test]
+    fn a_qualified_name_gets_its_bare_form() {
+        let names = |names: &str| {
+            let item = with_bare_name(format!(r#"{{"Names":[{names}]}}"#).as_bytes())?;
+            String::from_utf8(item).ok()
+        };
+        assert_eq!(
+            names(r#""/n1/db/link","/n1/web""#).as_deref(),
+            Some(r#"{"Names":["/n1/db/link","/n1/web","/web"]}"#)
+        );
+        assert_eq!(names(r#""/db/link","/web""#), None);
+        assert_eq!(names(""), None);
+        assert!(hides_qualified_names("Docker-Client/29.5.2 (linux)"));
+        assert!(!hides_qualified_names("Docker-Client/28.5.2 (linux)"));
     }
 
     #[test]

@@ -12,11 +12,12 @@ use api_compat::error::ApiError;
 use api_compat::list_filter::{ListQuery, Resolved};
 use api_compat::version::ApiVersion;
 use http::StatusCode;
+use http::header::USER_AGENT;
 
 use super::super::exchange::Exchange;
 use super::super::reply::{self, Outcome};
 use super::super::{Proxy, builders, fan_out, images, projects};
-use super::item::{Size, with_image_label, with_size};
+use super::item::{Size, hides_qualified_names, with_bare_name, with_image_label, with_size};
 use super::status::Moment;
 use crate::clock;
 use crate::engine::{EngineCall, Host};
@@ -52,6 +53,9 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
     } else {
         BTreeMap::new()
     };
+    let agent = exchange.headers().get(USER_AGENT);
+    let agent = agent.and_then(|agent| agent.to_str().ok());
+    let needs_bare_names = agent.is_some_and(hides_qualified_names);
     let mut body = Vec::with_capacity(shown.len() * 1024 + 2);
     let mut named = Named::default();
     body.push(b'[');
@@ -72,6 +76,10 @@ pub(super) async fn list(proxy: &Proxy, exchange: Exchange) -> Outcome {
             let told = with_image_label(&body[start..], &image);
             body.truncate(start);
             body.extend_from_slice(&told);
+        }
+        if needs_bare_names && let Some(item) = with_bare_name(&body[start..]) {
+            body.truncate(start);
+            body.extend_from_slice(&item);
         }
         if let Some(size) = sizes.get(&container.id) {
             let sized = with_size(&body[start..], size);
