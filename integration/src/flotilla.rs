@@ -192,6 +192,10 @@ impl Flotilla {
         let mut words = before.map(PathBuf::from).chain([program]);
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
+        // A manager would warn that it has no such settings.
+        for own in ["AGAIN", "BIN", "CLIENTS", "LAB", "LAB_DIR"] {
+            command.env_remove(format!("FLOTILLA_{own}"));
+        }
         Ok(command)
     }
 
