@@ -89,7 +89,9 @@ fn tasks_on_workers(mode: Mode, managers: usize, workers: usize) -> Option<&'sta
         _ if workers == 0 => None,
         _ if managers == 0 => Some("each of its tasks"),
         Mode::Replicated { replicas } if replicas > managers as u64 => Some("some of its tasks"),
-        _ => None,
+        Mode::Replicated { .. } | Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob => {
+            None
+        }
     }
 }
 
