@@ -219,7 +219,7 @@ fn joined(lab: &Lab) -> Result<()> {
         ensure!(pool.node_of(name)? == node, "{name} is on another node");
         pool.ok(&format!("exec {name} ping -c 1 -W 5 www"))?;
         let shown = pool.inspect(name)?;
-        ensure!(shown["HostConfig"]["NetworkMode"] == "front", "{shown}");
+        ensure!(shown["HostConfig"]["NetworkMode"] == reference, "{shown}");
         ensure!(
             shown["NetworkSettings"]["Networks"]["front"]["NetworkID"] == *id,
             "{shown}"
