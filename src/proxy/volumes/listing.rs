@@ -47,6 +47,12 @@ impl Listing<'_> {
     fn items(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let present = by_place(self.kept);
         let asked = self.asked.map(by_place);
+        // Compose 5 recreates a container whose mount is not named as the project's list names the volume, so a project on one
+        // node gets no `node/` before its names.
+        let is_one_node = self
+            .project_nodes
+            .as_ref()
+            .is_some_and(|nodes| nodes.len() == 1);
         let mut items = Vec::new();
         for Row { source, shown_as } in self.rows(&present) {
             let Source::Listed(at) = source else {
@@ -60,7 +66,8 @@ impl Listing<'_> {
             };
             let is_kept = asked.as_ref().is_none_or(has_it);
             if self.shows(volume, is_kept) {
-                items.extend(shown(self.wanted, volume, &shown_as)?);
+                let name: &str = if is_one_node { &volume.name } else { &shown_as };
+                items.extend(shown(self.wanted, volume, name)?);
             }
         }
         Ok(items)
@@ -291,7 +298,7 @@ mod tests {
         check(&world, r#"{"name":["own"]}"#, None, "host1/own host2/own");
         // Host2 has another project of that name.
         let project = r#"{"label":["com.docker.compose.project=app"]}"#;
-        check(&world, project, None, "host1/own");
+        check(&world, project, None, "own");
     }
 
     #[test]
