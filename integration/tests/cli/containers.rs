@@ -383,8 +383,9 @@ fn events(lab: &Lab) -> Result<()> {
 
 fn status_ages(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.ok("run -d --name=up busybox sleep 600")?;
+    // In this order, the first has ended for at least as long as the second has run.
     pool.ends_with("run --name=over busybox sh -c 'exit 4'", 4)?;
+    pool.ok("run -d --name=up busybox sleep 600")?;
     let up = "ps --filter name=up --format {{.Status}}";
     for age in [2, 4] {
         integration::wait::until_true(&format!("an age of {age} s"), SOON, || {
