@@ -113,6 +113,11 @@ async fn learn_but(proxy: &Proxy, but: Option<NodeId>) {
     let nodes = proxy.builders.pictures.iter().map(|picture| *picture.key());
     // In order, so that a simulation repeats itself.
     let nodes: BTreeSet<NodeId> = nodes.filter(|node| Some(*node) != but).collect();
+    // A node's picture is removed before its tags are committed, so a commit may be under way for a node that is not among these.
+    let learning = &proxy.builders.learning;
+    if learning.try_lock().is_err() {
+        drop(learning.lock().await);
+    }
     for node in nodes {
         match proxy.fleet.host(&node).filter(|host| host.is_up()) {
             Some(host) => {
