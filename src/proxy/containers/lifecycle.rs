@@ -10,6 +10,7 @@ use api_compat::claim::Claim;
 use api_compat::create::check_name;
 use api_compat::error::ApiError;
 use api_compat::json_view::View as Json;
+use api_compat::labels;
 use api_compat::restart_policy;
 use api_compat::route::Operation;
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use http_body::Body as _;
 use super::super::Proxy;
 use super::super::exchange::Exchange;
 use super::super::reply::{self, Outcome, Reply, from_manager};
+use super::super::volumes::on_lost_node;
 use super::pass_to;
 use super::port_errors::blame_port;
 use super::signals::{is_deadly, is_stop};
@@ -29,7 +31,7 @@ use crate::clock;
 use crate::control;
 use crate::engine::{EngineCall, Host, full};
 use crate::inventory::Container;
-use crate::model::{Caller, Resources};
+use crate::model::{Caller, Realm, Resources};
 use crate::view::View;
 
 /// What an engine says of a container that it is removing.
@@ -146,7 +148,8 @@ async fn start(
             }
             let is_repeated = exchange.attempt.is_repeated;
             let exchange = unwatched(exchange);
-            let started = finish(proxy, exchange, host, Arc::clone(&container), Some(last)).await;
+            let (on, starting) = (Arc::clone(&host), Arc::clone(&container));
+            let started = finish(proxy, exchange, on, starting, Some(last)).await;
             match started {
                 // It was started for an earlier leader, has ended, and leaves because of `--rm`.
                 Err(error) if is_repeated && error.message.contains(LEAVES) => {
@@ -167,7 +170,29 @@ async fn start(
         Err(error) => Err(from_manager(error)),
     };
     proxy.manager.changed_by_us(changing).await;
-    outcome
+    outcome.map_err(|error| blame_volume(proxy, &host, &container, error))
+}
+
+/// Explains why a compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request that fails.
+fn blame_volume(proxy: &Proxy, host: &Host, container: &Container, error: ApiError) -> ApiError {
+    if error.status != StatusCode::SERVICE_UNAVAILABLE || container.label(labels::GROUP).is_none() {
+        return error;
+    }
+    let cluster = proxy.manager.cluster();
+    let placement = container
+        .request
+        .and_then(|request| cluster.placement(request));
+    let mut volumes = placement
+        .into_iter()
+        .flat_map(|placement| &placement.volumes);
+    let bound = volumes.find(|name| {
+        let volume = cluster.volume(Realm::DEFAULT, name);
+        volume.is_some_and(|volume| volume.residence.bound() == Some(host.info.id))
+    });
+    match bound {
+        Some(volume) => on_lost_node(error, host, volume),
+        None => error,
+    }
 }
 
 /// Has an engine finish a start although this manager is killed meanwhile, for the client of another one.

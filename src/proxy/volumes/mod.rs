@@ -174,9 +174,9 @@ fn its_host(proxy: &Proxy, found: &Found, reference: &str) -> Result<Option<Arc<
     Ok(one.and_then(|node| proxy.fleet.host(&node)))
 }
 
-/// The error for a volume whose node cannot be asked. Compose inspects a project's volumes first, so here it learns why
-/// the project cannot start.
-fn on_lost_node(mut error: ApiError, host: &Host, volume: &str) -> ApiError {
+/// The error for a volume whose node cannot be asked. Compose 2 inspects a project's volumes first, so here it learns
+/// why the project cannot start.
+pub(super) fn on_lost_node(mut error: ApiError, host: &Host, volume: &str) -> ApiError {
     if !host.is_up() {
         error.message = format!(
             "{}: volume {volume} is on it, so what mounts the volume stays there until the node is back; to begin anew without its \
