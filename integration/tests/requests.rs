@@ -344,7 +344,8 @@ fn listed_once(lab: &Lab) -> Result<()> {
         let of_images = seen.iter().filter(is_of_images).count();
         ensure!(of_images <= 11, "a build asked {seen:?}");
         all.extend(seen);
-        pool.ok("images")?;
+        // Without a format, CLI 29 requests manifests, which only the engines have.
+        pool.ok("images --format table")?;
         cost(&counter, &[])?;
         pool.says(&format!("run --rm {here} it:1"), "built")?;
         pool.ok("tag it:1 it:2")?;
