@@ -93,7 +93,7 @@ pub(crate) fn by_name(lab: &Lab) -> Result<()> {
     let mut members: Vec<_> = members.split_whitespace().collect();
     members.sort_unstable();
     ensure!(members == ["c0", "c1", "c2"], "{members:?}");
-    pool.says("inspect -f '{{.HostConfig.Dns}}' c0", "[]")?;
+    pool.says("inspect -f '{{.HostConfig.DNS}}' c0", "[]")?;
     let listed = pool.ok("ps -a --format {{.Names}}")?;
     ensure!(!listed.contains("switch"), "{listed}");
     let images = pool.ok("images --format {{.Repository}}")?;
