@@ -66,7 +66,21 @@ pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
     nothing_is_left(lab)
 }
 
+/// Each host has a name server of its own, so that an answer shows which one a container used.
 pub(crate) fn of_names(lab: &Lab) -> Result<()> {
+    let configure = |host: &Host, script: &str| {
+        let status = host.command("sh")?.args(["-c", script]).status()?;
+        ensure!(status.success(), "`{script}` failed on {}", host.name());
+        Ok(())
+    };
+    let own = |host: &Host| format!("echo nameserver {} >/etc/resolv.conf", host.address());
+    let outcome = lab.each(|host| configure(host, &own(host)));
+    let outcome = outcome.and_then(|()| with_own_name_servers(lab));
+    lab.each(|host| configure(host, "cp /run/lab/host/resolv.conf /etc/resolv.conf"))?;
+    outcome
+}
+
+fn with_own_name_servers(lab: &Lab) -> Result<()> {
     let servers: Vec<_> = lab.hosts().iter().map(name_server).collect::<Result<_>>()?;
     let pool = Pool::over(lab)?;
     pool.ok("network create -d overlay ov")?;
