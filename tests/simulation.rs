@@ -1,6 +1,6 @@
 //! Seeds of the simulated world, and scenarios. `SEEDS=n` runs so many seeds, from `FIRST=k` on; `SEED=k` runs one and
 //! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
-//! `UPDATE=1` rewrites what is expected of the scenarios.
+//! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -116,7 +116,8 @@ fn expect(file: &PathBuf, text: &str) -> Option<String> {
 }
 
 fn scenarios() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios")
+    // Cargo runs a test in the directory of its package.
+    PathBuf::from("tests/scenarios")
 }
 
 /// Plays all scripts of a folder beside the scenarios.
@@ -128,6 +129,10 @@ fn play_all(folder: &str) {
         .collect();
     files.sort();
     assert!(files.len() > 4);
+    if let Ok(part) = std::env::var("SCRIPT") {
+        files.retain(|file| file.to_string_lossy().contains(&part));
+        assert!(!files.is_empty(), "no script has `{part}` in its name");
+    }
     let wrong = files.iter().filter_map(|file| {
         let script = std::fs::read_to_string(file).expect("a script");
         match simulate(sim::play(&script)) {

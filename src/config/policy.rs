@@ -20,7 +20,7 @@ const NONE: &str = "none";
 /// A setting's name, and where flags have it.
 type Key = (&'static str, fn(&Settings) -> &Option<String>);
 
-const KEYS: [Key; 17] = [
+const KEYS: [Key; 19] = [
     ("strategy", |from| &from.strategy),
     ("slots", |from| &from.slots),
     ("reserve-cpu", |from| &from.reserve_cpu),
@@ -32,6 +32,8 @@ const KEYS: [Key; 17] = [
     ("random-ports", |from| &from.random_ports),
     ("on-node-loss", |from| &from.on_node_loss),
     ("engine-grace", |from| &from.engine_grace),
+    ("outage-grace", |from| &from.outage_grace),
+    ("keep-replaced", |from| &from.keep_replaced),
     ("node-timeout", |from| &from.node_timeout),
     ("overlay-pool", |from| &from.overlay_pool),
     ("default-network-driver", |from| {
@@ -76,6 +78,8 @@ pub fn set(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
         "random-ports" => policy.random_ports = random_ports(text)?,
         "on-node-loss" => policy.on_node_loss = on_node_loss(text)?,
         "engine-grace" => policy.engine_grace = duration(text)?,
+        "outage-grace" => policy.outage_grace = duration(text)?,
+        "keep-replaced" => policy.keep_replaced = duration(text)?,
         "node-timeout" => policy.node_timeout = node_timeout(text)?,
         "overlay-pool" => policy.overlay_pool = overlay_pool(text)?,
         "default-network-driver" => policy.default_network_driver = network_driver(text)?,
@@ -121,6 +125,8 @@ pub fn shown(policy: &Policy) -> BTreeMap<String, String> {
         }
         .to_owned(),
         "engine-grace" => humantime::format_duration(policy.engine_grace).to_string(),
+        "outage-grace" => humantime::format_duration(policy.outage_grace).to_string(),
+        "keep-replaced" => humantime::format_duration(policy.keep_replaced).to_string(),
         "node-timeout" => humantime::format_duration(policy.node_timeout).to_string(),
         "overlay-pool" => policy.overlay_pool.to_string(),
         "default-network-driver" => match policy.default_network_driver {
@@ -186,6 +192,8 @@ mod tests {
             ("random-ports", "4000-5000"),
             ("on-node-loss", "hold"),
             ("engine-grace", "1m 30s"),
+            ("outage-grace", "1h"),
+            ("keep-replaced", "0"),
             ("node-timeout", "1m 2500ms"),
             ("rebalance", "auto"),
             ("service-hostconfig", "resources"),

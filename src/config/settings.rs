@@ -235,10 +235,25 @@ pub struct Settings {
 
     /// Time that an engine may be away while its host still answers, before its containers move [default: 30s]
     ///
-    /// An engine that is being upgraded refuses connections, and its containers may go on running.
+    /// The containers of an engine that hangs or is being upgraded may go on running. Those that still accept connections on
+    /// a published port stay where they are, also after this time.
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "text")]
     pub engine_grace: Option<String>,
+
+    /// Time before anything is rescheduled when most nodes become unreachable together [default: 10m]
+    ///
+    /// The manager may be the one that is cut off. `flotilla node confirm-lost NODE` skips the wait for one node.
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "text")]
+    pub outage_grace: Option<String>,
+
+    /// Time for which a rescheduled container is kept, stopped, on its former node [default: 24h]
+    ///
+    /// Its logs and files can be recovered meanwhile. 0 removes it as soon as the node is back.
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "text")]
+    pub keep_replaced: Option<String>,
 
     /// Move containers when nodes are not as full as the strategy wants them: `off` or `auto` [default: off]
     ///
@@ -330,6 +345,8 @@ impl Settings {
             survive_node_loss: one("survive-node-loss"),
             on_node_loss: one("on-node-loss"),
             engine_grace: one("engine-grace"),
+            outage_grace: one("outage-grace"),
+            keep_replaced: one("keep-replaced"),
             rebalance: one("rebalance"),
             cluster_name: one("cluster-name"),
             log: one("log"),

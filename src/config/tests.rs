@@ -153,7 +153,7 @@ fn every_flag_is_a_variable_and_a_key() {
             "reserve-memory" | "default-memory" => "64m",
             "log-format" => "json",
             "log" => "debug",
-            "drain" | "node-timeout" | "engine-grace" => "7s",
+            "drain" | "node-timeout" | "engine-grace" | "outage-grace" | "keep-replaced" => "7s",
             "max-body" => "1m",
             "api-advertise" => "1.44",
             _ => "x",

@@ -32,6 +32,10 @@ pub struct Policy {
     pub on_node_loss: OnNodeLoss,
     /// The time for which an engine may be away while its host answers, before its node counts as lost.
     pub engine_grace: Duration,
+    /// The time for which nothing is rescheduled after most nodes have become unreachable together.
+    pub outage_grace: Duration,
+    /// The time for which a rescheduled container is kept, stopped, on its former node. Zero removes it at once.
+    pub keep_replaced: Duration,
     /// The silence after which a node counts as lost.
     pub node_timeout: Duration,
     /// The addresses from which networks that cross hosts get their subnets.
@@ -58,6 +62,8 @@ impl Default for Policy {
             survive_node_loss: SurviveNodeLoss::default(),
             on_node_loss: OnNodeLoss::default(),
             engine_grace: Duration::from_secs(30),
+            outage_grace: Duration::from_mins(10),
+            keep_replaced: Duration::from_hours(24),
             node_timeout: Duration::from_secs(3),
             overlay_pool: Subnet::around(Ipv4Addr::new(10, 128, 0, 0), 9).expect("at most 32 bits"),
             default_network_driver: NetworkDriver::default(),
@@ -219,6 +225,12 @@ impl Policy {
             self.missing_bind,
             self.service_hostconfig,
         )
+    }
+
+    /// Returns true if a manager of feature level 2 would not follow these settings.
+    pub fn has_rescheduling_settings(&self) -> bool {
+        let default = Self::default();
+        (self.outage_grace, self.keep_replaced) != (default.outage_grace, default.keep_replaced)
     }
 
     /// The CPU and memory that may be reserved on a node of this size.

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Authority, DeferredJob, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep, SERVICES,
-    ServiceChange, TLS_FILES, TaskStep, WantedService,
+    Authority, DeferredJob, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep, SAFE_MOVES,
+    SERVICES, ServiceChange, TLS_FILES, TaskStep, WantedService,
 };
 use crate::model::generic::Counts;
 use crate::model::{
@@ -560,6 +560,7 @@ impl Command {
             }
             | Self::RenumberNetwork { .. } => OVERLAYS,
             Self::JoinNetwork { aliases, .. } if !aliases.is_empty() => OVERLAYS,
+            Self::SetPolicy(policy) if policy.has_rescheduling_settings() => SAFE_MOVES,
             Self::SetPolicy(policy) if policy.has_newer_settings() => NEWER_SETTINGS,
             _ => 1,
         }

@@ -13,7 +13,7 @@ use crate::model::{Caller, RequestId};
 pub const FORMAT: u32 = 1;
 
 /// The newest commands that this binary understands. The cluster uses them once all its managers do.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// The feature level from which on managers share the TLS files for engines.
 pub const TLS_FILES: u32 = 2;
@@ -29,6 +29,9 @@ pub const NEWER_SETTINGS: u32 = 2;
 
 /// The feature level from which on there are services.
 pub const SERVICES: u32 = 2;
+
+/// The feature level from which on a move can be cancelled, replaced containers are kept, and a node's endpoint can change.
+pub const SAFE_MOVES: u32 = 3;
 
 /// A command, with the facts that are needed to check and apply it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -66,8 +66,8 @@ pub use command::{
 };
 pub use deferred::DeferredJob;
 pub use envelope::{
-    BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS, SERVICES,
-    TLS_FILES,
+    BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS, SAFE_MOVES,
+    SERVICES, TLS_FILES,
 };
 pub use files::NewFile;
 pub use format1::Format1Replay;
