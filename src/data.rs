@@ -10,14 +10,15 @@
 mod error;
 mod migration;
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft_store::{DurableDisk, Format1Log, Identity, MemberId, OpenError, Options, Store};
-use rustix::fs::{FlockOperation, flock};
+use raft_store::{
+    DurableDisk, FileLock, Format1Log, Identity, MemberId, OpenError, Options, Store,
+};
 
 use crate::clock;
 use crate::managers::{Links, Trust};
@@ -30,7 +31,7 @@ pub(crate) use migration::needs_migration;
 
 /// The lock on a data directory.
 #[derive(Debug)]
-pub struct Lock(#[expect(dead_code, reason = "the lock ends with the file")] File);
+pub struct Lock(#[expect(dead_code, reason = "dropping it releases the lock")] FileLock);
 
 /// The contents of a data directory.
 #[derive(Debug)]
@@ -177,10 +178,13 @@ fn lock(path: &Path) -> Result<Lock, Error> {
         .write(true)
         .open(&file)
         .map_err(unusable(&file))?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| Error::InUse {
-        path: path.to_owned(),
-    })?;
-    Ok(Lock(lock))
+    match FileLock::try_acquire(&lock) {
+        Ok(lock) => Ok(Lock(lock)),
+        Err(TryLockError::WouldBlock) => Err(Error::InUse {
+            path: path.to_owned(),
+        }),
+        Err(TryLockError::Error(cause)) => Err(unusable(&file)(cause)),
+    }
 }
 
 /// Opens the cluster's log, after a migration if it needs one, or creates an empty one. With an empty log, the manager adopts

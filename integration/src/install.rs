@@ -510,8 +510,18 @@ fn locked<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         .unwrap_or_else(|_| Err(anyhow!("a thread panicked")))
 }
 
-/// Takes a lock in the lab folder. Dropping the returned file releases it.
-pub(crate) fn lock(name: &str) -> Result<File> {
+/// A lock in the lab directory. Dropping it releases the lock.
+pub(crate) struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child that another thread has forked shares the lock until it calls `exec`.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Waits for a lock in the lab directory and takes it.
+pub(crate) fn lock(name: &str) -> Result<Lock> {
     let folder = folder();
     fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create {}; set FLOTILLA_LAB_DIR", folder.display()))?;
@@ -519,7 +529,7 @@ pub(crate) fn lock(name: &str) -> Result<File> {
     let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     file.lock()
         .with_context(|| format!("cannot lock {}", path.display()))?;
-    Ok(file)
+    Ok(Lock(file))
 }
 
 fn of_this_machine() -> Option<Engine> {

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
 use crate::disk::{Disk, PART_BYTES};
+use crate::file_lock::FileLock;
 use crate::log::{
     BlobChange, ClusterId, Entry, HardState, Identity, MemberId, Payload, Piece, Snapshot, Stored,
     Write, take,
@@ -243,6 +244,8 @@ pub struct DurableDisk<F = File> {
     database: Option<Database>,
     meta: Meta,
     partial: Option<Partial>,
+    /// The last field, so that it is dropped last: the database writes to the file while it closes.
+    lock: Option<FileLock>,
 }
 
 impl DurableDisk {
@@ -287,9 +290,11 @@ impl DurableDisk {
             source,
         };
         let draft = directory.join(format!("{FILE}.new"));
-        let file = lock(create_private(&draft).map_err(named)?, &name)?;
+        let file = create_private(&draft).map_err(named)?;
+        let lock = lock(&file, &name)?;
         file.set_len(0).map_err(named)?;
         let mut disk = Self::create_as(Arc::new(file), name.clone(), identity, joining)?;
+        disk.lock = Some(lock);
         if let Err(error) = fill(&mut disk) {
             // What is left of the draft does no harm: the next one replaces it.
             let _ = std::fs::remove_file(&draft);
@@ -302,8 +307,24 @@ impl DurableDisk {
 
     /// Opens the log in `directory` and checks all of it.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
-        let (file, name) = open_locked(directory)?;
-        Self::open_on(Arc::new(file), name)
+        Self::open_locked(directory, &(OLDEST..=FORMAT))
+    }
+
+    /// Locks and opens the log in `directory`, which must be in one of `formats`.
+    fn open_locked(directory: &Path, formats: &RangeInclusive<u32>) -> Result<Self, OpenError> {
+        let path = directory.join(FILE);
+        let name = path.display().to_string();
+        let file = match OpenOptions::new().read(true).write(true).open(&path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(OpenError::Missing { file: name });
+            }
+            Err(source) => return Err(OpenError::Io { file: name, source }),
+        };
+        let lock = lock(&file, &name)?;
+        let mut disk = Self::open_in_format(Arc::new(file), name, formats)?;
+        disk.lock = Some(lock);
+        Ok(disk)
     }
 
     /// Returns true if `directory` contains a log, intact or not.
@@ -317,19 +338,6 @@ impl DurableDisk {
     }
 }
 
-/// Opens and locks the log in `directory`. Also returns its name for errors.
-fn open_locked(directory: &Path) -> Result<(File, String), OpenError> {
-    let path = directory.join(FILE);
-    let name = path.display().to_string();
-    match OpenOptions::new().read(true).write(true).open(&path) {
-        Ok(file) => Ok((lock(file, &name)?, name)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(OpenError::Missing { file: name })
-        }
-        Err(source) => Err(OpenError::Io { file: name, source }),
-    }
-}
-
 /// Opens a file, or creates it for this user only: commands may have secrets in them.
 fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
@@ -337,11 +345,11 @@ fn create_private(path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
 
-/// Locks the file. Closing it releases the lock.
-fn lock(file: File, name: &str) -> Result<File, OpenError> {
+/// Locks the file. Errors use `name` for it.
+fn lock(file: &File, name: &str) -> Result<FileLock, OpenError> {
     let name = name.to_owned();
-    match file.try_lock() {
-        Ok(()) => Ok(file),
+    match FileLock::try_acquire(file) {
+        Ok(lock) => Ok(lock),
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse { file: name }),
         Err(TryLockError::Error(source)) => Err(OpenError::Io { file: name, source }),
     }
@@ -378,6 +386,7 @@ impl<F: Bytewise> DurableDisk<F> {
             partial: None,
             file: Sealed::new(file),
             name,
+            lock: None,
         };
         let created = builder(false).create_with_backend(disk.file.clone());
         disk.database = Some(created.map_err(|error| disk.refusal(error))?);
@@ -423,6 +432,7 @@ impl<F: Bytewise> DurableDisk<F> {
             meta: Meta::new(nobody, false),
             partial: None,
             name: name.clone(),
+            lock: None,
         };
         let backend = disk.file.clone();
         let opened = AssertUnwindSafe(|| builder(true).create_with_backend(backend));

@@ -13,6 +13,7 @@ mod core;
 mod disk;
 mod driver;
 mod durable;
+mod file_lock;
 mod log;
 mod machine;
 mod membership;
@@ -36,6 +37,7 @@ pub use crate::core::{
 };
 pub use crate::disk::{Disk, MemoryDisk, Volatile};
 pub use crate::durable::{DurableDisk, Format1Log, OpenError};
+pub use crate::file_lock::FileLock;
 pub use crate::log::{
     BlobChange, ClusterId, Entry, HardState, Identity, MemberId, Payload, Piece, Received,
     Snapshot, Stored, Write,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{DurableDisk, FILE, OpenError, create_private, open_locked, sync_directory};
+use super::{DurableDisk, FILE, OpenError, create_private, sync_directory};
 use crate::disk::{Disk as _, PART_BYTES};
 use crate::log::{HardState, Identity, Payload, Received, Snapshot, Stored, Write};
 use crate::machine::{Blob, BlobId};
@@ -38,9 +38,8 @@ impl Format1Log {
 
     /// Opens the log in `directory` and checks all of it.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
-        let (file, name) = open_locked(directory)?;
         let formats = Self::FORMAT..=Self::FORMAT;
-        let disk = DurableDisk::open_in_format(Arc::new(file), name, &formats)?;
+        let disk = DurableDisk::open_locked(directory, &formats)?;
         let stored = disk.read_all().map_err(|error| disk.refusal(error))?;
         let stored = stored.map_err(|what| OpenError::Damaged {
             file: disk.name.clone(),

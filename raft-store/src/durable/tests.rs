@@ -1,4 +1,6 @@
-//! Tests of what the durable disk refuses to open.
+//! Tests of what the durable disk refuses to open, and of its lock.
+
+use std::process::{Command, Stdio};
 
 use super::*;
 use crate::sim::SimulatedFile;
@@ -57,4 +59,24 @@ fn the_log_of_another_cluster_is_refused() {
         text.starts_with("the log `log` belongs to cluster 0505") && text.contains("to 0909"),
         "{text}"
     );
+}
+
+/// Every child has the descriptor between `fork` and `exec`. This one keeps it until its input is closed.
+#[test]
+fn a_closed_log_is_unlocked_while_a_child_process_has_its_descriptor() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut disk = DurableDisk::create(directory.path(), IDENTITY).expect("creates");
+    for log in ["created", "opened"] {
+        let descriptor = disk.file.file().try_clone().expect("a copy");
+        let mut cat = Command::new("cat");
+        let child = cat.stdin(Stdio::piped()).stdout(descriptor).spawn();
+        let mut child = child.expect("starts");
+        drop(cat);
+        let second = DurableDisk::open(directory.path());
+        assert!(matches!(second, Err(OpenError::InUse { .. })), "{log}");
+        drop(disk);
+        let reopened = DurableDisk::open(directory.path());
+        child.wait().expect("ends with its input");
+        disk = reopened.expect(log);
+    }
 }
