@@ -29,6 +29,7 @@ mod files;
 mod follow_nodes;
 mod generated_names;
 mod history;
+mod host_checks;
 mod images;
 mod jobs;
 mod join_tokens;

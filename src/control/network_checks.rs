@@ -118,7 +118,7 @@ impl Manager {
 }
 
 /// Asks one switch. `None` if it does not answer.
-async fn ask(host: Arc<Host>, switch: ContainerId) -> (Arc<Host>, Option<Said>) {
+pub(super) async fn ask(host: Arc<Host>, switch: ContainerId) -> (Arc<Host>, Option<Said>) {
     let order = serde_json::to_string(&Order::Report).expect("an order is plain data");
     // An earlier connection may have ended in the midst of a line.
     let lines = format!("\n{order}\n");

@@ -101,7 +101,7 @@ impl Manager {
         matches!(answer, Ok(Ok(reply)) if reply.status() == StatusCode::NO_CONTENT)
     }
 
-    /// The health of a node for operators. If other managers reach a node that this one misses, the reason says so.
+    /// The health of a node for operators. The reason says if other managers reach it, or why its containers stay.
     pub fn health_of(&self, host: &Host) -> Health {
         let mut health = host.health();
         let cluster = self.cluster();
@@ -117,6 +117,8 @@ impl Manager {
         };
         if let Some(elsewhere) = elsewhere.filter(|_| is_missed) {
             health.reason = format!("{elsewhere}: {}", health.reason);
+        } else if let Some(why) = self.view(|view| view.why_containers_stay(host.info.id)) {
+            health.reason = format!("{}; {why}", health.reason);
         }
         health
     }

@@ -84,6 +84,9 @@ impl Manager {
         let span = tracing::info_span!("tls files");
         let sharing = Arc::clone(self).share_tls_files(self.tasks.stopping());
         self.tasks.spawn(span, sharing);
+        let span = tracing::info_span!("host checks");
+        let checking = Arc::clone(self).check_hosts(self.tasks.stopping());
+        self.tasks.spawn(span, checking);
         let span = tracing::info_span!("networks");
         let watching = Arc::clone(self).watch_networks(self.tasks.stopping());
         self.tasks.spawn(span, watching);

@@ -225,7 +225,11 @@ fn what_waits_says_why_and_what_would_help() {
     );
     world.view(|view| {
         let held = BTreeMap::from([("shop-db-1".to_owned(), "volume data is there".to_owned())]);
-        let mut troubles = vec![Trouble::of_node(view.cluster.node(id(2)).unwrap(), &held)];
+        let mut troubles = vec![Trouble::of_node(
+            view.cluster.node(id(2)).unwrap(),
+            None,
+            &held,
+        )];
         let service = view.cluster.service_named("api").unwrap();
         troubles.extend(Trouble::of_service(view, service, Some(&obstacle())));
         troubles.extend(Trouble::of_service(view, service, None));

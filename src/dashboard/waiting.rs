@@ -45,13 +45,15 @@ impl Trouble {
     }
 
     /// A node that is down, with the reason why each of its containers waits for it.
-    pub fn of_node(node: &Node, held: &BTreeMap<String, String>) -> Self {
+    /// `delay` is the reason why those that could move stay too.
+    pub fn of_node(node: &Node, delay: Option<&str>, held: &BTreeMap<String, String>) -> Self {
+        let delay = delay.map_or_else(String::new, |why| format!("; {why}"));
         let held: Vec<_> = held.iter().collect();
         let row = |(name, why): &(&String, &String)| {
             vec![Cell::named("container", name), Cell::text(why)]
         };
         Self {
-            title: Cell::text(format!("{} is {}", node.name, node.status))
+            title: Cell::text(format!("{} is {}{delay}", node.name, node.status))
                 .to(link("node", node.name.as_str())),
             advice: format!(
                 "Bring the host back. If it is gone for good: flotilla node rm --force {}",

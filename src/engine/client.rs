@@ -21,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::call::{EngineCall, EngineReply};
-use super::dial::{Connection, Dial, Dialling};
+use super::dial::{Connection, Dial, Dialling, Knock};
 use super::error::Error;
 use crate::model::{ApiRange, NodeName, OLDEST_ENGINE_API};
 
@@ -30,9 +30,6 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a request to an engine, or of a reply to a client.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-
-/// Time limit for a host to accept a connection.
-const KNOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates a body of known bytes.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
@@ -355,10 +352,9 @@ impl Client {
             .map_err(|error| self.unreachable(&error))
     }
 
-    /// Returns true if the engine's host accepts connections, whether its engine answers or not.
-    pub async fn has_host(&self) -> bool {
-        let knocked = tokio::time::timeout(KNOCK_TIMEOUT, self.dial.knock()).await;
-        knocked.is_ok_and(|connection| connection.is_ok())
+    /// Connects to the engine's host, which replies whether its engine works or not.
+    pub async fn knock(&self) -> Knock {
+        self.dial.knock().await
     }
 
     /// Opens a raw connection to the engine.

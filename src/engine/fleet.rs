@@ -1,6 +1,7 @@
 //! All engines of the cluster, their observed state, and the tasks that watch them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::client::{Client, empty};
-use super::dial::{Dials, Resolving};
+use super::dial::{Dials, Knock, Resolving};
 use super::error::Error;
 use super::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
 use super::host::Host;
@@ -219,6 +220,20 @@ impl Fleet {
         self.dials.resolve(endpoint, name)
     }
 
+    /// Connects to a TCP port that a container of the node publishes, and closes the connection.
+    pub async fn knock_at_port(&self, host: &Host, (bound, port): (Option<IpAddr>, u16)) -> Knock {
+        let info = &host.info;
+        let address = bound.or_else(|| info.ip());
+        self.dials
+            .knock_at_port(&info.endpoint, address, port)
+            .await
+    }
+
+    /// How much later than in a small cluster a node may get its next probe.
+    pub fn probe_lag(&self) -> Duration {
+        probe_pause(*self.size.borrow(), clock::now()).saturating_sub(PROBE_EVERY)
+    }
+
     /// Adds an engine and begins to watch it. `absence` describes one that cannot be reached yet.
     pub fn add(&self, info: NodeInfo, facts: Facts, absence: Option<Absence>) -> Arc<Host> {
         let dial = self.dials.dialler(&info.endpoint);
@@ -397,20 +412,15 @@ async fn probe_until_stopped(
         monitor.woke(due, began);
         monitor.ask(began);
         // After an absence, another engine may answer at the same endpoint.
-        let (mut signal, reason) =
-            if monitor.liveness() == Liveness::Down || host.is_another_engine() {
-                recognise(&host, &probe).await
-            } else {
-                let pinged = ping(&probe).await;
-                monitor.woke(began + PROBE_EVERY, clock::instant());
-                pinged
-            };
+        let (signal, reason) = if monitor.liveness() == Liveness::Down || host.is_another_engine() {
+            recognise(&host, &probe).await
+        } else {
+            let pinged = ping(&probe).await;
+            monitor.woke(began + PROBE_EVERY, clock::instant());
+            pinged
+        };
         if signal == Signal::Answered {
             host.metrics.engine_answered("probe", began);
-        }
-        // An engine that starts accepts connections long before it answers.
-        if signal == Signal::Missed && monitor.has_refused() && probe.has_host().await {
-            signal = Signal::Refused;
         }
         pause = match signal {
             Signal::Answered => probe_pause(*nodes.borrow(), clock::now()),

@@ -85,11 +85,6 @@ impl Monitor {
         self.liveness
     }
 
-    /// Returns true if the engine has refused connections since it last answered.
-    pub(super) const fn has_refused(&self) -> bool {
-        self.first_refusal.is_some()
-    }
-
     /// Returns true if the engine is away and its containers may still run ([`Health::may_still_run`]).
     ///
     /// [`Health::may_still_run`]: crate::inventory::Health::may_still_run

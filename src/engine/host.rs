@@ -25,7 +25,8 @@ use super::shared_inventory::SharedInventory;
 use super::typed::{from_bollard, typed};
 use crate::clock;
 use crate::inventory::{
-    Details, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node, NodeInfo, Volumes,
+    Details, Evidence, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node,
+    NodeInfo, Volumes,
 };
 use crate::metrics::Metrics;
 use crate::model::{ContainerId, RequestId};
@@ -233,7 +234,13 @@ impl Host {
         let is_told = change(&mut health);
         let is_shown = is_told || health.reason != before.reason;
         if is_shown {
-            self.observe(|node| node.health = health.clone());
+            self.observe(|node| {
+                node.health = health.clone();
+                // Results from an earlier absence say nothing about this one.
+                if before.liveness == Liveness::Ready && health.liveness != Liveness::Ready {
+                    node.evidence = Arc::new(Evidence::UNKNOWN);
+                }
+            });
         }
         self.health.send_if_modified(|known| {
             *known = health;
@@ -241,6 +248,18 @@ impl Host {
         });
         if is_shown {
             self.inventory.changes().note(self.info.id);
+        }
+    }
+
+    /// Records a result of checking the host of an engine that does not answer.
+    pub fn show_evidence(&self, change: impl FnOnce(&mut Evidence)) {
+        let before = Arc::clone(&self.observed.load().evidence);
+        let mut evidence = Evidence::clone(&before);
+        change(&mut evidence);
+        if evidence != *before {
+            let (host, serving) = (evidence.host, evidence.serving_count());
+            tracing::info!(?host, serving, "checked the host of an unresponsive engine");
+            self.observe(|node| node.evidence = Arc::new(evidence));
         }
     }
 
@@ -307,7 +326,7 @@ impl Host {
     }
 
     /// Returns true if another engine answers at the node's endpoint.
-    pub(super) fn is_another_engine(&self) -> bool {
+    pub fn is_another_engine(&self) -> bool {
         self.engine_id_mismatch.load().is_some()
     }
 

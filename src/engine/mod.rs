@@ -31,8 +31,8 @@ pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::{Body, BoxError, Client, NotWhole, empty, full, io_cause, read_whole};
 pub use dial::{
-    Connection, Dial, Dialling, Dials, Resolving, SharedFiles, Stream, Transports, check_tls_files,
-    keep_alive,
+    Connection, Dial, Dialling, Dials, Knock, Knocking, Resolving, SharedFiles, Stream, Transports,
+    check_tls_files, keep_alive,
 };
 pub use error::Error;
 pub use fleet::{Absence, Fleet};

@@ -14,7 +14,8 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft_store::watch;
 
 use super::changes::Changes;
-use crate::inventory::{Container, Found, Inventory, Node, NodeCounts, NodeTotals, Order};
+use crate::clock;
+use crate::inventory::{Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, Order};
 use crate::model::{ContainerId, NetworkId, NodeId, PublishedPort};
 use crate::reconcile::Key;
 use crate::view::Standing;
@@ -122,6 +123,27 @@ impl SharedInventory {
         let containers = shows_again.then_some(Key::ContainersOf(id));
         self.changes
             .note_keys(containers.into_iter().chain([Key::Node(id)]));
+    }
+
+    /// Updates the set of nodes that became unreachable together. `contact` describes one node.
+    pub fn update_outage(&self, contact: impl Fn(&Node) -> Contact) {
+        let mut inventory = self.inventory.write();
+        let contacts: Vec<_> = inventory.nodes().map(|node| contact(node)).collect();
+        let outage = inventory.outage.updated(&contacts, clock::now());
+        if outage == inventory.outage {
+            return;
+        }
+        if outage.size() != inventory.outage.size() {
+            tracing::warn!(
+                nodes = outage.size(),
+                "the set of nodes that became unreachable together has changed"
+            );
+        }
+        let members = contacts.iter().filter(|one| outage.contains(one.node));
+        let members: Vec<_> = members.map(|one| Key::Node(one.node)).collect();
+        inventory.outage = outage;
+        drop(inventory);
+        self.changes.note_keys(members);
     }
 
     /// Records a node's observed state.

@@ -9,11 +9,13 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod container;
+mod evidence;
 mod facts;
 mod found;
 mod images;
 mod lists;
 mod node;
+mod outage;
 mod own_networks;
 pub mod superseded;
 mod switches;
@@ -34,11 +36,13 @@ pub use container::{
     BadItem, Container, Details, Ingress, Membership, NodeInfo, RunState, Since, Superseded,
     Unlisted,
 };
+pub use evidence::{Evidence, HostStatus};
 pub use facts::Facts;
 pub use found::{Ambiguous, Found};
 pub use images::{Found as FoundImages, Image, Images, Look, tag_name};
 pub use lists::{Networks, Volumes};
 pub use node::{Health, Liveness, Node};
+pub use outage::{Contact, Outage};
 pub use own_networks::{OwnNetwork, OwnNetworks};
 pub use switches::Switches;
 pub use totals::{NodeCounts, NodeTotals};
@@ -65,6 +69,8 @@ pub struct Inventory {
     totals: BTreeMap<NodeId, NodeTotals>,
     /// The switches of networks that cross hosts, which are not among the containers.
     pub switches: Switches,
+    /// The nodes that became unreachable together.
+    pub outage: Outage,
     /// The containers that engines have reported as removed, the newest last.
     destroyed: VecDeque<ContainerId>,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_compat::json_view::View;
 use jiff::Timestamp;
 
-use super::{Facts, Images, Networks, NodeInfo, Volumes};
+use super::{Evidence, Facts, Images, Networks, NodeInfo, Volumes};
 
 /// The result of an engine's recent probes, the best one first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +15,7 @@ pub enum Liveness {
     Ready,
     /// The engine missed a probe: new work goes elsewhere if it can.
     Suspect,
-    /// The engine counts as lost: nobody waits for it.
+    /// The engine is unreachable: it gets no work or traffic, and no request waits for it.
     Down,
 }
 
@@ -40,6 +40,8 @@ pub struct Node {
     pub info: Arc<NodeInfo>,
     /// Its health. [`Health::last_seen`] is as old as the last change.
     pub health: Health,
+    /// What is known about its host while the engine does not answer.
+    pub evidence: Arc<Evidence>,
     /// The facts that the engine last reported.
     pub facts: Arc<Facts>,
     /// True while all its containers are listed: from the first read of a session until its event stream breaks.
@@ -57,8 +59,13 @@ pub struct Node {
 impl Node {
     /// Creates a node whose objects have not been listed yet.
     pub fn new(info: Arc<NodeInfo>, facts: Facts, health: Health) -> Self {
+        let evidence = match health.liveness {
+            Liveness::Ready => Evidence::SILENT,
+            Liveness::Suspect | Liveness::Down => Evidence::UNKNOWN,
+        };
         Self {
             info,
+            evidence: Arc::new(evidence),
             health,
             facts: Arc::new(facts),
             is_listed: false,

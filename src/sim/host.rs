@@ -31,7 +31,7 @@ use tokio::time::Sleep;
 use super::engine::{Asked, Engine, Identity, Said, unversioned};
 use super::network::{End, Handle, connect};
 use super::steps::{Life, Steps};
-use crate::engine::{Connection, Dial, Dialling};
+use crate::engine::{Connection, Dial, Dialling, Knock};
 use crate::model::Endpoint;
 use crate::tasks::Process;
 
@@ -250,6 +250,17 @@ impl Host {
         let host = Arc::clone(&self);
         self.world.spawn(host.serve(there, handle, run));
         Ok(here.of(&life))
+    }
+
+    /// Connects to a published port. The kernel replies, whether or not the engine hangs.
+    pub(super) async fn knock_at_port(self: Arc<Self>, port: u16) -> Knock {
+        if self.lock().cut {
+            return std::future::pending().await;
+        }
+        match self.engine.publishes(port) {
+            true => Knock::Accepted,
+            false => Knock::Refused,
+        }
     }
 
     async fn serve(self: Arc<Self>, end: End, handle: Handle, run: u64) {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use super::watching;
 use crate::balance::{EntryPoint, Scope};
 use crate::clock;
 use crate::control::{self, Leader, Manager, Member};
-use crate::engine::{Connection, Dial, Dials, Fleet};
+use crate::engine::{Connection, Dial, Dials, Fleet, Knock, Knocking};
 use crate::model::Endpoint;
 use crate::model::{ClusterId, ManagerId, ServiceId, Task};
 use crate::proxy::{self, Proxy};
@@ -806,6 +807,13 @@ struct Reach {
 }
 
 impl Dials for Reach {
+    fn knock_at_port(&self, endpoint: &Endpoint, _: Option<IpAddr>, port: u16) -> Knocking {
+        match self.hosts.iter().find(|host| host.endpoint() == *endpoint) {
+            Some(host) => Box::pin(Arc::clone(host).knock_at_port(port)),
+            None => Box::pin(std::future::ready(Knock::Refused)),
+        }
+    }
+
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
         let host = self.hosts.iter().find(|host| host.endpoint() == *endpoint);
         Arc::new(DialHost {

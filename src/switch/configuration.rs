@@ -218,6 +218,9 @@ pub struct Path {
     /// True if the other node's own probes arrive here. With what that node says, it tells which direction is closed.
     #[serde(default)]
     pub hears: bool,
+    /// The time since the last probe or reply from the other node arrived, if any has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_millis: Option<u64>,
 }
 
 /// The condition of a way.
@@ -304,6 +307,7 @@ mod tests {
                 loss_percent: 50,
                 round_trip_micros: Some(210),
                 hears: true,
+                silent_millis: None,
             }),
             r#"{"path":{"peer":"beta","condition":"small_only","loss_percent":50,"round_trip_micros":210,"hears":true}}"#,
         );

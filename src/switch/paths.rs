@@ -24,6 +24,8 @@ pub struct Way {
     next: u64,
     /// The time of the peer's own last probe.
     heard: Option<Duration>,
+    /// The time of its last reply.
+    replied: Option<Duration>,
 }
 
 #[derive(Debug, Clone)]
@@ -79,6 +81,7 @@ impl Way {
 
     /// Notes a reply.
     pub fn receive(&mut self, serial: u64, now: Duration) {
+        self.replied = Some(now);
         let mut probes = self.probes.iter_mut();
         if let Some(probe) = probes.find(|probe| probe.serial == serial) {
             let round_trip = now.saturating_sub(probe.sent);
@@ -97,6 +100,12 @@ impl Way {
         let patience = pause.saturating_mul(u32::try_from(IN_A_ROW).unwrap_or(u32::MAX)) + LOST;
         self.heard
             .is_some_and(|heard| now.saturating_sub(heard) < patience)
+    }
+
+    /// The time since anything arrived from the peer. `None` if nothing ever has.
+    #[must_use]
+    pub fn silence(&self, now: Duration) -> Option<Duration> {
+        Some(now.saturating_sub(self.heard.max(self.replied)?))
     }
 
     /// Judges the probes that are over.

@@ -159,6 +159,7 @@ impl Prober {
                 loss_percent: judged.loss_percent,
                 round_trip_micros: judged.round_trip.map(micros),
                 hears: peer.way.hears(now, pause),
+                silent_millis: peer.way.silence(now).map(|silence| micros(silence) / 1000),
             });
         }
         paths

@@ -10,6 +10,7 @@
 
 mod calm;
 mod containers;
+mod host_checks;
 mod images;
 mod isolation;
 mod lost_nodes;
@@ -37,6 +38,7 @@ use crate::model::{NodeId, Policy};
 use crate::state::Cluster;
 
 pub use calm::NotNow;
+pub use host_checks::CheckedPort;
 pub use images::{Image, TagCache, moved};
 pub use isolation::{is_isolated, with_ingress_network};
 pub use name_resolution::{DnsClient, other_zones, precedence};

@@ -108,7 +108,8 @@ impl View<'_> {
         let Some(placement) = self.placement_of_task(task) else {
             return Sight::Gone;
         };
-        if self.lost_in(placement.node) == Some(Duration::ZERO) && !self.needs_its_node(placement) {
+        let is_lost = self.lost_in(placement.node) == Some(Duration::ZERO);
+        if is_lost && !self.needs_its_node(placement) && !self.still_serves(placement) {
             return Sight::Lost;
         }
         let node = self.inventory.node(placement.node);

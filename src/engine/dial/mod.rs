@@ -6,6 +6,7 @@
 //! | `plain.rs` | unix sockets, and TCP without TLS |
 //! | `tls.rs` | TLS over TCP, with the files of dockerd's `--tlsverify` |
 //! | `ssh.rs` | `docker system dial-stdio` at the other end of an `ssh` process |
+//! | `ssh_knock.rs` | whether an ssh host is running, without its engine |
 //! | `ssh_link.rs` | an ssh login to a host, shared by several such processes |
 //! | `ssh_process.rs` | the command line of `ssh`, and its messages when it ends |
 //! | `resolve.rs` | the IP addresses of a node that is known by host name |
@@ -18,6 +19,7 @@ mod advice;
 mod plain;
 mod resolve;
 mod ssh;
+mod ssh_knock;
 mod ssh_link;
 mod ssh_process;
 mod tls;
@@ -25,12 +27,13 @@ mod tls;
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 
 use crate::certificates::TlsContent;
 use crate::model::Endpoint;
@@ -53,14 +56,42 @@ pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>
 /// The future that [`Dials::resolve`] returns.
 pub type Resolving = Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
 
+/// The future that [`Dial::knock`] returns. It may take minutes: the caller decides how long to wait.
+pub type Knocking = Pin<Box<dyn Future<Output = Knock> + Send>>;
+
+/// A host's reply to a connection attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Knock {
+    /// Something listens on the port.
+    Accepted,
+    /// The host is running, and nothing listens on the port.
+    Refused,
+    /// The attempt failed without a reply from the host.
+    Silent,
+}
+
+impl Knock {
+    /// Classifies the result of a connection attempt.
+    pub fn of<T>(result: &io::Result<T>) -> Self {
+        use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, WouldBlock};
+        match result.as_ref().map_err(io::Error::kind) {
+            // A unix socket whose backlog is full would block.
+            Ok(_) | Err(WouldBlock) => Self::Accepted,
+            Err(ConnectionRefused | ConnectionReset | NotFound) => Self::Refused,
+            Err(_) => Self::Silent,
+        }
+    }
+}
+
 /// Opens connections to one engine.
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection. Fails after the transport's own time limit.
     fn dial(&self) -> Dialling;
 
-    /// Opens a connection as far as the engine's host does it by itself.
-    fn knock(&self) -> Dialling {
-        self.dial()
+    /// Opens a connection as far as the engine's host does it by itself, and closes it.
+    fn knock(&self) -> Knocking {
+        let dialling = self.dial();
+        Box::pin(async { Knock::of(&dialling.await) })
     }
 }
 
@@ -72,6 +103,16 @@ pub trait Dials: fmt::Debug + Send + Sync + 'static {
     /// Returns the IP addresses for a host name of this engine's machine. Transports without a network know none.
     fn resolve(&self, _endpoint: &Endpoint, _name: &str) -> Resolving {
         Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Connects to a TCP port of this engine's machine, at `address` if that is known.
+    fn knock_at_port(
+        &self,
+        _endpoint: &Endpoint,
+        _address: Option<IpAddr>,
+        _port: u16,
+    ) -> Knocking {
+        Box::pin(std::future::ready(Knock::Silent))
     }
 }
 
@@ -97,6 +138,20 @@ impl Transports {
 }
 
 impl Dials for Transports {
+    fn knock_at_port(&self, endpoint: &Endpoint, address: Option<IpAddr>, port: u16) -> Knocking {
+        let address = match endpoint {
+            Endpoint::Unix(_) => address.or(Some(Ipv4Addr::LOCALHOST.into())),
+            // A port on the loopback address of another machine is not the one on this machine.
+            Endpoint::Tcp { .. } | Endpoint::Ssh { .. } => address.filter(|it| !it.is_loopback()),
+        };
+        Box::pin(async move {
+            match address {
+                Some(address) => Knock::of(&TcpStream::connect((address, port)).await),
+                None => Knock::Silent,
+            }
+        })
+    }
+
     fn resolve(&self, endpoint: &Endpoint, name: &str) -> Resolving {
         Box::pin(resolve::resolve(endpoint.clone(), name.to_owned()))
     }

@@ -8,7 +8,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use super::advice;
 use super::resolve::LastAddresses;
-use super::{Connection, Dial, Dialling, within};
+use super::{Connection, Dial, Dialling, Knock, Knocking, within};
 
 /// Connects to a unix socket.
 #[derive(Debug)]
@@ -57,6 +57,17 @@ impl TcpDial {
 }
 
 impl Dial for TcpDial {
+    fn knock(&self) -> Knocking {
+        let tcp = self.clone();
+        Box::pin(async move {
+            // Attempts come too quickly for a lookup each. Probes keep the addresses fresh.
+            match tcp.addresses.last().as_slice() {
+                [] => Knock::of(&connect(&tcp).await),
+                addresses => Knock::of(&TcpStream::connect(addresses).await),
+            }
+        })
+    }
+
     fn dial(&self) -> Dialling {
         let tcp = self.clone();
         Box::pin(async move {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::ssh_process;
+use super::ssh_process::Destination;
 use crate::certificates::outward_address;
 use crate::model::Endpoint;
 use crate::tasks::to_its_end;
@@ -24,6 +24,11 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct LastAddresses(Arc<Mutex<Vec<SocketAddr>>>);
 
 impl LastAddresses {
+    /// Returns the previous result, which is empty before the first lookup.
+    pub(super) fn last(&self) -> Vec<SocketAddr> {
+        self.0.lock().clone()
+    }
+
     /// Returns the result of `lookup`, or the previous result if it fails or is slow.
     pub(super) async fn refresh(
         &self,
@@ -49,7 +54,9 @@ impl LastAddresses {
 /// Returns the addresses of `name`, or none if the lookup fails. The host of an ssh endpoint may be an alias in `ssh_config`.
 pub(super) async fn resolve(endpoint: Endpoint, name: String) -> Vec<IpAddr> {
     let configured = match &endpoint {
-        Endpoint::Ssh { target, .. } if target.host == name => ssh_process::host_name(target).await,
+        Endpoint::Ssh { target, .. } if target.host == name => {
+            Destination::of(target).await.map(|it| it.host)
+        }
         Endpoint::Ssh { .. } | Endpoint::Tcp { .. } | Endpoint::Unix(_) => None,
     };
     let name = configured.unwrap_or(name);

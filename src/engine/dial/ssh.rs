@@ -12,9 +12,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
+use super::ssh_knock::SshHost;
 use super::ssh_link::Link;
 use super::ssh_process::{Ended, Process, Purpose};
-use super::{Connection, Dial, Dialling};
+use super::{Connection, Dial, Dialling, Knocking};
 use crate::model::SshTarget;
 
 /// Time for a process to end after its output has ended.
@@ -26,15 +27,26 @@ pub(super) struct SshDial {
     target: SshTarget,
     /// The engine's socket on that host. `None` is the one that the docker CLI there uses without a context.
     engine: Option<String>,
+    host: Arc<SshHost>,
 }
 
 impl SshDial {
-    pub(super) const fn new(target: SshTarget, engine: Option<String>) -> Self {
-        Self { target, engine }
+    pub(super) fn new(target: SshTarget, engine: Option<String>) -> Self {
+        let host = Arc::new(SshHost::new(target.clone()));
+        Self {
+            target,
+            engine,
+            host,
+        }
     }
 }
 
 impl Dial for SshDial {
+    fn knock(&self) -> Knocking {
+        let host = Arc::clone(&self.host);
+        Box::pin(async move { host.knock().await })
+    }
+
     fn dial(&self) -> Dialling {
         // The login starts now, not when the future is awaited: it goes on even if nobody waits for it.
         let link = Link::to(&self.target);

@@ -23,6 +23,8 @@ const SSH_FAILED: i32 = 255;
 pub(super) enum Purpose<'a> {
     /// Logs in, and lets others use this login by a socket at this path.
     LogIn(&'a Path),
+    /// Runs a command that does nothing, through the login with this socket if there is one.
+    Check(Option<&'a Path>),
     /// Reaches the engine.
     Reach {
         /// The socket of the login to use. Without it, or if that login is gone, the process logs in by itself.
@@ -36,7 +38,7 @@ impl Purpose<'_> {
     fn options(&self) -> Vec<String> {
         let (master, path) = match self {
             Self::LogIn(path) => ("yes", Some(path)),
-            Self::Reach { login, .. } => ("no", login.as_ref()),
+            Self::Check(login) | Self::Reach { login, .. } => ("no", login.as_ref()),
         };
         let path = path.map_or_else(|| "none".to_owned(), |path| path.display().to_string());
         vec![
@@ -50,6 +52,7 @@ impl Purpose<'_> {
         match self {
             // `cat` does nothing, and ends when this process does, however that ends.
             Self::LogIn(_) => "cat".to_owned(),
+            Self::Check(_) => "true".to_owned(),
             // The user's docker context may lead anywhere, even to this cluster, and change at any time.
             Self::Reach { engine: None, .. } => {
                 "/usr/bin/env DOCKER_CONTEXT=default docker system dial-stdio".to_owned()
@@ -104,15 +107,38 @@ fn add_destination(command: &mut Command, target: &SshTarget) {
     command.arg("--").arg(&target.host);
 }
 
-/// Returns the host that `ssh` connects to for `target`, after applying `ssh_config`. Opens no connection.
-pub(super) async fn host_name(target: &SshTarget) -> Option<String> {
-    let mut command = Command::new("ssh");
-    add_destination(command.arg("-G"), target);
-    let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = running.await.ok()?;
-    let settings = String::from_utf8_lossy(&output.stdout);
-    let mut lines = settings.lines();
-    lines.find_map(|line| Some(line.strip_prefix("hostname ")?.to_owned()))
+/// Where `ssh` connects to for a target, after applying `ssh_config`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Destination {
+    pub(super) host: String,
+    pub(super) port: u16,
+    /// True if the connection goes through a jump host or a proxy command.
+    pub(super) is_proxied: bool,
+}
+
+impl Destination {
+    /// Asks `ssh`, which opens no connection for this.
+    pub(super) async fn of(target: &SshTarget) -> Option<Self> {
+        let mut command = Command::new("ssh");
+        add_destination(command.arg("-G"), target);
+        let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+        Self::parse(&String::from_utf8_lossy(&running.await.ok()?.stdout))
+    }
+
+    fn parse(settings: &str) -> Option<Self> {
+        let value = |key: &str| {
+            let mut pairs = settings.lines().filter_map(|line| line.split_once(' '));
+            pairs.find_map(|(name, value)| (name == key).then_some(value))
+        };
+        let is_set = |key| value(key).is_some_and(|value| value != "none");
+        Some(Self {
+            host: value("hostname")?.to_owned(),
+            port: value("port")
+                .and_then(|port| port.parse().ok())
+                .unwrap_or(22),
+            is_proxied: is_set("proxyjump") || is_set("proxycommand"),
+        })
+    }
 }
 
 /// A running `ssh`, and its messages so far.
@@ -213,6 +239,32 @@ mod tests {
             .get_args()
             .map(|word| word.to_string_lossy());
         words.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn the_destination_is_read_from_the_effective_configuration() {
+        let destination = |port, is_proxied| Destination {
+            host: "db.example".to_owned(),
+            port,
+            is_proxied,
+        };
+        for (settings, expected) in [
+            (
+                "user ci\nhostname db.example\nport 2222\n",
+                Some(destination(2222, false)),
+            ),
+            (
+                "hostname db.example\nport 22\nproxyjump gate\n",
+                Some(destination(22, true)),
+            ),
+            (
+                "hostname db.example\nproxycommand none\n",
+                Some(destination(22, false)),
+            ),
+            ("", None),
+        ] {
+            assert_eq!(Destination::parse(settings), expected, "{settings}");
+        }
     }
 
     #[test]

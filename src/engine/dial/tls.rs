@@ -22,7 +22,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::plain::{TcpDial, connect};
-use super::{Connection, Dial, Dialling, advice, within};
+use super::{Connection, Dial, Dialling, Knocking, advice, within};
 use crate::certificates::{
     BadFile, FromFiles, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
 };
@@ -68,8 +68,8 @@ impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
 }
 
 impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> {
-    fn knock(&self) -> Dialling {
-        self.tcp.dial()
+    fn knock(&self) -> Knocking {
+        self.tcp.knock()
     }
 
     fn dial(&self) -> Dialling {

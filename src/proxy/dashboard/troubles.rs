@@ -68,8 +68,10 @@ pub(super) async fn of_nodes(proxy: &Proxy, matters: impl Fn(&Node) -> bool) -> 
         .collect();
     let mut troubles = Vec::new();
     for node in down {
+        let delay = proxy.manager.view(|view| view.why_containers_stay(node.id));
         troubles.push(Trouble::of_node(
             &node,
+            delay.as_deref(),
             &*proxy.manager.waiting_for(node.id).await,
         ));
     }

@@ -208,6 +208,9 @@ impl Scheduler {
                 .or_else(|| plan.why_it_waits(view, placement)),
             // A node that is there gives its images to those that need them.
             lacks: match plan.because {
+                MoveReason::Lost if view.still_serves(placement) => {
+                    Some("it still accepts connections on a published port".to_owned())
+                }
                 MoveReason::Lost => {
                     image_left_behind(view, node, seen.map(AsRef::as_ref), &spec.image)
                 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use super::{Refused, State, shapes, text};
+use super::{Engine, Refused, State, shapes, text};
 
 /// The ports that an engine chooses from when any will do.
 const ANY: RangeInclusive<u16> = 32768..=60999;
@@ -92,6 +92,15 @@ impl State {
             })?);
         }
         Ok(bound)
+    }
+}
+
+impl Engine {
+    /// Returns true if a running container publishes this port.
+    pub(in crate::sim) fn publishes(&self, number: u16) -> bool {
+        let state = self.lock();
+        let mut ports = state.containers.values().flat_map(|made| &made.ports);
+        ports.any(|port| port.number == number)
     }
 }
 
