@@ -62,7 +62,7 @@ pub const ENTRY: &str = "com.flotilla.entry";
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
 /// The number of containers of its service that must go on running while nodes are drained.
 pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
-/// `true` for a container that must not run twice, not even while its host is cut off.
+/// `true` for a container or a service's task that must not run twice, not even while its host is cut off.
 pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
 /// Members of `HostConfig` for a service's containers that swarm mode has no option for, as JSON.
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
@@ -167,7 +167,7 @@ const OF_CONTAINERS: [&str; 7] = [
     EXCLUSIVE,
 ];
 /// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 12] = [
+const OF_SERVICES: [&str; 13] = [
     HTTP,
     ROUTE,
     TLS,
@@ -180,6 +180,7 @@ const OF_SERVICES: [&str; 12] = [
     DRAIN,
     DEPENDS_ON,
     SCALE,
+    EXCLUSIVE,
 ];
 /// Our labels that belong on other objects.
 const OF_OTHERS: [(&str, &str); 3] = [(SLOTS, "nodes"), (BUILDER, "engines"), (VOLUME, "volumes")];
@@ -396,12 +397,12 @@ mod tests {
         for label in ["zone", HOST_CONFIG, DRAIN, "com.flotilla.resource.gpu"] {
             assert_eq!(check_of_service(label), Ok(()), "{label}");
         }
-        let said = check_of_service(EXCLUSIVE).map_err(|error| error.message);
-        let expected = "the label com.flotilla.exclusive would have no effect on a service: those of services are \
+        let said = check_of_service(MIN_AVAILABLE).map_err(|error| error.message);
+        let expected = "the label com.flotilla.min-available would have no effect on a service: those of services are \
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
                         com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
-                        com.flotilla.resource.NAME";
+                        com.flotilla.exclusive, com.flotilla.resource.NAME";
         assert_eq!(said, Err(expected.to_owned()));
     }
 

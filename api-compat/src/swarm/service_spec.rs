@@ -203,6 +203,7 @@ impl ServiceSpec {
         read.check_ports()?;
         EntrySpec::read(&read.labels, &read.ports)?;
         read.check_labels()?;
+        read.check_exclusive()?;
         container_body::check(&read)?;
         super::schedule::check(&read)?;
         Ok(read)
@@ -274,6 +275,36 @@ impl ServiceSpec {
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_exclusive(&self) -> Result<(), ApiError> {
+        let label = labels::EXCLUSIVE;
+        let mut values = self.exclusive_labels();
+        if let Some(value) = values.find(|value| lenient::boolean(value).is_none()) {
+            return Err(ApiError::bad_parameter(format!(
+                "label {label}: `{value}` must be `true` or `false`"
+            )));
+        }
+        for (name, config) in [("update", &self.update), ("rollback", &self.rollback)] {
+            if config.order == UpdateOrder::StartFirst && self.is_exclusive() {
+                return Err(ApiError::bad_parameter(format!(
+                    "the label {label} conflicts with the {name} order start-first, which runs two tasks at once: \
+                     use --{name}-order stop-first, or remove the label"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if a slot must never run two tasks at once. The label may be on the service or on its containers.
+    pub fn is_exclusive(&self) -> bool {
+        let mut values = self.exclusive_labels();
+        values.any(|value| lenient::boolean(value) == Some(true))
+    }
+
+    fn exclusive_labels(&self) -> impl Iterator<Item = &String> {
+        let both = [&self.labels, &self.task.container.labels].into_iter();
+        both.filter_map(|labels| labels.get(labels::EXCLUSIVE))
     }
 
     /// The services that it waits for.

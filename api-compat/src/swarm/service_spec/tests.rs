@@ -46,6 +46,28 @@ fn container(changes: &Value) -> Value {
 }
 
 #[test]
+fn exclusive_is_read_from_either_label_and_excludes_start_first() {
+    let label = |value: &str| json!({"Labels": {labels::EXCLUSIVE: value}});
+    assert!(parse(&label("true")).is_exclusive());
+    assert!(parse(&container(&label("Yes"))).is_exclusive());
+    assert!(!parse(&label("false")).is_exclusive());
+    assert!(!parse(&json!({})).is_exclusive());
+    refuse(
+        &container(&label("maybe")),
+        "label com.flotilla.exclusive: `maybe` must be `true` or `false`",
+    );
+    for (field, name) in [("UpdateConfig", "update"), ("RollbackConfig", "rollback")] {
+        let mut changes = label("true");
+        changes[field] = json!({"Order": "start-first"});
+        let expected = format!(
+            "the label com.flotilla.exclusive conflicts with the {name} order start-first, which runs two tasks at once: \
+             use --{name}-order stop-first, or remove the label"
+        );
+        refuse(&changes, &expected);
+    }
+}
+
+#[test]
 fn what_is_left_out_has_swarm_modes_defaults() {
     let spec = parse(&json!({"Mode": null}));
     assert_eq!(spec.mode, Mode::Replicated { replicas: 1 });
