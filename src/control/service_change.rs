@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api_compat::labels::{HOST_CONFIG, LISTEN, SCHEDULE};
+use api_compat::labels::{EXCLUSIVE, HOST_CONFIG, LISTEN, SCHEDULE};
 use api_compat::swarm::container_spec::ContainerSpec;
 use api_compat::swarm::entry_spec::EntrySpec;
 use api_compat::swarm::kept;
@@ -16,7 +16,7 @@ use crate::model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, VersionedSpec, with_replicas,
 };
-use crate::state::{Cluster, Refusal, ServiceChange, WantedService};
+use crate::state::{Cluster, Refusal, SAFE_MOVES, ServiceChange, WantedService};
 
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
 const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -65,6 +65,11 @@ impl<F: Fn(Protocol, u16) -> bool> Specs<'_, F> {
     ) -> Result<WantedService, Error> {
         if before.is_none_or(|before| replaces_tasks(&before.text, text)) {
             self.check_host_options(read)?;
+        }
+        if read.is_exclusive() && self.cluster.feature_level() < SAFE_MOVES {
+            return Err(Error::Conflict(format!(
+                "an older manager does not support the label {EXCLUSIVE} on services: upgrade all managers first"
+            )));
         }
         let networks = networks_of(&read.task);
         self.check_networks_exist(&networks)?;

@@ -111,6 +111,7 @@ fn with_service() -> World {
         desired: TaskState::Running,
         not_before: None,
         attempts: Attempts::default(),
+        moved: None,
     };
     world.apply(Command::StepTasks {
         service,

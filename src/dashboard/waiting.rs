@@ -130,6 +130,10 @@ impl Trouble {
             .cluster
             .tasks_of(service.id)
             .find(|task| is_held(task))?;
+        if let Some(why) = view.waits_for_confirmed_loss(task) {
+            let title = format!("a task waits for {}", view.node_name(task.node?));
+            return Some(Self::new(&title, &why));
+        }
         let placement = view
             .placement_of_task(task)
             .filter(|one| view.needs_its_node(one))?;

@@ -55,8 +55,8 @@ pub use scaling::{Scaling, with_replicas};
 pub use sealed::Sealed;
 pub use seen::{Seen, Touched};
 pub use service::{
-    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, Traffic, Update, UpdateState,
-    VersionedSpec,
+    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, TaskMove, Traffic, Update,
+    UpdateState, VersionedSpec,
 };
 pub use service_file::ServiceFile;
 pub use tag::Tag;

@@ -301,6 +301,29 @@ pub struct Task {
     /// The request of its placement, once it has a node. The placement is gone once the container is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestId>,
+    /// Set if the task exists because of a node loss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved: Option<TaskMove>,
+}
+
+/// How a task relates to the loss of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TaskMove {
+    /// The task's slot was displaced by a node loss.
+    Displaced {
+        /// The node that the slot lost last.
+        from: NodeId,
+        /// The node that it lost first, to which it may return.
+        home: NodeId,
+    },
+    /// The task replaces a displaced one, to spread the service again.
+    Respread {
+        /// The only node on which it may be placed.
+        to: NodeId,
+    },
+    /// The move was cancelled before the task started. The task has no effect on its slot.
+    Cancelled,
 }
 
 /// The tasks that ended by themselves before this one in the same slot.
@@ -327,6 +350,29 @@ impl Task {
     /// Returns true if it should run or get ready for that.
     pub fn is_wanted(&self) -> bool {
         self.desired <= TaskState::Complete
+    }
+
+    /// The node to which the task's slot may return after a loss.
+    pub fn home(&self) -> Option<NodeId> {
+        match self.moved? {
+            TaskMove::Displaced { home, .. } => Some(home),
+            TaskMove::Respread { .. } | TaskMove::Cancelled => None,
+        }
+    }
+
+    /// The node on which the task must run if it was added to spread its service again.
+    pub fn respread_target(&self) -> Option<NodeId> {
+        match self.moved? {
+            TaskMove::Respread { to } => Some(to),
+            TaskMove::Displaced { .. } | TaskMove::Cancelled => None,
+        }
+    }
+
+    /// Returns true if the task was added because the node of `original` was lost, and was never allowed to start.
+    pub fn is_standby_for(&self, original: &Self) -> bool {
+        matches!(self.moved, Some(TaskMove::Displaced { from, .. }) if original.node == Some(from))
+            && self.desired == TaskState::Ready
+            && self.number > original.number
     }
 
     /// Returns true if it waits for a node.

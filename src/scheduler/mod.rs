@@ -93,6 +93,7 @@ pub use refusal::{Grouped, Incompatible, Reason, Refusal};
 pub use refusal_kind::REFUSAL_KINDS;
 pub use request::{Near, Pin, Request};
 pub use shared_ports::ports_at_managers;
+pub use spread_tasks::Distribution;
 pub use survival::{Load, Standby, Survival, best_fit, unschedulable};
 pub use task_sockets::{ENGINE_SOCKETS, binds_engine_socket, is_engine_socket, requires_role};
 pub use unfit::constraints;

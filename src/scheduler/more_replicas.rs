@@ -119,6 +119,7 @@ impl MoreReplicas {
             desired: TaskState::Running,
             not_before: None,
             attempts: Attempts::default(),
+            moved: None,
         }];
         let cluster = self
             .applied(

@@ -44,6 +44,69 @@ impl View<'_> {
     }
 }
 
+/// The number of a service's tasks in each branch and on each node, to judge moves by.
+#[derive(Debug)]
+pub struct Distribution<'a> {
+    view: &'a View<'a>,
+    keys: Vec<Key>,
+    in_branch: BTreeMap<Branch, u64>,
+    on_node: BTreeMap<NodeId, u64>,
+}
+
+impl<'a> Distribution<'a> {
+    /// A distribution without tasks, for a service with these placement preferences.
+    pub fn new(view: &'a View<'a>, placement: &Placement) -> Self {
+        Self {
+            view,
+            keys: placement.spread_keys().collect(),
+            in_branch: BTreeMap::new(),
+            on_node: BTreeMap::new(),
+        }
+    }
+
+    /// Counts a task on this node.
+    pub fn add(&mut self, node: NodeId) {
+        self.change(node, 1);
+    }
+
+    /// Moves a task from one node to another.
+    pub fn shift(&mut self, from: NodeId, to: NodeId) {
+        self.change(from, -1);
+        self.change(to, 1);
+    }
+
+    /// The number of tasks on this node.
+    pub fn count_on(&self, node: NodeId) -> u64 {
+        self.on_node.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Returns true if the scheduler would strictly prefer `to` for a task that is on `from`.
+    pub fn is_improved_by(&mut self, from: NodeId, to: NodeId) -> bool {
+        self.change(from, -1);
+        let is_better = self.load(to) < self.load(from);
+        self.change(from, 1);
+        is_better
+    }
+
+    /// The counts from the outermost branch to the node itself.
+    fn load(&self, node: NodeId) -> Vec<u64> {
+        let branch = self.view.branch(node, &self.keys);
+        let counts = (1..=branch.len()).map(|depth| self.in_branch.get(&branch[..depth]));
+        let counts = counts.map(|count| count.copied().unwrap_or_default());
+        counts.chain([self.count_on(node)]).collect()
+    }
+
+    fn change(&mut self, node: NodeId, by: i64) {
+        let branch = self.view.branch(node, &self.keys);
+        for depth in 1..=branch.len() {
+            let count = self.in_branch.entry(branch[..depth].to_vec()).or_default();
+            *count = count.saturating_add_signed(by);
+        }
+        let count = self.on_node.entry(node).or_default();
+        *count = count.saturating_add_signed(by);
+    }
+}
+
 fn fuller(
     branches: &BTreeMap<NodeId, Branch>,
     counts: &BTreeMap<NodeId, u64>,

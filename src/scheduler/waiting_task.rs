@@ -251,6 +251,12 @@ impl Waiting {
                 why: format!("the task's place, which is on {}", view.node_name(node)),
             });
         }
+        if let Some(node) = self.task.respread_target() {
+            pins.push(Pin {
+                nodes: BTreeSet::from([node]),
+                why: format!("the task's return to {}", view.node_name(node)),
+            });
+        }
         let nodes = || view.cluster.nodes().map(|node| node.id);
         if !wishes.platforms.is_empty() {
             let unfit = view.unfit_for(wishes);
@@ -279,6 +285,8 @@ impl Waiting {
         for node in replaced.filter_map(|task| task.node) {
             counts.entry(node).and_modify(|count| *count -= 1);
         }
+        // The tasks of a lost node stay live until their replacements are ready, but do not serve.
+        counts.retain(|node, _| !view.cluster.is_down(*node));
         counts
     }
 

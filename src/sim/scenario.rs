@@ -13,7 +13,7 @@
 //! | `network-on n1 back` | an engine has a network that was made on it, and not for the cluster |
 //! | `outdate-switches n1` | the switches of an engine are of an earlier release, as the manager sees at its next start |
 //! | `build n1 it:1` | an engine has another image under this name, as if it was built there |
-//! | `service create web`, `service update web`, with `replicas=3`, `global`, `job=2/5` (2 at once, 5 in all) or `global-job`, `every=2` (minutes); `sleep=2`, `fail=2`, `healthy` or `sick` (by its health check, after 1 s), `cpus=1`, `port=8080`, `net=front`, `image=it:1`; `restart=on-failure`, `pause=5s`, `attempts=3`; `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback` | as a client, after `POST /swarm/init {}` |
+//! | `service create web`, `service update web`, with `replicas=3`, `global`, `job=2/5` (2 at once, 5 in all) or `global-job`, `every=2` (minutes); `sleep=2`, `fail=2`, `healthy` or `sick` (by its health check, after 1 s), `cpus=1`, `port=8080`, `net=front`, `image=it:1`; `restart=on-failure`, `pause=5s`, `attempts=3`; `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback`; `exclusive` | as a client, after `POST /swarm/init {}` |
 //! | `service scale web 5`, `service rollback web`, `service rm web`, `service ps web` | as a client |
 //! | `list` | the names of all containers |
 //! | `running` | what runs where, on the engines themselves |

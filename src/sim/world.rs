@@ -107,8 +107,8 @@ struct State {
     was_down: bool,
     /// An operator said of a machine that runs that it is off.
     was_misled: bool,
-    /// Set once a node was drained.
-    was_drained: bool,
+    /// The last task of each service that was created while the service was not exclusive.
+    last_not_exclusive: BTreeMap<ServiceId, u64>,
     /// The last task of each service that was made while its tasks could overlap.
     last_overlapping: BTreeMap<ServiceId, u64>,
     /// How long the manager is away after a crash.
@@ -537,7 +537,8 @@ impl World {
         self.note_moved(now);
         let is_down = now.nodes().any(|node| node.is_down());
         self.lock().was_down |= is_down;
-        self.lock().was_drained |= picture::services::is_drained(now);
+        let not_exclusive = picture::services::not_exclusive(now);
+        self.lock().last_not_exclusive.extend(not_exclusive);
         let overlapping = picture::services::overlapping(now);
         self.lock().last_overlapping.extend(overlapping);
         for line in watching::changes(&before, now) {
@@ -552,6 +553,10 @@ impl World {
         }
         if !self.lock().was_misled {
             for wrong in checker::moves::run_twice(&contents) {
+                self.steps.break_off(wrong);
+            }
+            let is_exclusive = |run: &checker::services::Run| self.is_exclusive_run(now, run);
+            for wrong in checker::services::exclusive_overlaps(&contents, is_exclusive) {
                 self.steps.break_off(wrong);
             }
         }
@@ -613,9 +618,10 @@ impl World {
         self.lock().was_down
     }
 
-    /// Returns true if a node was ever drained.
-    pub(super) fn was_drained(&self) -> bool {
-        self.lock().was_drained
+    /// The number of the last task that the service created while it was not exclusive, or 0.
+    pub(super) fn last_not_exclusive(&self, service: ServiceId) -> u64 {
+        let last = self.lock().last_not_exclusive.get(&service).copied();
+        last.unwrap_or_default()
     }
 
     /// Returns true if the task was made by a spec that has it wait for its predecessor's end.

@@ -540,6 +540,9 @@ impl Command {
             }
             | Self::Maintain { .. }
             | Self::TrustNode { .. } => MOVES,
+            Self::StepTasks { steps, .. } if steps.iter().any(TaskStep::needs_safe_moves) => {
+                SAFE_MOVES
+            }
             Self::SetSwarm { .. }
             | Self::LeaveSwarm { .. }
             | Self::AddService { .. }

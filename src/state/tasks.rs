@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     Attempts, NetworkId, Owner, Placement, Realm, RequestId, Restarts, Service, ServiceId, Slot,
-    Task, TaskId, Update, UpdateState,
+    Task, TaskId, TaskMove, Update, UpdateState,
 };
 
 use super::Cluster;
@@ -37,6 +37,19 @@ pub enum TaskStep {
         /// What became of the tasks before it in its slot.
         #[serde(default)]
         attempts: Attempts,
+        /// Set if it is added because of a node loss.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        moved: Option<TaskMove>,
+    },
+    /// The task is removed because its move is cancelled. Has no effect once the task was allowed to start.
+    Cancel {
+        /// The task.
+        task: TaskId,
+    },
+    /// The displaced task stays on its node for good.
+    Settle {
+        /// The task.
+        task: TaskId,
     },
     /// The task should be something else now.
     Want {
@@ -102,6 +115,16 @@ pub enum TaskStep {
     },
 }
 
+impl TaskStep {
+    /// Returns true if the step needs the feature level [`SAFE_MOVES`](super::SAFE_MOVES).
+    pub(super) const fn needs_safe_moves(&self) -> bool {
+        matches!(
+            self,
+            Self::Add { moved: Some(_), .. } | Self::Cancel { .. } | Self::Settle { .. }
+        )
+    }
+}
+
 impl Cluster {
     pub(super) fn step_tasks(
         &mut self,
@@ -136,7 +159,25 @@ impl Cluster {
                 desired,
                 not_before,
                 attempts,
-            } => self.add_task(id, slot, desired, not_before, attempts),
+                moved,
+            } => self.add_task(id, slot, desired, not_before, attempts, moved),
+            TaskStep::Cancel { task } => {
+                if let Some(task) = known(task).filter(|task| task.desired == TaskState::Ready) {
+                    let cancelled = Task {
+                        moved: Some(TaskMove::Cancelled),
+                        ..Task::clone(&task)
+                    };
+                    self.want(&cancelled, TaskState::Remove);
+                }
+            }
+            TaskStep::Settle { task } => {
+                if let Some(task) = known(task).filter(|task| task.home().is_some()) {
+                    self.put_task(Task {
+                        moved: None,
+                        ..Task::clone(&task)
+                    });
+                }
+            }
             TaskStep::Want { task, desired } => {
                 if let Some(task) = known(task) {
                     self.want(&task, desired);
@@ -195,6 +236,7 @@ impl Cluster {
         desired: TaskState,
         not_before: Option<Timestamp>,
         attempts: Attempts,
+        moved: Option<TaskMove>,
     ) {
         let Some(service) = self.service(id).cloned() else {
             return;
@@ -225,6 +267,7 @@ impl Cluster {
                 Slot::Replica(_) => None,
             },
             request: None,
+            moved,
         });
         // The service's version is for clients, and stays.
         self.put_service(Service {

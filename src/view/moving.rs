@@ -70,7 +70,11 @@ impl View<'_> {
         let node = self.cluster.node(placement.node);
         let is_off = node.is_some_and(|node| node.confirmed_lost);
         let is_exclusive = placement.if_lost.exclusive.is_some();
-        (is_exclusive && is_off)
+        let is_exclusive_task = || {
+            let task = placement.container.and_then(|id| self.cluster.task_in(id));
+            task.is_some_and(|task| self.is_exclusive_task(task))
+        };
+        (is_off && (is_exclusive || is_exclusive_task()))
             || self.node_of_former(placement).is_some()
             || self.cluster.volumes_leave(placement).is_some()
     }

@@ -161,6 +161,7 @@ mod tests {
                 desired: TaskState::Running,
                 not_before: None,
                 attempts: Attempts::default(),
+                moved: None,
             }]);
             let tasks = self.cluster.tasks_of(web());
             let task = tasks.max_by_key(|task| task.number).expect("added").clone();

@@ -10,7 +10,10 @@ use api_compat::swarm::task_state::TaskState;
 
 use super::{Image, View};
 use crate::inventory::{Container, RunState};
-use crate::model::{Placement, PortOrigin, PublishedPort, Service, Slot, Task};
+use crate::model::{Placement, PortOrigin, PublishedPort, Service, Slot, Task, TaskMove};
+
+/// Part of the status message of a task that was added to spread its service again.
+const RESPREAD: &str = "moved back to spread the service after a node loss";
 
 /// What is seen of a task's container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,8 +111,11 @@ impl View<'_> {
         let Some(placement) = self.placement_of_task(task) else {
             return Sight::Gone;
         };
-        let is_lost = self.lost_in(placement.node) == Some(Duration::ZERO);
-        if is_lost && !self.needs_its_node(placement) && !self.still_serves(placement) {
+        if self.lost_in(placement.node) == Some(Duration::ZERO)
+            && !self.needs_its_node(placement)
+            && !self.still_serves(placement)
+            && !self.awaits_confirmed_loss(task)
+        {
             return Sight::Lost;
         }
         let node = self.inventory.node(placement.node);
@@ -136,6 +142,25 @@ impl View<'_> {
         placement.is_of_global_service() || placement.volumes.iter().any(is_there)
     }
 
+    /// Returns true if the task belongs to an exclusive service and may run on a node that is down. It is replaced only once the
+    /// node returns or an operator confirms that its machine is off.
+    pub fn awaits_confirmed_loss(&self, task: &Task) -> bool {
+        let is_in_doubt = self.placement_of_task(task).is_some_and(|placement| {
+            let node = self.cluster.node(placement.node);
+            placement.container.is_some()
+                && node.is_some_and(|node| node.is_down() && !node.confirmed_lost)
+        });
+        let may_have_started =
+            task.desired > TaskState::Ready && task.moved != Some(TaskMove::Cancelled);
+        is_in_doubt && may_have_started && self.is_exclusive_task(task)
+    }
+
+    /// Returns true if the task's service is exclusive by its current spec.
+    pub(super) fn is_exclusive_task(&self, task: &Task) -> bool {
+        let service = self.cluster.service(task.service);
+        service.is_some_and(|service| service.spec.read().is_ok_and(|spec| spec.is_exclusive()))
+    }
+
     /// The reason why a container that is no task cannot start with a port that it publishes: a service has it on all managers.
     pub(super) fn port_of_a_service(&self, container: &Container) -> Option<String> {
         let placement = self.cluster.placement(container.request?)?;
@@ -158,10 +183,16 @@ impl View<'_> {
     /// A task as clients see it. Why it waits for a node is not known here.
     pub fn shown_task(&self, task: &Task) -> ShownTask {
         let state = self.shown_state(task);
+        let message = match task.respread_target() {
+            Some(_) => format!("{} ({RESPREAD})", state.message()),
+            None => state.message().to_owned(),
+        };
+        let error = task.error.clone();
+        let error = error.or_else(|| self.waits_for_confirmed_loss(task));
         ShownTask {
             state,
-            message: state.message().to_owned(),
-            error: task.error.clone().or_else(|| self.waits_for_node(task)),
+            message,
+            error: error.or_else(|| self.waits_for_node(task)),
         }
     }
 
@@ -201,6 +232,35 @@ impl View<'_> {
     fn is_away(&self, task: &Task) -> bool {
         let node = task.node.and_then(|node| self.cluster.node(node));
         !task.has_ended() && node.is_some_and(|node| node.is_down())
+    }
+
+    /// The reason why a task of an exclusive service is not replaced, or does not start.
+    pub fn waits_for_confirmed_loss(&self, task: &Task) -> Option<String> {
+        let node = if task.has_ended() {
+            None
+        } else if self.awaits_confirmed_loss(task) {
+            // Confirming the loss would not move a task that needs its node.
+            let placement = self.placement_of_task(task)?;
+            task.node.filter(|_| !self.needs_its_node(placement))
+        } else if task.is_live() && task.state < TaskState::Running {
+            let slot = self.cluster.tasks_in(task.service, task.slot);
+            let mut former = slot.filter(|former| former.number < task.number);
+            let may_run = |former: &Task| {
+                let placement = self.placement_of_task(former);
+                placement.is_some_and(|it| it.holds_resources || former.ran_at.is_none())
+                    && former.exit_code.is_none()
+            };
+            former
+                .find(|former| may_run(former) && self.awaits_confirmed_loss(former))?
+                .node
+        } else {
+            None
+        };
+        let name = self.node_name(node?);
+        Some(format!(
+            "node {name} is down and may still run this exclusive task: it waits until the node is back, or for \
+             `flotilla node confirm-lost {name}`"
+        ))
     }
 
     /// The reason why nothing is heard of a task that should run.

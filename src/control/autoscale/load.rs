@@ -138,7 +138,7 @@ impl Manager {
                     .filter(|_| clock::instant() < used.at + STALE)?;
                 Some(nanos as f64 / 1e9)
             }
-            Sight::Unseen | Sight::Lost => None,
+            Sight::Unseen => None,
             _ => Some(0.0),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
 
-use super::{Next, Scene, Seen, after, update};
+use super::{Next, Scene, Seen, after, failover, update};
 use crate::model::Task;
 use crate::reconcile::Progress;
 use crate::state::TaskStep;
@@ -30,7 +30,14 @@ pub(super) fn noticed(
         if seen.sight == Sight::Running && task.state < TaskState::Running && task.is_wanted() {
             next.step(TaskStep::Runs { task: task.id });
         }
-        match end(view, seen).filter(|_| !is_busy) {
+        let is_kept = seen.sight == Sight::Lost
+            && task.is_wanted()
+            && scene.is_some_and(|scene| failover::keeps(scene, task));
+        let end = end(view, seen).filter(|_| !is_busy && !is_kept);
+        if let (Some(scene), Some((TaskState::Complete, ..))) = (scene, &end) {
+            failover::cancel_after_completion(scene, task, next);
+        }
+        match end {
             Some((state, error, exit_code)) => next.step(TaskStep::Ended {
                 task: task.id,
                 state,
@@ -54,7 +61,18 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         task.node
             .map_or_else(String::new, |node| view.node_name(node))
     };
-    let is_down = || task.node.is_some_and(|node| view.cluster.is_down(node));
+    let still_serves = || {
+        let placement = view.placement_of_task(task);
+        placement.is_some_and(|placement| view.still_serves(placement))
+    };
+    // A successor may be waiting for this task to stop, so a node that is down but not lost is not enough.
+    let is_given_up = || {
+        let is_gone = |node| match task.desired == TaskState::Remove {
+            true => view.cluster.is_down(node),
+            false => view.lost_in(node) == Some(Duration::ZERO) && !still_serves(),
+        };
+        task.node.is_some_and(is_gone) && !view.awaits_confirmed_loss(task)
+    };
     let has_left = || {
         let node = task.node.and_then(|node| view.cluster.node(node));
         node.is_none()
@@ -67,7 +85,7 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         }
         (Sight::Ended(code), false) => stopped(code),
         // Its container is removed once the node is back.
-        (Sight::Unseen, false) if is_down() => stopped(None),
+        (Sight::Unseen, false) if is_given_up() => stopped(None),
         (Sight::Ended(Some(0)), true) => Some((TaskState::Complete, None, Some(0))),
         (Sight::Ended(Some(code)), true) => {
             failed(format!("task: non-zero exit ({code})"), Some(code))

@@ -3,10 +3,12 @@
 //! **Invariant**: each slot keeps a limited number of them, so engines keep a limited number of containers. The last task of a slot
 //! stays, since its end decides whether there is another one.
 
+use std::collections::BTreeSet;
+
 use api_compat::swarm::task_state::TaskState;
 
 use super::{Next, Scene, Seen};
-use crate::model::RequestId;
+use crate::model::{RequestId, TaskId};
 use crate::state::TaskStep;
 use crate::view::View;
 
@@ -33,8 +35,13 @@ pub(super) fn over(scene: &Scene<'_>, next: &mut Next) {
 }
 
 /// Forgets tasks whose containers are gone. Returns the requests of those that are on nodes that are down: they are removed once
-/// their nodes are back.
-pub(super) fn forgotten(view: &View<'_>, seen: &[Seen<'_>], next: &mut Next) -> Vec<RequestId> {
+/// their nodes are back. The `unconfirmed` tasks of an exclusive service stay, because their slots wait for them.
+pub(super) fn forgotten(
+    view: &View<'_>,
+    seen: &[Seen<'_>],
+    unconfirmed: &BTreeSet<TaskId>,
+    next: &mut Next,
+) -> Vec<RequestId> {
     let over = seen.iter().map(|seen| seen.task);
     let over = over.filter(|task| task.has_ended() && task.desired == TaskState::Remove);
     let mut due = Vec::new();
@@ -45,7 +52,8 @@ pub(super) fn forgotten(view: &View<'_>, seen: &[Seen<'_>], next: &mut Next) -> 
         };
         let node = view.cluster.node(placement.node);
         let is_down = node.is_some_and(|node| node.is_down());
-        due.extend(is_down.then_some(placement.request));
+        let is_due = is_down && !unconfirmed.contains(&task.id);
+        due.extend(is_due.then_some(placement.request));
     }
     due
 }

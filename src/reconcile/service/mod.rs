@@ -7,18 +7,23 @@
 //! | Is it time for a job with a schedule? | `runs.rs` |
 //! | Which slots does the service have? | `slots.rs` |
 //! | Does a slot get another task, and when? | `restarts.rs` |
+//! | Is the task of a lost node replaced, or kept? | `failover.rs` |
 //! | Which tasks take the places of others that run? | `update.rs` |
-//! | May a task start that waits for its turn? | `starts.rs` |
+//! | May a task start that waits for its turn? | `starts.rs`, `exclusive.rs` |
+//! | Which displaced tasks return to their nodes? | `respread.rs` |
 //! | Which records and containers does nobody need any more? | `history.rs` |
 //!
 //! They are asked in this order. The first one with an answer is committed, and then all are asked again.
 //!
-//! **Invariant**: a slot has two tasks that run only while one replaces the other. All follows from the state and from what is
+//! **Invariant**: a slot has two tasks that run only while one replaces the other with `start-first`. All follows from the state and from what is
 //! seen now, so any leader can go on at any time.
 
 mod addresses;
 mod ends;
+mod exclusive;
+mod failover;
 mod history;
+mod respread;
 mod restarts;
 mod runs;
 mod slots;
@@ -35,8 +40,8 @@ use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
 
 use super::{Action, Job, Progress};
-use crate::model::{Availability, NodeId, Service, ServiceId, Slot, Task, TaskId};
-use crate::state::{Command, TaskStep};
+use crate::model::{Availability, NodeId, Service, ServiceId, Slot, Task, TaskId, TaskMove};
+use crate::state::{Command, SAFE_MOVES, TaskStep};
 use crate::view::{Sight, View};
 
 /// Limit for the steps in one command, which must fit into an entry of the log. The others follow from the next look.
@@ -49,6 +54,8 @@ struct Seen<'a> {
     sight: Sight,
     /// No node had room for it when it was last tried.
     lacks_room: bool,
+    /// Its container has a reservation: it has not been seen to end.
+    holds_resources: bool,
 }
 
 impl Seen<'_> {
@@ -114,6 +121,9 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
         task,
         sight: view.sight(task),
         lacks_room: (progress.lacks_room)(id, task.id),
+        holds_resources: view
+            .placement_of_task(task)
+            .is_some_and(|placement| placement.holds_resources),
     });
     let seen: Vec<_> = seen.collect();
     let service = view.cluster.service(id);
@@ -129,8 +139,11 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
         let stages = [
             addresses::given,
             runs::slots_in_time,
+            respread::cancel_failed,
+            failover::advance,
             update::replaced,
             starts::due,
+            respread::begin,
             history::over,
         ];
         for stage in stages {
@@ -139,9 +152,10 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
             }
         }
     }
+    let unconfirmed = scene.as_ref().map(Scene::unconfirmed).unwrap_or_default();
     let mut removals = Vec::new();
     if next.steps.is_empty() {
-        removals = history::forgotten(view, &seen, &mut next);
+        removals = history::forgotten(view, &seen, &unconfirmed, &mut next);
     }
     if !next.steps.is_empty() {
         let made = service.map_or(0, |service| service.tasks_made);
@@ -154,7 +168,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     }
     let removals = removals.into_iter();
     let removals = removals.map(|request| Action::Commit(Command::Remove { request }));
-    let mut actions: Vec<_> = removals.chain(jobs(view, &seen)).collect();
+    let mut actions: Vec<_> = removals.chain(jobs(view, &seen, &unconfirmed)).collect();
     if let Some(scene) = &scene {
         let placed = starts::to_place(scene, &mut next);
         if !placed.is_empty() {
@@ -185,9 +199,11 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
 }
 
 /// Stops what is to run no longer, and removes the containers of tasks whose records go.
-fn jobs(view: &View<'_>, seen: &[Seen<'_>]) -> Vec<Action> {
+fn jobs(view: &View<'_>, seen: &[Seen<'_>], unconfirmed: &BTreeSet<TaskId>) -> Vec<Action> {
     let jobs = seen.iter().filter_map(|seen| {
-        let is_over = seen.task.has_ended() && seen.task.desired == TaskState::Remove;
+        // Only its removal ensures that a delayed request does not start the container of an exclusive task.
+        let must_go = seen.task.desired == TaskState::Remove || unconfirmed.contains(&seen.task.id);
+        let is_over = seen.task.has_ended() && must_go;
         let has_stopped = matches!(seen.sight, Sight::Made | Sight::Ended(_));
         let job = if seen.sight.is_up() && !seen.is_live() {
             Job::StopTask
@@ -204,6 +220,7 @@ fn jobs(view: &View<'_>, seen: &[Seen<'_>]) -> Vec<Action> {
 
 fn by_slot<'a>(seen: &[Seen<'a>]) -> BTreeMap<Slot, Vec<Seen<'a>>> {
     let mut sorted = seen.to_vec();
+    sorted.retain(|seen| seen.task.moved != Some(TaskMove::Cancelled));
     sorted.sort_by_cached_key(|seen| (seen.task.slot, seen.task.number));
     let slots = sorted.chunk_by(|one, other| one.task.slot == other.task.slot);
     slots
@@ -233,6 +250,21 @@ impl<'a> Scene<'a> {
     /// Returns true if the task was made from the spec of now.
     fn is_current(&self, task: &Task) -> bool {
         self.service.is_current(task)
+    }
+
+    /// Returns true if all managers can follow cancelled moves and displaced tasks.
+    fn has_safe_moves(&self) -> bool {
+        self.view.cluster.feature_level() >= SAFE_MOVES
+    }
+
+    /// The tasks of an exclusive service that are not known to have stopped for good.
+    fn unconfirmed(&self) -> BTreeSet<TaskId> {
+        if !self.spec.is_exclusive() {
+            return BTreeSet::new();
+        }
+        let slots = self.slots.values();
+        let tasks = slots.flat_map(|tasks| exclusive::unconfirmed(tasks));
+        tasks.map(|seen| seen.task.id).collect()
     }
 
     /// What a task should be in the end.

@@ -10,7 +10,7 @@ use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
 
 use super::{Scene, Seen, after};
-use crate::model::{Attempts, Slot, Task};
+use crate::model::{Attempts, NodeId, Slot, Task, TaskMove};
 use crate::state::TaskStep;
 
 /// A task that ran for so long did not end soon.
@@ -39,7 +39,56 @@ pub(super) fn next_in(scene: &Scene<'_>, slot: Slot, tasks: &[Seen<'_>]) -> Opti
         },
         not_before,
         attempts,
+        moved: last.and_then(|last| displacement(scene, last)),
     })
+}
+
+/// The task that replaces one on a lost node. It does not start by itself. `None` if the restart policy allows none.
+pub(super) fn standby_for(
+    scene: &Scene<'_>,
+    slot: Slot,
+    tasks: &[Seen<'_>],
+    lost: &Task,
+) -> Option<TaskStep> {
+    let orphaned = Task {
+        state: TaskState::Orphaned,
+        state_since: scene.view.now,
+        ..lost.clone()
+    };
+    // An earlier standby may have failed.
+    let failed = tasks.last().map(|seen| seen.task);
+    let last = failed
+        .filter(|last| last.id != lost.id)
+        .unwrap_or(&orphaned);
+    let (not_before, attempts) = match scene.is_current(last) {
+        true => after_end(scene, last, tasks)?,
+        false => (None, Attempts::default()),
+    };
+    let from = lost.node?;
+    let home = lost.home().unwrap_or(from);
+    Some(TaskStep::Add {
+        slot,
+        desired: TaskState::Ready,
+        not_before,
+        attempts,
+        moved: Some(TaskMove::Displaced { from, home }),
+    })
+}
+
+/// Marks the successor of `last` as displaced if a node that the slot has lost cannot take it.
+fn displacement(scene: &Scene<'_>, last: &Task) -> Option<TaskMove> {
+    let is_replica = matches!(last.slot, Slot::Replica(_));
+    if !scene.has_safe_moves() || !is_replica || last.desired == TaskState::Remove {
+        return None;
+    }
+    let is_away = |node: &NodeId| {
+        let node = scene.view.cluster.node(*node);
+        node.is_some_and(|node| !node.is_ready())
+    };
+    let lost = last.node.filter(|node| !last.is_live() && is_away(node));
+    let from = lost.or(last.home().filter(is_away))?;
+    let home = last.home().unwrap_or(from);
+    Some(TaskMove::Displaced { from, home })
 }
 
 /// When the task after this one may start, and what is counted against it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
 
-use super::{Next, Scene, Seen, after, update};
+use super::{Next, Scene, Seen, after, exclusive, failover, update};
 use crate::model::TaskId;
 use crate::view::Sight;
 
@@ -18,9 +18,15 @@ const DEPENDENCIES_AGAIN: Duration = Duration::from_millis(500);
 /// Starts tasks whose time has come.
 pub(super) fn due(scene: &Scene<'_>, next: &mut Next) {
     for tasks in scene.slots.values() {
+        if failover::is_pending(tasks) {
+            continue;
+        }
         for (at, seen) in tasks.iter().enumerate().filter(|(_, seen)| seen.is_live()) {
             let task = seen.task;
+            // Until its container exists, a move that spreads the service can be cancelled.
+            let is_tentative = task.respread_target().is_some() && seen.sight != Sight::Made;
             if task.desired < scene.goal()
+                && !is_tentative
                 && task.not_before.is_none_or(|at| next.is_due(scene.view, at))
                 && !has_to_wait(scene, &tasks[..at])
                 && is_clear(scene, tasks, next)
@@ -66,12 +72,16 @@ fn waits_for_others(scene: &Scene<'_>) -> bool {
 }
 
 /// Returns true if no other task of the slot runs that is to stop. An engine that does not manage to stop one is not waited for
-/// for ever.
+/// for ever, unless the service is exclusive.
 fn is_clear(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
+    if scene.spec.is_exclusive() {
+        return exclusive::unconfirmed(tasks).next().is_none();
+    }
     let grace = scene.spec.task.container.stop_grace.unwrap_or_default() + scene.spec.drain();
     let leaving = tasks.iter().filter(|seen| {
-        !seen.is_live()
-            && (seen.sight.is_up() || (seen.sight == Sight::Unseen && !seen.task.has_ended()))
+        // A container that was only created may have a start in progress.
+        let is_unknown = matches!(seen.sight, Sight::Unseen | Sight::Made);
+        !seen.is_live() && (seen.sight.is_up() || (is_unknown && !seen.task.has_ended()))
     });
     let mut is_clear = true;
     for seen in leaving {

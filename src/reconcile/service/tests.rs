@@ -1,6 +1,8 @@
 //! Services on two or three small engines that do what they are told at once. After each step it is checked that no slot has two
 //! tasks that run, unless one replaces the other.
 
+mod moves;
+
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -16,7 +18,7 @@ use crate::model::{
     Policy, RequestId, Resources, UpdateState,
 };
 use crate::reconcile::{all_keys, reconcile};
-use crate::state::{Cluster, DeferredJob, Envelope, Reservation, SERVICES, WantedService, audit};
+use crate::state::{Cluster, DeferredJob, Envelope, Reservation, WantedService, audit};
 use crate::view;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
@@ -68,7 +70,7 @@ impl World {
                 policy: Policy::default(),
             },
         });
-        world.apply(Command::RaiseFeatureLevel { level: SERVICES });
+        world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
         for number in 1..=nodes {
             world.apply(Command::AddNode {
                 node: node(number),
@@ -281,6 +283,7 @@ impl World {
             .filter(|node| node.is_ready() && node.availability == Availability::Active)
             .filter(|node| !matches!(task.slot, Slot::OnNode(only) if only != node.id))
             .map(|node| node.id)
+            .filter(|node| task.respread_target().is_none_or(|to| to == *node))
             .filter(|node| load(*node) < self.room)
             .collect();
         fit.sort_by_key(|node| load(*node));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use api_compat::swarm::service_spec::{FailureAction, UpdateConfig, UpdateOrder};
 use api_compat::swarm::task_state::TaskState;
 
-use super::{Next, Scene, Seen, after, ends, restarts};
+use super::{Next, Scene, Seen, after, ends, failover, restarts};
 use crate::model::{Placement, Slot, Task, Update, UpdateState};
 use crate::state::{Command, ServiceChange, TaskStep};
 use crate::view::Sight;
@@ -114,6 +114,12 @@ pub(super) fn replaced(scene: &Scene<'_>, next: &mut Next) {
     let mut waiting = 0;
     let mut outdated = Vec::new();
     for (slot, tasks) in &scene.slots {
+        if failover::is_pending(tasks) {
+            let update = scene.service.update.as_ref();
+            let has_standby = tasks.iter().filter(|seen| seen.is_live()).count() > 1;
+            waiting += usize::from(has_standby && update.is_some_and(|it| it.state.is_under_way()));
+            continue;
+        }
         retire_former(scene, tasks, next);
         match need(scene, tasks, next) {
             Need::Nothing => {}
@@ -174,19 +180,14 @@ fn is_next(scene: &Scene<'_>, seen: &Seen<'_>, former: &[Seen<'_>], next: &mut N
 
 /// Returns true if the tasks that run in a slot have to stop before the next one starts.
 pub(super) fn stops_first(scene: &Scene<'_>, former: &[Seen<'_>]) -> bool {
-    let has_volumes = |seen: &Seen<'_>| {
-        let placement = scene.view.placement_of_task(seen.task);
-        placement.is_some_and(|placement| !placement.volumes.is_empty())
+    let config = match is_moved(scene, former) {
+        true => &scene.spec.update,
+        false => scene.update_config(),
     };
-    match is_moved(scene, former) {
-        true => former
-            .iter()
-            .any(|seen| seen.is_live() && has_volumes(seen)),
-        false => scene.update_config().order == UpdateOrder::StopFirst,
-    }
+    config.order == UpdateOrder::StopFirst
 }
 
-/// Returns true if the tasks that run in a slot are replaced only because they have to leave their nodes.
+/// Returns true if the tasks that run in a slot are replaced only to move them to other nodes.
 fn is_moved(scene: &Scene<'_>, former: &[Seen<'_>]) -> bool {
     let mut live = former.iter().filter(|seen| seen.is_live());
     live.all(|seen| scene.is_current(seen.task) || has_to_leave(scene, seen))
@@ -261,7 +262,10 @@ fn replace(scene: &Scene<'_>, slot: Slot, tasks: &[Seen<'_>], next: &mut Next) {
     };
     let live: Vec<_> = tasks.iter().filter(|seen| seen.is_live()).collect();
     // Only one that runs is worth keeping until then.
-    let kept = live.iter().rfind(|seen| seen.sight == Sight::Running);
+    let kept = live.iter().rfind(|seen| {
+        seen.sight == Sight::Running
+            || (seen.sight == Sight::Unseen && seen.task.state == TaskState::Running)
+    });
     let kept = kept.map(|seen| seen.task.id);
     if let TaskStep::Add {
         desired,

@@ -110,6 +110,8 @@ pub struct Run {
     pub task: String,
     /// When the container was last started, in nanoseconds since 1970.
     pub started: i64,
+    /// How often the container was started.
+    pub starts: u32,
 }
 
 /// What a node has left for tasks.
@@ -185,6 +187,34 @@ pub fn overlaps(running: &[Running]) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// Lists the slots that run two exclusive tasks at once, on any engine, reachable or not. Must hold at every moment.
+///
+/// A second start of a container is not the start of a task: it takes a duplicate request that arrives after the task's end.
+pub fn exclusive_overlaps(
+    engines: &[Contents],
+    is_exclusive: impl Fn(&Run) -> bool,
+) -> Vec<String> {
+    let mut slots: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (node, one) in containers(engines).filter(|(_, one)| one.is_up) {
+        let run = one.run.as_ref().filter(|run| run.starts == 1);
+        // The name is `SERVICE.SLOT.TASK`.
+        if let (Some(run), Some((slot, _))) = (run, one.name.rsplit_once('.')) {
+            slots
+                .entry((&run.service, slot))
+                .or_default()
+                .push((node, run));
+        }
+    }
+    let shared = slots.into_iter().filter(|(_, runs)| runs.len() > 1);
+    let wrong = shared.filter_map(|((_, slot), runs)| {
+        let runs = runs.into_iter().filter(|(_, run)| is_exclusive(run));
+        let nodes: Vec<_> = runs.map(|(node, _)| node.to_string()).collect();
+        (nodes.len() > 1)
+            .then(|| format!("{slot} is exclusive and runs on {}", nodes.join(" and ")))
+    });
+    wrong.collect()
 }
 
 fn nanos(time: Duration) -> i64 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api_compat::labels::SCHEDULE;
+use api_compat::labels::{EXCLUSIVE, SCHEDULE};
 use api_compat::swarm::service_spec::ServiceSpec;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
@@ -45,6 +45,8 @@ pub(in crate::sim) struct ServiceWanted {
     pub(in crate::sim) on_failure: String,
     /// A job runs every so many minutes.
     pub(in crate::sim) every: Option<u8>,
+    /// A slot never runs two tasks at once.
+    pub(in crate::sim) exclusive: bool,
 }
 
 /// The number of tasks of a service.
@@ -77,6 +79,7 @@ impl ServiceWanted {
             delay: Duration::ZERO,
             on_failure: "pause".to_owned(),
             every: None,
+            exclusive: false,
         }
     }
 
@@ -128,6 +131,9 @@ impl ServiceWanted {
         });
         if let Some(minutes) = self.every {
             body["Labels"][SCHEDULE] = json!(format!("*/{minutes} * * * *"));
+        }
+        if self.exclusive {
+            body["Labels"][EXCLUSIVE] = json!("true");
         }
         if let Some(healthy) = self.healthy {
             body["TaskTemplate"]["ContainerSpec"]["Healthcheck"] = json!({

@@ -78,6 +78,8 @@ pub struct Made {
     pub phase: Phase,
     /// When it was last started, in nanoseconds since 1970.
     pub started: Option<i64>,
+    /// How often it was started.
+    pub starts: u32,
     pub(super) finished: Option<i64>,
     pub(super) exit_code: i64,
     /// Why its last start failed; empty if it did not.
@@ -118,6 +120,7 @@ impl Made {
             created_nanos,
             phase: Phase::Created,
             started: None,
+            starts: 0,
             finished: None,
             exit_code: 0,
             error: String::new(),
@@ -285,6 +288,7 @@ impl Engine {
         if let Some(made) = state.containers.get_mut(&id) {
             made.phase = Phase::Running;
             made.started = Some(at);
+            made.starts += 1;
             made.exit_code = 0;
             made.error.clear();
             made.stopped = false;

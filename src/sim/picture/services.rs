@@ -9,7 +9,7 @@ use api_compat::labels;
 use api_compat::swarm::service_spec::{ServiceSpec, UpdateOrder};
 
 use super::World;
-use crate::model::{Availability, Service, ServiceId, Task};
+use crate::model::{Service, ServiceId, Task, TaskId};
 use crate::sim::checker::services::{self, Listed, Room, Run, Running};
 use crate::sim::checker::{Contents, containers};
 use crate::sim::engine::Made;
@@ -29,6 +29,7 @@ pub(super) fn run(made: &Made) -> Option<Run> {
         service: label(labels::SERVICE_ID)?,
         task: label(TASK)?,
         started: made.started.unwrap_or_default(),
+        starts: made.starts,
     })
 }
 
@@ -56,9 +57,9 @@ impl World {
         rooms.collect()
     }
 
-    /// The tasks that run on nodes that answer, of services whose tasks take turns. Tasks that leave a drained node do not.
+    /// The tasks that run on nodes that answer, of services whose tasks take turns.
     pub(in crate::sim) fn running(&self, now: &Cluster, engines: &[Contents]) -> Vec<Running> {
-        if now.services().next().is_none() || self.was_drained() {
+        if now.services().next().is_none() {
             return Vec::new();
         }
         let up = containers(engines).filter(|(_, one)| one.is_up);
@@ -92,6 +93,19 @@ impl World {
         });
         running.collect()
     }
+
+    /// Returns true if the task's service has been exclusive ever since the task was created. Removing a node by force gives up
+    /// its tasks, so those do not count.
+    pub(in crate::sim) fn is_exclusive_run(&self, now: &Cluster, run: &Run) -> bool {
+        let service = run.service.parse().ok().and_then(|id| now.service(id));
+        let (Some(service), Ok(id)) = (service, run.task.parse::<TaskId>()) else {
+            return false;
+        };
+        let node = now.task(service.id, id).and_then(|task| task.node);
+        let mut numbers = self.last_not_exclusive(service.id) + 1..=service.tasks_made;
+        node.is_none_or(|node| now.node(node).is_some())
+            && numbers.any(|number| TaskId::nth(service.id, number) == id)
+    }
 }
 
 /// The services whose tasks may overlap now, each with the number of tasks that it has made.
@@ -111,8 +125,9 @@ fn take_turns(service: &Arc<Service>) -> bool {
     specs.all(|spec| spec.read().is_ok_and(is_in_turn))
 }
 
-/// Returns true if an operator has a node give its tasks away.
-pub(in crate::sim) fn is_drained(now: &Cluster) -> bool {
-    let mut nodes = now.nodes();
-    nodes.any(|node| node.availability == Availability::Drain)
+/// The services that are not exclusive now, each with the number of tasks that it has created.
+pub(in crate::sim) fn not_exclusive(now: &Cluster) -> impl Iterator<Item = (ServiceId, u64)> {
+    let services = now.services();
+    let shared = services.filter(|service| !service.spec.read().is_ok_and(|it| it.is_exclusive()));
+    shared.map(|service| (service.id, service.tasks_made))
 }

@@ -82,6 +82,7 @@ fn read_option(wanted: &mut ServiceWanted, option: &str) -> Option<()> {
         }
         None if option == "healthy" => wanted.healthy = Some(true),
         None if option == "sick" => wanted.healthy = Some(false),
+        None if option == "exclusive" => wanted.exclusive = true,
         None if option == "global" => wanted.kind = Kind::Global,
         None if option == "global-job" => wanted.kind = Kind::GlobalJob,
         Some(("every", text)) => wanted.every = Some(text.parse().ok()?),

@@ -8,7 +8,7 @@ use super::{IMAGES, PORTS, User};
 use crate::sim::client::{Kind, ServiceWanted};
 
 /// The names of services: few, so that clients meet. The name says the mode, which no update changes.
-const SERVICES: [&str; 6] = ["api", "api", "web", "log", "batch", "tidy"];
+const SERVICES: [&str; 7] = ["api", "api", "web", "db", "log", "batch", "tidy"];
 
 impl User {
     pub(super) async fn use_a_service(&mut self) {
@@ -64,8 +64,11 @@ impl User {
         };
         let is_job = matches!(kind, Kind::Job(..) | Kind::GlobalJob);
         let ends = is_job || self.dice.below(6) == 0;
+        // One service is always exclusive. Updates add the label to the others and remove it again.
+        let exclusive = name == "db" || self.dice.below(8) == 0;
         ServiceWanted {
             kind,
+            exclusive,
             image: match self.dice.below(6) {
                 0 => self.one_of(&IMAGES).to_owned(),
                 _ => "busybox".to_owned(),
@@ -84,7 +87,10 @@ impl User {
                 .to_owned(),
             restart_delay: Duration::from_secs(self.dice.below(4)),
             attempts: self.one_of(&[0, 0, 1, 3]),
-            order: self.one_of(&["stop-first", "start-first"]).to_owned(),
+            order: match exclusive {
+                true => "stop-first".to_owned(),
+                false => self.one_of(&["stop-first", "start-first"]).to_owned(),
+            },
             parallelism: self.dice.below(3),
             delay: Duration::from_secs(self.dice.below(2)),
             on_failure: self.one_of(&["pause", "continue", "rollback"]).to_owned(),

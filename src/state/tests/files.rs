@@ -169,6 +169,7 @@ fn former_data_stays_until_the_last_task_with_it_is_replaced() {
             desired: TaskState::Running,
             not_before: None,
             attempts: Attempts::default(),
+            moved: None,
         }]);
     }
     world.apply(rotate(1, 2, true)).expect("accepted");

@@ -81,6 +81,7 @@ impl World {
             desired: TaskState::Running,
             not_before: None,
             attempts: Attempts::default(),
+            moved: None,
         }]);
         let tasks = self.cluster.tasks_of(service(1));
         let task = tasks.max_by_key(|task| task.number).expect("added").clone();

@@ -95,6 +95,7 @@ impl Pool {
             desired: TaskState::Running,
             not_before: None,
             attempts: Attempts::default(),
+            moved: None,
         });
         self.world.apply(Command::StepTasks {
             service,

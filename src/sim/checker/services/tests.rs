@@ -31,6 +31,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
             service: "api".to_owned(),
             task: id.clone(),
             started: 0,
+            starts: 1,
         };
         containers.push(Existing {
             name: format!("api.{place}.{id}"),
@@ -206,6 +207,18 @@ fn one_task_waits_until_the_other_has_stopped() {
     check((89, Some(80)), (90, None), "");
     check((0, Some(10)), (90, None), "");
     check((0, None), (90, Some(80)), "");
+}
+
+#[test]
+fn an_exclusive_slot_runs_one_task() {
+    let overlaps = |tasks: &str, is_exclusive: bool| {
+        let (_, engines) = listed(&replicated(2), "", tasks);
+        exclusive_overlaps(&engines, |_| is_exclusive).len()
+    };
+    assert_eq!(overlaps("1:running, 1:running", true), 1);
+    assert_eq!(overlaps("1:running, 1:running", false), 0);
+    assert_eq!(overlaps("1:running, 2:running", true), 0);
+    assert_eq!(overlaps("1:running!, 1:running", true), 0);
 }
 
 #[test]

@@ -1,0 +1,25 @@
+//! Decides when a task of an exclusive service is known to have stopped for good.
+//!
+//! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
+
+use super::Seen;
+use crate::view::Sight;
+
+/// The tasks of a slot that are to stop, and whose containers may run or may still be started by a delayed request.
+pub(super) fn unconfirmed<'a>(tasks: &'a [Seen<'a>]) -> impl Iterator<Item = &'a Seen<'a>> {
+    // The tasks before the last one that ran were confirmed before it started.
+    let last_run = tasks.iter().rposition(|seen| seen.task.ran_at.is_some());
+    let numbered = tasks.iter().enumerate();
+    let unconfirmed = numbered.filter(move |(at, seen)| {
+        let may_start = seen.task.exit_code.is_none() && last_run.is_none_or(|last| *at > last);
+        !seen.is_live()
+            && match seen.sight {
+                Sight::Made | Sight::Starting | Sight::Running | Sight::Unhealthy => true,
+                Sight::Unseen => seen.holds_resources || may_start,
+                Sight::Unplaced | Sight::Unmade | Sight::Ended(_) | Sight::Gone | Sight::Lost => {
+                    false
+                }
+            }
+    });
+    unconfirmed.map(|(_, seen)| seen)
+}
