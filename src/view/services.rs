@@ -10,7 +10,8 @@ use api_compat::swarm::task_state::TaskState;
 
 use super::{Image, View};
 use crate::inventory::{Container, RunState};
-use crate::model::{Placement, PortOrigin, PublishedPort, Service, Slot, Task, TaskMove};
+use crate::model::{NodeId, Placement, PortOrigin, PublishedPort, Service, Slot, Task, TaskMove};
+use crate::state::Cause;
 
 /// Part of the status message of a task that was added to spread its service again.
 const RESPREAD: &str = "moved back to spread the service after a node loss";
@@ -155,6 +156,15 @@ impl View<'_> {
         is_in_doubt && may_have_started && self.is_exclusive_task(task)
     }
 
+    /// The node that has yet to remove the task's container and may run it until then, unless it is confirmed lost.
+    pub fn node_with_leftover(&self, task: &Task) -> Option<NodeId> {
+        let stone = self.cluster.tombstone(task.request?)?;
+        let may_run = stone.cause == Cause::RemovalDeferred
+            && task.desired > TaskState::Ready
+            && !self.cluster.node(stone.node)?.confirmed_lost;
+        may_run.then_some(stone.node)
+    }
+
     /// Returns true if the task's service is exclusive by its current spec.
     pub(super) fn is_exclusive_task(&self, task: &Task) -> bool {
         let service = self.cluster.service(task.service);
@@ -245,14 +255,8 @@ impl View<'_> {
         } else if task.is_live() && task.state < TaskState::Running {
             let slot = self.cluster.tasks_in(task.service, task.slot);
             let mut former = slot.filter(|former| former.number < task.number);
-            let may_run = |former: &Task| {
-                let placement = self.placement_of_task(former);
-                placement.is_some_and(|it| it.holds_resources || former.ran_at.is_none())
-                    && former.exit_code.is_none()
-            };
-            former
-                .find(|former| may_run(former) && self.awaits_confirmed_loss(former))?
-                .node
+            let in_doubt = former.find(|former| self.blocks_exclusive_slot(former));
+            in_doubt?.node
         } else {
             None
         };
@@ -261,6 +265,17 @@ impl View<'_> {
             "node {name} is down and may still run this exclusive task: it waits until the node is back, or for \
              `flotilla node confirm-lost {name}`"
         ))
+    }
+
+    /// Returns true if the successors of an exclusive task wait for its node, which is down.
+    fn blocks_exclusive_slot(&self, task: &Task) -> bool {
+        let Some(placement) = self.placement_of_task(task) else {
+            let node = self.node_with_leftover(task);
+            return node.is_some_and(|node| self.cluster.is_down(node))
+                && self.is_exclusive_task(task);
+        };
+        let has_run = task.ran_at.is_some() || task.exit_code.is_some();
+        (placement.holds_resources || !has_run) && self.awaits_confirmed_loss(task)
     }
 
     /// The reason why nothing is heard of a task that should run.

@@ -3,10 +3,13 @@
 //! **Invariant**: no timeout counts as proof. Only the task's engine or an operator can confirm that it does not run.
 
 use super::Seen;
-use crate::view::Sight;
+use crate::view::{Sight, View};
 
 /// The tasks of a slot that are to stop, and whose containers may run or may still be started by a delayed request.
-pub(super) fn unconfirmed<'a>(tasks: &'a [Seen<'a>]) -> impl Iterator<Item = &'a Seen<'a>> {
+pub(super) fn unconfirmed<'a>(
+    view: &'a View<'a>,
+    tasks: &'a [Seen<'a>],
+) -> impl Iterator<Item = &'a Seen<'a>> {
     // The tasks before the last one that ran were confirmed before it started.
     let last_run = tasks.iter().rposition(|seen| seen.task.ran_at.is_some());
     let numbered = tasks.iter().enumerate();
@@ -16,9 +19,8 @@ pub(super) fn unconfirmed<'a>(tasks: &'a [Seen<'a>]) -> impl Iterator<Item = &'a
             && match seen.sight {
                 Sight::Made | Sight::Starting | Sight::Running | Sight::Unhealthy => true,
                 Sight::Unseen => seen.holds_resources || may_start,
-                Sight::Unplaced | Sight::Unmade | Sight::Ended(_) | Sight::Gone | Sight::Lost => {
-                    false
-                }
+                Sight::Gone => view.node_with_leftover(seen.task).is_some(),
+                Sight::Unplaced | Sight::Unmade | Sight::Ended(_) | Sight::Lost => false,
             }
     });
     unconfirmed.map(|(_, seen)| seen)

@@ -39,7 +39,9 @@ pub(super) fn is_pending(tasks: &[Seen<'_>]) -> bool {
 pub(super) fn advance(scene: &Scene<'_>, next: &mut Next) {
     for (slot, tasks) in &scene.slots {
         match tasks.iter().rfind(|seen| is_lost(seen)) {
-            Some(lost) => replace(scene, *slot, tasks, lost.task, next),
+            Some(lost) if keeps(scene, lost.task) => replace(scene, *slot, tasks, lost.task, next),
+            // It ends as soon as the leader's last request to its engine has failed.
+            Some(_) => {}
             None => cancel_if_back(scene, tasks, next),
         }
     }

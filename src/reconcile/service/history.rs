@@ -44,6 +44,7 @@ pub(super) fn forgotten(
 ) -> Vec<RequestId> {
     let over = seen.iter().map(|seen| seen.task);
     let over = over.filter(|task| task.has_ended() && task.desired == TaskState::Remove);
+    let over = over.filter(|task| !unconfirmed.contains(&task.id));
     let mut due = Vec::new();
     for task in over {
         let Some(placement) = view.placement_of_task(task) else {
@@ -52,8 +53,7 @@ pub(super) fn forgotten(
         };
         let node = view.cluster.node(placement.node);
         let is_down = node.is_some_and(|node| node.is_down());
-        let is_due = is_down && !unconfirmed.contains(&task.id);
-        due.extend(is_due.then_some(placement.request));
+        due.extend(is_down.then_some(placement.request));
     }
     due
 }

@@ -263,7 +263,7 @@ impl<'a> Scene<'a> {
             return BTreeSet::new();
         }
         let slots = self.slots.values();
-        let tasks = slots.flat_map(|tasks| exclusive::unconfirmed(tasks));
+        let tasks = slots.flat_map(|tasks| exclusive::unconfirmed(self.view, tasks));
         tasks.map(|seen| seen.task.id).collect()
     }
 

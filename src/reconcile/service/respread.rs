@@ -12,7 +12,7 @@ use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 
 use super::{Next, Scene, Seen, after};
-use crate::model::{NodeId, Residence, Resources, Strategy, Task, TaskMove};
+use crate::model::{Attempts, NodeId, Residence, Resources, Strategy, Task, TaskMove};
 use crate::scheduler::Distribution;
 use crate::state::TaskStep;
 use crate::view::Sight;
@@ -87,7 +87,7 @@ pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
                 slot: task.slot,
                 desired: TaskState::Ready,
                 not_before: None,
-                attempts: task.attempts,
+                attempts: Attempts::default(),
                 moved: Some(TaskMove::Respread { to: home }),
             });
         }

@@ -75,7 +75,7 @@ fn waits_for_others(scene: &Scene<'_>) -> bool {
 /// for ever, unless the service is exclusive.
 fn is_clear(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
     if scene.spec.is_exclusive() {
-        return exclusive::unconfirmed(tasks).next().is_none();
+        return exclusive::unconfirmed(scene.view, tasks).next().is_none();
     }
     let grace = scene.spec.task.container.stop_grace.unwrap_or_default() + scene.spec.drain();
     let leaving = tasks.iter().filter(|seen| {

@@ -57,9 +57,13 @@ fn a_drain_follows_the_update_order() {
 
 #[test]
 fn an_exclusive_task_waits_until_its_node_is_confirmed_lost() {
-    let interferences: [fn(&mut World); 4] = [
+    let interferences: [fn(&mut World); 5] = [
         |_| {},
         |world| world.drain(1),
+        |world| {
+            let request = world.task(1).request.expect("placed");
+            world.apply(Command::Remove { request });
+        },
         |world| world.change(TASKS, &format!("1 new + {EXCLUSIVE}")),
         |world| {
             world.change(SETTINGS, &format!("0 it + {EXCLUSIVE}"));
