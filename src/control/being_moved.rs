@@ -27,6 +27,9 @@ pub struct BeingMoved {
 impl Manager {
     /// Hides a container of a lost node, and remembers it if another one takes its place.
     pub(super) fn hide_lost(&self, id: ContainerId) {
+        if self.is_superseded(id) {
+            return;
+        }
         let hidden = self.fleet.hide_lost(&id);
         if let Some(container) = hidden.filter(|_| self.cluster().replacement_of(id).is_some()) {
             self.last_seen.0.lock().insert(id, container);
@@ -44,7 +47,7 @@ impl Manager {
         last_seen.retain(|id, _| !is_made(id));
         let moving = cluster.being_made().filter_map(|new| {
             let id = new.past.last()?;
-            if self.fleet.inventory.get(id).is_some() {
+            if self.fleet.inventory.get(id).is_some() && !self.is_superseded(*id) {
                 return None;
             }
             let had = last_seen.get(id).cloned();
@@ -53,6 +56,11 @@ impl Manager {
             Some(BeingMoved { container, to })
         });
         moving.collect()
+    }
+
+    fn is_superseded(&self, id: ContainerId) -> bool {
+        let seen = self.fleet.inventory.get(&id);
+        seen.is_some_and(|seen| seen.superseded.is_some())
     }
 
     /// A container that this manager has not seen since it started.

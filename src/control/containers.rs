@@ -60,6 +60,7 @@ impl Manager {
         caller: &Caller,
     ) -> Result<Starting, Error> {
         let Some(request) = container.request else {
+            self.take_over_replaced(container).await?;
             return Ok(Starting { _mark: None });
         };
         self.expect_volumes_stay(container)?;
@@ -262,6 +263,7 @@ impl Manager {
         if let Some(why) = self.view(|view| view.why_not_taken_back(container, new_name)) {
             return Err(Error::Conflict(why));
         }
+        self.take_over_replaced(container).await?;
         let Some(request) = container
             .request
             .filter(|request| self.cluster().placement(*request).is_some())
@@ -392,6 +394,12 @@ impl Manager {
         caller: &Caller,
     ) -> Result<(), Error> {
         self.check_gone(placement)?;
+        if placement.original.is_some() && !self.confirm_move(placement.request).await? {
+            let name = &placement.name;
+            return Err(Error::Conflict(format!(
+                "container {name} has just changed its node: try again"
+            )));
+        }
         self.note_down(host).await?;
         let removed = self.remove_from_lost(host, placement.request, caller);
         removed.await.map(drop)

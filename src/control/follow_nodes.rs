@@ -23,6 +23,7 @@ impl Manager {
                 self.follow_node(node).await;
             }
             self.hide_removed(&seen, &now);
+            self.show_restored(&seen, &now);
             seen = now;
             tokio::select! {
                 biased;
@@ -40,6 +41,11 @@ impl Manager {
         let nodes = now.nodes_updated_since(before).into_iter();
         let left = nodes.flat_map(|node| now.deferred_removals_on(node));
         let hidden = ended.chain(left).filter(|stone| is_hidden(now, stone));
+        // The original of an unconfirmed move stays listed once its node answers again.
+        let hidden = hidden.filter(|stone| {
+            now.unconfirmed_replacement(stone.request).is_none()
+                || !self.view(|view| view.is_in_sight(stone.node))
+        });
         for container in hidden.filter_map(|stone| stone.container) {
             self.hide_lost(container);
         }
@@ -49,6 +55,29 @@ impl Manager {
                     self.hide_lost(*replaced);
                 }
             }
+        }
+    }
+
+    /// Lists the containers again whose moves were cancelled, and announces them to clients that follow events.
+    fn show_restored(self: &Arc<Self>, before: &Cluster, now: &Cluster) {
+        for placement in now.placements_changed_since(before) {
+            let request = placement.request;
+            if before.unconfirmed_replacement(request).is_none() {
+                continue;
+            }
+            let (Some(id), Some(host)) = (placement.container, self.fleet.host(&placement.node))
+            else {
+                continue;
+            };
+            tracing::info!(name = placement.name, node = %host.info.name, "move cancelled: the node returned before the replacement started");
+            let fleet = Arc::clone(&self.fleet);
+            let span = tracing::info_span!(parent: None, "restore", container = %id);
+            self.tasks.spawn(span, async move {
+                if fleet.inventory.get(&id).is_none() {
+                    host.change(id).await.finish(None).await;
+                }
+                fleet.announce_restored(&id);
+            });
         }
     }
 

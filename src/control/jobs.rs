@@ -28,7 +28,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Time limit for a rename.
 const RENAME_PATIENCE: Duration = Duration::from_secs(10);
 /// Time limit for a stop. Containers may take as long as their create allows.
-const STOP_PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const STOP_PATIENCE: Duration = Duration::from_secs(600);
 /// Time limit for the removal of a volume or an image. Large images take engines a while.
 const DISK_PATIENCE: Duration = Duration::from_secs(120);
 
@@ -60,6 +60,7 @@ impl Manager {
             Job::RevertRename(id) => self.revert_rename(host, *id).await,
             Job::NameSuperseded(id) => self.name_superseded(host, *id).await,
             Job::StopSuperseded(id) => self.stop_superseded(host, *id).await,
+            Job::CheckReplaced(request) => self.check_replaced(host, *request).await,
             Job::StopTask(id) => self.stop_task(term, host, *id).await,
             Job::RemoveTask(id) => self.remove_task(host, *id).await,
             Job::RemoveFiles(task) => self.remove_files(host, *task).await,
@@ -83,6 +84,9 @@ impl Manager {
             DeferredJob::RemoveHelpers => self.remove_helpers(host).await,
             DeferredJob::RemoveVolume { name } => {
                 let _turn = self.volume_turns.to_remove(node).await;
+                if !self.remove_kept_users(host, name).await {
+                    return false;
+                }
                 let has_orphans = self.view(|view| has_orphans(view, node));
                 let docker = host.docker();
                 let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
@@ -113,21 +117,40 @@ impl Manager {
         is_committed
     }
 
-    /// Removes a container whose removal was deferred because its node was down.
+    /// Removes a container whose removal was deferred because its node was down, or keeps it if it was replaced.
     async fn remove_deferred(&self, host: &Host, request: RequestId) -> bool {
-        let cluster = self.cluster();
+        let mut cluster = self.cluster();
+        // An original must not be stopped as long as its move can be cancelled.
+        if let Some(new) = cluster
+            .unconfirmed_replacement(request)
+            .map(|new| new.request)
+        {
+            let is_confirmed = matches!(self.confirm_move(new).await, Ok(true));
+            cluster = self.cluster();
+            if !is_confirmed || cluster.unconfirmed_replacement(request).is_some() {
+                return false;
+            }
+        }
         let stone = cluster.tombstone(request);
         let is_due = |stone: &Tombstone| stone.cause == Cause::RemovalDeferred;
         let Some(stone) = stone.filter(|stone| is_due(stone)) else {
             // It may be decided and not committed yet. Until then nothing is removed.
             let expected = self.term().log.expected();
-            return !expected.tombstone(request).is_some_and(is_due);
+            // A container whose move was cancelled may be moved again before this job is reported as done.
+            let is_restored = cluster.placement(request).is_some();
+            return !is_restored && !expected.tombstone(request).is_some_and(is_due);
         };
         match stone.container.or_else(|| self.made_unseen(stone)) {
             Some(container) => {
                 // What has run elsewhere for a while has nothing to finish here.
                 let is_moving = cluster.replacement_of(container).is_some();
-                if is_moving && cluster.is_ready(stone.node) {
+                let is_graceful = is_moving && cluster.is_ready(stone.node);
+                if cluster.replaced(stone.node, request).is_some() {
+                    return self
+                        .retire_replaced(host, container, &stone.name, is_graceful)
+                        .await;
+                }
+                if is_graceful {
                     stop(host, container).await;
                 }
                 self.remove_for_good(host, container, true).await

@@ -7,7 +7,8 @@
 //! | commit: the old placements end, the new ones reserve their nodes | the new containers are made from their recipes |
 //! | each new node makes its containers ([`made_anew`](super::made_anew)) | the same |
 //!
-//! The old containers are removed once their node is back, before it takes new work. Their volumes stay.
+//! If the node returns before a replacement has started, the move is cancelled. Otherwise the old containers are stopped before the
+//! node takes new work, and [kept](super::replaced) for a while. Their volumes stay.
 //!
 //! **Invariant**: a container leaves its node in the same commit in which it gets another one.
 
@@ -27,7 +28,7 @@ use crate::clock;
 use crate::model::{BlobId, NodeId, Placement, RequestId};
 use crate::reconcile::Key;
 use crate::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
-use crate::state::{Cluster, Command, Envelope, Move, MoveReason, Reservation};
+use crate::state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
 
 /// The pause before containers are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_secs(2);
@@ -154,10 +155,14 @@ impl Manager {
         let mut blobs = Vec::new();
         let mut moves = Vec::new();
         let mut next = Cluster::clone(cluster);
+        let can_be_cancelled = because == MoveReason::Lost && cluster.feature_level() >= SAFE_MOVES;
         for group in &departures.leaving {
             let mut theirs = Vec::new();
             let members = group.iter();
             let members = members.map(|one| self.one_move(cluster, one, recipes, &mut theirs));
+            let id = group.first().map(|first| first.request);
+            let group = id.filter(|_| can_be_cancelled);
+            let members = members.map(|one| one.map(|one| Move { group, ..one }));
             match members.collect::<Option<Vec<_>>>() {
                 Some(members)
                     if volumes.is_some() || self.is_accepted(&mut next, because, &members) =>
@@ -216,6 +221,7 @@ impl Manager {
             return Some(Move {
                 replaced,
                 reservation,
+                group: None,
             });
         };
         let request = RequestId::from_bytes(clock::random_bytes());
@@ -228,6 +234,7 @@ impl Manager {
         Some(Move {
             replaced,
             reservation: Some(reserved),
+            group: None,
         })
     }
 

@@ -57,6 +57,7 @@ mod recipes;
 mod recipes_due;
 mod reconciler;
 mod redirects;
+mod replaced;
 mod restarts;
 mod room;
 mod rotation;

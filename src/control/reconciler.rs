@@ -274,6 +274,7 @@ fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>
             Refusal::NoSuchPlacement { .. }
             | Refusal::NoSuchNode { .. }
             | Refusal::Tombstoned { .. }
+            | Refusal::MoveIsFinal { .. }
             | Refusal::Stale { .. },
         ) => COMMIT_AGAIN,
         Error::Refused(_) => {

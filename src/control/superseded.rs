@@ -14,7 +14,7 @@
 //! | forget the tombstone, since the name is enough | the same |
 //! | the engine stops the container | it is stopped when the node is listed again |
 //!
-//! **Invariant**: nothing superseded is ever removed or started automatically.
+//! **Invariant**: nothing here removes or starts a container.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ use crate::model::ContainerId;
 /// Time limit for one stop. For a container that takes longer, the stop is repeated.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 /// Limit for the number of names to try.
-const NAMES: u32 = 100;
+const NAMES: usize = 100;
 
 impl Manager {
     /// Gives a superseded container the first free name that says so. Returns false if another attempt is needed.
@@ -42,13 +42,23 @@ impl Manager {
         let Some(superseded) = superseded.filter(|superseded| !superseded.is_renamed) else {
             return true;
         };
-        for attempt in 1..=NAMES {
-            let new_name = superseded::name(&superseded.name, attempt);
+        self.rename_superseded(host, id, &superseded.name).await
+    }
+
+    /// Renames a container that was called `name` to the first superseded name that no other container of the cluster has.
+    /// Returns false if another attempt is needed.
+    pub(super) async fn rename_superseded(&self, host: &Host, id: ContainerId, name: &str) -> bool {
+        let is_free = |new_name: &String| {
+            let holders = self.fleet.inventory.named(new_name);
+            holders.iter().all(|holder| holder.id == id)
+        };
+        let names = (1..u32::MAX).map(|attempt| superseded::name(name, attempt));
+        for new_name in names.filter(is_free).take(NAMES) {
             match rename(host, id, &new_name).await {
                 Ok(()) => {
                     tracing::warn!(
-                        container = %superseded.name, node = %host.info.name,
-                        "a container that the node brought is superseded: it is stopped and kept as {new_name}"
+                        container = name, node = %host.info.name, new_name,
+                        "a superseded container is stopped and kept under another name"
                     );
                     return true;
                 }

@@ -238,6 +238,8 @@ impl Manager {
         let mut unanswered = None;
         let mut outcome = Ok(VolumeRemoval::Done);
         for host in &up {
+            // If one is left, its engine refuses the removal.
+            self.remove_kept_users(host, name).await;
             match host
                 .within(REMOVE_PATIENCE, host.call(order.call.clone()))
                 .await
@@ -387,7 +389,8 @@ impl Manager {
             // Containers that have the volume from another one (`--volumes-from`), and unmanaged containers.
             for user in self.fleet.inventory.mounting(&node, name) {
                 let id = user.id.to_string();
-                if !in_use.contains(&id) && self.confirm_exists(node, user.id).await {
+                let is_kept = self.view(|view| view.kept(&user).is_some());
+                if !is_kept && !in_use.contains(&id) && self.confirm_exists(node, user.id).await {
                     in_use.push(id);
                 }
             }

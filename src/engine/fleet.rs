@@ -356,21 +356,33 @@ impl Fleet {
     /// Hides a container that the cluster removed while its engine was away, and tells those who follow events: the engine
     /// itself cannot. Returns it as it was.
     pub fn hide_lost(&self, id: &ContainerId) -> Option<Arc<Container>> {
-        let gone = self.inventory.remove(id)?;
-        let mut item = Vec::new();
-        gone.render(&mut item, ApiVersion::MAX, gone.state.as_str(), "");
-        let at = i64::try_from(clock::now().as_nanosecond()).unwrap_or(i64::MAX);
+        let gone = self.inventory.hide(id)?;
         let ran = gone.state.is_up().then_some("die");
-        for action in ran.into_iter().chain(["destroy"]) {
+        self.announce(&gone, ran.into_iter().chain(["destroy"]));
+        Some(gone)
+    }
+
+    /// Tells those who follow events that a container which was [hidden](Self::hide_lost) exists after all.
+    pub fn announce_restored(&self, id: &ContainerId) {
+        if let Some(container) = self.inventory.get(id) {
+            let runs = container.state.is_up().then_some("start");
+            self.announce(&container, ["create"].into_iter().chain(runs));
+        }
+    }
+
+    fn announce(&self, container: &Container, actions: impl Iterator<Item = &'static str>) {
+        let mut item = Vec::new();
+        container.render(&mut item, ApiVersion::MAX, container.state.as_str(), "");
+        let at = i64::try_from(clock::now().as_nanosecond()).unwrap_or(i64::MAX);
+        for action in actions {
             let more: &[_] = match action {
                 "die" => &[("exitCode", KILLED)],
                 _ => &[],
             };
             if let Ok(line) = event::about_container(&item, action, more, at) {
-                self.ring.push(at, &gone.host, line.into());
+                self.ring.push(at, &container.host, line.into());
             }
         }
-        Some(gone)
     }
 
     /// The signal that the manager is stopping.

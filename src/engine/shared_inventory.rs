@@ -202,6 +202,15 @@ impl SharedInventory {
 
     /// Removes a container, and returns its last known state.
     pub fn remove(&self, id: &ContainerId) -> Option<Arc<Container>> {
+        self.take(id, true)
+    }
+
+    /// Takes a container out of the lists that its engine may still have, and returns its last known state.
+    pub fn hide(&self, id: &ContainerId) -> Option<Arc<Container>> {
+        self.take(id, false)
+    }
+
+    fn take(&self, id: &ContainerId, is_destroyed: bool) -> Option<Arc<Container>> {
         let switch = self.inventory.write().switches.remove(id);
         if let Some(switch) = switch {
             self.note_switch(&switch);
@@ -209,14 +218,16 @@ impl SharedInventory {
         }
         let gone = {
             let mut inventory = self.inventory.write();
-            inventory.note_destroyed(*id);
+            if is_destroyed {
+                inventory.note_destroyed(*id);
+            }
             inventory.remove(id)
         };
         // This also applies to a container that was never listed: there may be a reservation for it.
         self.changes.note_keys([Key::Container(*id)]);
         if let Some(gone) = &gone {
             self.note_if_unmanaged(gone);
-            if !gone.networks.is_empty() {
+            if !gone.networks.is_empty() || gone.superseded.is_some() {
                 let node = Key::Node(gone.host.id);
                 self.changes.note_keys(crossing(gone).chain([node]));
             }

@@ -85,6 +85,7 @@ impl Step<'_> {
             (Some(old), Some(new)) => self.renamed(old, new)?,
             (Some(_), None) => self.removed(one)?,
             (None, _) => match self.before.placement_named(one.realm, &one.name) {
+                Some(old) if is_original_of(one, old) => self.restored(old, one),
                 Some(old) if old.generation < one.generation => self.moved(old, one),
                 Some(old) if continues(old, one) => return None,
                 _ => self
@@ -118,7 +119,9 @@ impl Step<'_> {
 
     fn removed(&self, old: &Placement) -> Option<Entry> {
         let next = self.now.placement_named(old.realm, &old.name);
-        if old.is_of_task() || next.is_some_and(|next| continues(old, next)) {
+        if old.is_of_task()
+            || next.is_some_and(|next| continues(old, next) || is_original_of(next, old))
+        {
             return None;
         }
         let what = format!("{} was removed from {}", old.name, self.node_name(old.node));
@@ -138,6 +141,18 @@ impl Step<'_> {
         )
         .because(self.why_left(old.node).as_deref().unwrap_or(planned))
         .about([Subject::Node(from)])
+    }
+
+    fn restored(&self, replacement: &Placement, original: &Placement) -> Entry {
+        let (node, to) = (
+            self.node_name(original.node),
+            self.node_name(replacement.node),
+        );
+        self.entry(Kind::Move, &format!("{} stays on {node}", original.name))
+            .because(&format!(
+                "{node} returned before the replacement on {to} started"
+            ))
+            .about([Subject::Node(to)])
     }
 
     fn volume_move(&self, one: &VolumeMove) -> Option<Entry> {
@@ -164,6 +179,12 @@ impl Step<'_> {
 /// Returns true if `new` is the same container under another request: it moved, or its engine is asked again.
 fn continues(old: &Placement, new: &Placement) -> bool {
     old.generation < new.generation || (new.is_made_by_cluster() && old.at == new.at)
+}
+
+/// Returns true if `replacement` was to take the place of `original`, and that move could be cancelled.
+fn is_original_of(original: &Placement, replacement: &Placement) -> bool {
+    let known = replacement.original.as_ref();
+    known.is_some_and(|known| known.placement.request == original.request)
 }
 
 fn subject(placement: &Placement) -> Subject {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::{BlobId, RequestId, ServiceId};
-use crate::state::{Command, Move, MoveReason, SERVICES, ServiceChange, WantedService};
+use crate::state::{Command, Move, MoveReason, SAFE_MOVES, SERVICES, ServiceChange, WantedService};
 use crate::view::tests::{World, node, reservation};
 
 fn world() -> World {
@@ -28,6 +28,7 @@ fn request(number: u8) -> RequestId {
 
 fn moves(because: MoveReason, replaced: u8, to: u8) -> Command {
     let moves = vec![Move {
+        group: None,
         replaced: request(replaced),
         reservation: Some(reservation(to, replaced + 1, "web", &[], &[])),
     }];
@@ -36,6 +37,31 @@ fn moves(because: MoveReason, replaced: u8, to: u8) -> Command {
         moves,
         volumes: None,
     }
+}
+
+#[test]
+fn a_cancelled_move_has_one_entry() {
+    let world = &mut world();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.starts(reservation(1, 1, "web", &[], &[]), serde_json::json!({}));
+    let (node, reason) = (node(1), "no answer".to_owned());
+    world.apply(Command::MarkNodeDown { node, reason });
+    world.apply(Command::Move {
+        because: MoveReason::Lost,
+        moves: vec![Move {
+            replaced: request(1),
+            reservation: Some(reservation(2, 2, "web", &[], &[])),
+            group: Some(request(1)),
+        }],
+        volumes: None,
+    });
+    check(
+        world,
+        Command::CancelMove {
+            request: request(1),
+        },
+        "web stays on host1 (host1 returned before the replacement on host2 started)",
+    );
 }
 
 #[test]

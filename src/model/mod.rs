@@ -42,7 +42,7 @@ pub use network::{Network, Overlay, Realised};
 pub use node::{
     ApiRange, Availability, EngineFacts, NO_NODES, Node, NodeStatus, OLDEST_ENGINE_API, Platform,
 };
-pub use placement::{IfLost, Owner, Placement, Slot};
+pub use placement::{IfLost, Original, Owner, Placement, Slot};
 pub use policy::{
     MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, Policy, RandomPorts, Rebalance, Strategy,
     SurviveNodeLoss,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::generic::Counts;
 use super::{
     BlobId, ContainerId, NetworkId, NodeId, OnNodeLoss, PortClaim, Realm, RequestId, Resources,
-    Restarts, ServiceId, TaskId,
+    Restarts, ServiceId, TaskId, Volume,
 };
 
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
@@ -67,10 +67,27 @@ pub struct Placement {
     /// The restarts of a container that its engine must not restart.
     #[serde(default, skip_serializing_if = "Restarts::is_default")]
     pub restarts: Restarts,
+    /// The container on a lost node that this one replaces, as long as that move can be cancelled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<Box<Original>>,
     /// The time of the reservation.
     pub at: Timestamp,
     /// Counts the changes of this placement.
     pub version: u64,
+}
+
+/// What is restored if a lost node returns before the replacement of one of its containers has started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    /// The placement on the lost node.
+    pub placement: Placement,
+    /// The records of the volumes that it left behind there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Volume>,
+    /// Identifies the containers that moved together.
+    pub group: RequestId,
+    /// The number of replacements in that group.
+    pub group_size: usize,
 }
 
 /// Facts about a container that decide what becomes of it once its node is lost and cannot be asked.
@@ -106,6 +123,13 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Placement {
+    /// The recipes that the placement needs: its own, and that of its original.
+    pub fn recipes(&self) -> impl Iterator<Item = BlobId> + use<> {
+        let original = self.original.as_ref();
+        let of_original = original.and_then(|original| original.placement.recipe);
+        self.recipe.into_iter().chain(of_original)
+    }
+
     /// Returns true if only the engine knows how the container is made.
     pub fn lacks_recipe(&self) -> bool {
         self.container.is_some() && (self.recipe.is_none() || self.recipe_outdated > 0)

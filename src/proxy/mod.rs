@@ -458,7 +458,10 @@ impl Proxy {
             // One of them is leaving for another node, where the other one takes its place.
             Found::SameName(twins) => {
                 let cluster = self.manager.cluster();
-                let stays = |twin: &Arc<Container>| cluster.replacement_of(twin.id).is_none();
+                let stays = |twin: &Arc<Container>| {
+                    let stone = twin.request.and_then(|request| cluster.tombstone(request));
+                    stone.is_none() && cluster.replacement_of(twin.id).is_none()
+                };
                 let mut staying = twins.iter().filter(|twin| stays(twin));
                 match (staying.next().cloned(), staying.next()) {
                     (Some(one), None) => Found::One(one),
@@ -510,12 +513,30 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         self.until_container_listed(reference).await;
+        let found = self.current_container(reference).await?;
+        let confirmed = self.manager.confirm_move_of(&found.1).await;
+        if confirmed.map_err(reply::from_manager)? {
+            return Ok(found);
+        }
+        let found = self.current_container(reference).await?;
+        let confirmed = self.manager.confirm_move_of(&found.1).await;
+        confirmed.map_err(reply::from_manager)?;
+        Ok(found)
+    }
+
+    /// Finds the container that `reference` names, or waits for its replacement.
+    async fn current_container(
+        &self,
+        reference: &str,
+    ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         let found = self.container(reference)?;
         if found.1.superseded.is_some() {
             return Ok(found);
         }
         let replacement = || {
             let cluster = self.manager.cluster();
+            // A superseded container that a user has renamed has no tombstone, and is meant itself.
+            cluster.tombstone(found.1.request?)?;
             cluster.replacement_of(found.1.id).cloned()
         };
         let Some(new) = replacement() else {
@@ -524,6 +545,8 @@ impl Proxy {
         self.manager.until_made_anew(&new.name).await;
         match replacement().and_then(|new| new.container) {
             Some(id) => self.container(&id.to_string()),
+            // The move was cancelled meanwhile.
+            None if self.manager.cluster().placement_of(found.1.id).is_some() => Ok(found),
             None => Err(self.is_being_made_anew(&new)),
         }
     }

@@ -172,6 +172,10 @@ fn first_start(view: &View<'_>, container: &Container, placement: &Placement) ->
     let is_due = container.state == RunState::Created && placement.is_meant_to_run();
     is_due.then(|| match view.must_not_start(placement) {
         true => Action::LookAgain(FORMER_AGAIN),
+        // From here on the replacement may run, so the move must not be cancelled.
+        false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
+            request: placement.request,
+        }),
         false => Action::Run(placement.node, Job::Start(container.id)),
     })
 }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::Action;
+use crate::inventory::RunState;
 use crate::model::{NodeId, OnNodeLoss};
 use crate::state::{DeferredJob, MoveReason};
 use crate::view::View;
@@ -35,7 +36,10 @@ pub(super) fn must_run_on(view: &View<'_>, node: NodeId, job: &DeferredJob) -> b
     let replaced = view.cluster.tombstone(*request);
     let replaced = replaced.and_then(|stone| stone.container);
     let new = replaced.and_then(|old| view.cluster.replacement_of(old));
+    let seen = replaced.and_then(|old| view.inventory.get(&old));
+    let never_ran = seen.is_some_and(|seen| seen.state == RunState::Created);
     was_there
+        && !never_ran
         && new
             .is_some_and(|new| new.is_meant_to_run() && !view.leaves_first(new) && !view.runs(new))
 }

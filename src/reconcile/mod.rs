@@ -16,6 +16,7 @@ mod image;
 mod lost_node;
 mod network;
 mod node;
+mod replaced;
 mod restart;
 pub mod scale;
 mod service;
@@ -111,6 +112,8 @@ pub enum Job {
     NameSuperseded(ContainerId),
     /// Stops a superseded container.
     StopSuperseded(ContainerId),
+    /// Removes a container that is kept after its replacement if it has expired, and forgets it once it is gone.
+    CheckReplaced(RequestId),
     /// Removes the node's copy of a cluster network that the node does not need.
     RemoveNetwork(NetworkId),
     /// Makes what is missing of the node's part of a network that crosses hosts.

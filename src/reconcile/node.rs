@@ -1,8 +1,8 @@
 //! Decides what a node needs now: its status, its deferred jobs, and the removal of things that nothing needs.
 
 use super::{
-    Action, Job, Progress, drained_node, image, lost_node, network, superseded, task_files, volume,
-    volume_move,
+    Action, Job, Progress, drained_node, image, lost_node, network, replaced, superseded,
+    task_files, volume, volume_move,
 };
 use crate::inventory::{Facts, Liveness};
 use crate::model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
@@ -30,6 +30,11 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
     if !seen.is_listed {
         return Vec::new();
     }
+    // These come first, because the deferred jobs would stop the originals.
+    let cancellations = replaced::cancellations(view, id);
+    if !cancellations.is_empty() {
+        return cancellations;
+    }
     let mut actions = due(view, id);
     if !known.is_ready() {
         actions.extend(unconfirmed(view, id));
@@ -48,6 +53,7 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(volume_move::leaving(view, id));
         actions.extend(drained_node::moving(view, id));
         actions.extend(superseded::stopping(view, progress, id));
+        actions.extend(replaced::retention(view, id));
         actions.extend(network::orphans(view, id));
         actions.extend(volume::confirmation(view, id));
         actions.extend(task_files::left(view, id));

@@ -4,7 +4,7 @@
 //! The engine renames such a container to `NAME.superseded`, so every later manager recognises it. The container is
 //! stopped and shows none of the cluster's labels. If a user renames it, it belongs to the cluster again.
 //!
-//! **Invariant**: nothing superseded is ever removed or started automatically.
+//! **Invariant**: nothing here removes or starts a container.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +33,7 @@ pub(super) fn naming(view: &View<'_>, node: NodeId) -> Vec<Action> {
                 name: superseded.name.to_string(),
             })),
             (false, true) => actions.push(Action::Run(node, Job::NameSuperseded(container.id))),
+            (true, true) if view.is_newly_kept(&container) => {}
             (true, true) => actions.push(Action::Commit(Command::ForgetTombstone { request })),
             (true, false) => {}
         }
@@ -70,12 +71,14 @@ fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
         let bound = record(name).and_then(|record| record.residence.bound());
         bound.is_some_and(|bound| bound != node)
     });
-    let superseded = inventory.superseded_on(&node);
+    let mut superseded = inventory.superseded_on(&node);
+    // The move of a kept container has already superseded what it left behind.
+    superseded.retain(|one| view.kept(one).is_none());
     let mounted = superseded.iter().flat_map(|one| one.volumes.iter());
     let mounted = mounted.filter(|name| {
-        let home = record(name).and_then(|record| record.residence.nodes().next());
+        let is_here = record(name).is_some_and(|it| it.residence.nodes().any(|at| at == node));
         let users = inventory.mounting(&node, name);
-        home != Some(node) && users.iter().all(|user| user.superseded.is_some())
+        !is_here && users.iter().all(|user| user.superseded.is_some())
     });
     let all = brought
         .map(String::as_str)

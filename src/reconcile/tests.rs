@@ -14,7 +14,9 @@ use crate::inventory::{
 };
 use crate::model::generic::Counts;
 use crate::model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
-use crate::state::{Envelope, MOVES, NewRecipe, NewVolume, OVERLAYS, Reservation, RestartStep};
+use crate::state::{
+    Envelope, MOVES, Move, NewRecipe, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
+};
 use crate::view;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
@@ -420,6 +422,72 @@ fn a_node_takes_work_once_all_it_has_is_counted() {
     let job = DeferredJob::RemoveVolume { name };
     world.apply(Command::JobDone { node: node(1), job });
     assert_eq!(world.follows(key), "MarkNodeReady");
+}
+
+/// `web` was moved off node 1, which answers again. Its replacement is not created yet.
+fn with_returned_node() -> World {
+    let mut world = World::new();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.has(1, "web", &[]);
+    world.apply(Command::Started {
+        request: request(1),
+        anonymous_volumes: false,
+    });
+    let reason = String::new();
+    world.apply(Command::MarkNodeDown {
+        node: node(1),
+        reason,
+    });
+    let old = world.cluster.placement(request(1)).expect("there");
+    let recipe = BlobId::from_bytes([2; 32]);
+    let new = Reservation::elsewhere(&world.cluster, old, request(2), node(2), recipe);
+    world.apply(Command::Move {
+        because: MoveReason::Lost,
+        moves: vec![Move {
+            replaced: request(1),
+            reservation: Some(new),
+            group: Some(request(1)),
+        }],
+        volumes: None,
+    });
+    world
+}
+
+#[test]
+fn a_move_is_cancelled_only_if_the_original_is_intact() {
+    let key = Key::Node(node(1));
+    let mut world = with_returned_node();
+    for (name, state, expected) in [
+        ("web", "exited", "Deferred"),
+        ("site", "running", "Deferred"),
+        ("web", "running", "CancelMove"),
+    ] {
+        world.lists(1, name, state, &[]);
+        assert_eq!(world.follows(key), expected, "{name} is {state}");
+    }
+    world.apply(Command::ConfirmMove {
+        request: request(2),
+    });
+    assert_eq!(world.follows(key), "Deferred");
+}
+
+#[test]
+fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
+    let key = Key::Node(node(1));
+    let mut world = with_returned_node();
+    let job = DeferredJob::RemoveContainer {
+        request: request(1),
+    };
+    world.apply(Command::JobDone { node: node(1), job });
+    world.apply(Command::MarkNodeReady { node: node(1) });
+    world.settle(key);
+    world.lists(1, "web.superseded", "exited", &[]);
+    for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "LookAgain")] {
+        world.now = Timestamp::from_second(100 + age).expect("a time");
+        assert_eq!(world.follows(key), expected, "after {age} s");
+    }
+    world.inventory.remove(&container(1));
+    assert_eq!(world.follows(key), "CheckReplaced");
 }
 
 /// Two networks: `n1` is bound to node 1, and `n2` is unbound.

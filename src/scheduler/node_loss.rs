@@ -429,6 +429,7 @@ mod tests {
         world.apply(Command::Move {
             because: MoveReason::Planned,
             moves: vec![Move {
+                group: None,
                 replaced,
                 reservation: Some(new.clone()),
             }],

@@ -5,6 +5,7 @@
 
 pub mod crossing;
 pub mod images;
+pub mod kept;
 pub mod moves;
 pub mod names;
 pub mod networks;

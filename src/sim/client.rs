@@ -302,7 +302,12 @@ impl Client {
                 return false;
             }
         }
-        let body = json!({ "default-network-driver": "overlay" });
+        self.set("default-network-driver", "overlay").await
+    }
+
+    /// Changes a setting of the cluster. False if the manager does not take it.
+    pub(super) async fn set(&self, name: &str, value: &str) -> bool {
+        let body = json!({ name: value });
         let set = self.ask(Method::POST, "/flotilla/v1/settings", body);
         set.await.is(200)
     }
@@ -381,10 +386,21 @@ impl Client {
         body: Value,
     ) -> Answer {
         let history = &self.world.history;
+        let takes_over = matches!(action, Action::Start { .. } | Action::Rename { .. });
+        let request = match action {
+            Action::Create { .. } => String::new(),
+            _ => format!("{target} {body}"),
+        };
+        let was_kept = self.world.reaches_kept(&request, takes_over);
         let place = history.begin(action);
         self.world.steps.take(format!("{} asks: {what}", self.name));
         let answer = self.ask(method, target, body).await;
-        history.end(place, answer.outcome());
+        // An answer about a kept container says nothing about its replacement.
+        let outcome = match self.world.reaches_kept(&request, takes_over) || was_kept {
+            true => Outcome::Unknown,
+            false => answer.outcome(),
+        };
+        history.end(place, outcome);
         let words = answer.in_words();
         self.world
             .steps

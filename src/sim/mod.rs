@@ -16,6 +16,7 @@ mod host;
 mod managers;
 mod network;
 mod picture;
+mod replaced;
 mod scenario;
 mod seed;
 mod steps;

@@ -24,6 +24,7 @@ impl World {
         let mut wrong = checker::check(&history, &placements, &contents);
         wrong.extend(checker::held(&placements, &contents));
         wrong.extend(checker::moves::check(&history, &contents));
+        wrong.extend(checker::kept::check(&self.kept(&seen)));
         wrong.extend(checker::names::check(&history));
         wrong.extend(checker::reservations::check(&history, MEMORY_GIB));
         let known = known_networks(&seen);
@@ -95,12 +96,14 @@ impl World {
             is_exclusive: made.labels.iter().any(|(name, value)| {
                 name == labels::EXCLUSIVE && api_compat::lenient::boolean(value) == Some(true)
             }),
-            id: self.first_id(&made.id),
+            id: self.checked_id(&made.id),
             name: made.name,
         };
         let is_switch = |made: &Made| self.label(&made.labels, labels::SWITCH).is_some();
-        let (switches, containers): (Vec<_>, Vec<_>) =
+        let (switches, mut containers): (Vec<_>, Vec<_>) =
             engine.containers().into_iter().partition(is_switch);
+        // Kept containers have rules of their own.
+        containers.retain(|made| !self.is_kept(made, seen));
         let node = seen
             .nodes()
             .find(|node| node.name.to_string() == engine.name());
@@ -219,7 +222,9 @@ impl World {
             request: placement.request.to_string(),
             name: placement.name.clone(),
             node: watching::node_name(&seen, placement.node),
-            container: placement.container.map(|id| self.first_id(&id.to_string())),
+            container: placement
+                .container
+                .map(|id| self.checked_id(&id.to_string())),
             networks: placement.networks.iter().map(ToString::to_string).collect(),
             holds: placement.holds_resources,
             waits_for_restart: placement.restarts.due.is_some(),

@@ -67,6 +67,8 @@ pub async fn run(seed: u64, managers: usize) -> Report {
         has_services: seed % 8 == 1,
         has_rivals: seed % 4 == 2,
         crosses_hosts,
+        keep_replaced: [None, Some("20s"), Some("0s")]
+            [usize::try_from(seed % 3).unwrap_or_default()],
     };
     world.spawn(Arc::clone(&world).supervise());
     if managers > 1 {
@@ -123,12 +125,17 @@ struct Play {
     has_rivals: bool,
     /// In one world of eight networks cross hosts, and most containers are in some.
     crosses_hosts: bool,
+    /// The time for which replaced containers are kept, unless it is the default.
+    keep_replaced: Option<&'static str>,
 }
 
 impl Play {
     async fn perform(&self, dice: &mut Dice) {
         if self.crosses_hosts {
             self.cross_hosts().await;
+        }
+        if let Some(time) = self.keep_replaced {
+            self.keep_replaced_for(time).await;
         }
         let rates = rates(dice);
         self.world
@@ -224,6 +231,20 @@ impl Play {
         }
         for network in NETWORKS {
             operator.create_network(network).await;
+        }
+    }
+
+    /// Sets the time for which replaced containers are kept, before anything goes wrong.
+    async fn keep_replaced_for(&self, time: &str) {
+        let operator = self.client("operator");
+        let set = async {
+            while !operator.set("keep-replaced", time).await {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        if tokio::time::timeout(STARTING, set).await.is_err() {
+            let what = "keep-replaced cannot be set";
+            self.world.steps.break_off(what.to_owned());
         }
     }
 

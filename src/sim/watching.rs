@@ -24,6 +24,10 @@ pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     }
     for placement in now.placements() {
         match before.placement(placement.request) {
+            None if before.unconfirmed_replacement(placement.request).is_some() => {
+                let node = node_name(now, placement.node);
+                lines.push(format!("{} stays on {node}", placement.name));
+            }
             None => lines.push(begun(now, placement)),
             Some(known) => lines.extend(changed(known, placement)),
         }
@@ -35,8 +39,11 @@ pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
             let now = now.tombstone(stone.request);
             now.is_none_or(|now| now.cause != Cause::RemovalDeferred)
         });
-        let line =
-            |stone: &Tombstone| format!("{} is removed from {} at last", stone.name, node.name);
+        let settled = settled.filter(|stone| now.placement(stone.request).is_none());
+        let line = |stone: &Tombstone| match now.replaced(node.id, stone.request) {
+            Some(_) => format!("{} is retired on {}", stone.name, node.name),
+            None => format!("{} is removed from {} at last", stone.name, node.name),
+        };
         lines.extend(settled.map(line));
     }
     lines

@@ -21,6 +21,7 @@ use super::host::{DialHost, Host};
 use super::managers::Ways;
 use super::network::{End, connect};
 use super::picture;
+use super::replaced::Lineage;
 use super::steps::{Crash, Life, Steps};
 use super::watching;
 use crate::balance::{EntryPoint, Scope};
@@ -101,8 +102,6 @@ struct State {
     meant: BTreeSet<VolumeKey>,
     /// The volumes of engines that were removed, as clients were told.
     removed: BTreeSet<VolumeKey>,
-    /// The ids that containers had before they were made anew on other nodes, by their later ids.
-    first_ids: BTreeMap<String, String>,
     /// Set once a node was down.
     was_down: bool,
     /// An operator said of a machine that runs that it is off.
@@ -124,6 +123,7 @@ pub(super) struct World {
     pub(super) steps: Arc<Steps>,
     pub(super) hosts: Vec<Arc<Host>>,
     pub(super) history: History,
+    pub(super) lineage: Lineage,
     pub(super) cluster: ClusterId,
     process: Process,
     machines: Vec<Machine>,
@@ -178,6 +178,7 @@ impl World {
             steps,
             hosts,
             history: History::default(),
+            lineage: Lineage::default(),
             process,
             dice: Mutex::new(dice),
             state: Mutex::new(State {
@@ -534,7 +535,7 @@ impl World {
             std::mem::replace(&mut state.seen, Arc::clone(now))
         };
         self.note_volumes(&before, now);
-        self.note_moved(now);
+        self.lineage.note(now);
         let is_down = now.nodes().any(|node| node.is_down());
         self.lock().was_down |= is_down;
         let not_exclusive = picture::services::not_exclusive(now);
@@ -570,31 +571,6 @@ impl World {
         {
             self.steps.break_off(wrong);
         }
-    }
-
-    /// Notes which containers take the places of others.
-    fn note_moved(&self, now: &Cluster) {
-        let mut state = self.lock();
-        for placement in now.placements() {
-            let Some((first, later)) = placement.past.split_first() else {
-                continue;
-            };
-            let first = first.to_string();
-            let first = state.first_ids.get(&first).cloned().unwrap_or(first);
-            for id in later.iter().chain(&placement.container) {
-                state.first_ids.insert(id.to_string(), first.clone());
-            }
-        }
-    }
-
-    /// The id by which a container was known first. For its users it is the same one wherever it runs.
-    pub(super) fn first_id(&self, id: &str) -> String {
-        let state = self.lock();
-        state
-            .first_ids
-            .get(id)
-            .map_or(id, String::as_str)
-            .to_owned()
     }
 
     /// Notes which volumes of engines the state means now.

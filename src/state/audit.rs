@@ -42,6 +42,7 @@ pub fn audit(cluster: &Cluster) -> Vec<Broken> {
     audit_volume_moves(cluster, say);
     audit_deferred(cluster, say);
     audit_superseded_volumes(cluster, say);
+    audit_replaced(cluster, say);
     cluster
         .placements()
         .for_each(|it| audit_placement(cluster, it, say));
@@ -175,6 +176,17 @@ fn audit_superseded_volumes(cluster: &Cluster, say: &mut impl FnMut(String)) {
         }
         if cluster.volumes_on(*node).any(|it| it.spec.name == *name) {
             say(format!("volume {name} is on a node where it is superseded"));
+        }
+    }
+}
+
+fn audit_replaced(cluster: &Cluster, say: &mut impl FnMut(String)) {
+    for one in cluster.replaced.values() {
+        let container = one.container;
+        if cluster.node(one.node).is_none() {
+            say(format!(
+                "container {container} is kept on a node that is gone"
+            ));
         }
     }
 }

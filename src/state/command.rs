@@ -252,6 +252,24 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         volumes: Option<RequestId>,
     },
+    /// Makes the move of a replacement and its group final. Refused if the move was cancelled.
+    ConfirmMove {
+        /// The placement of the replacement.
+        request: RequestId,
+    },
+    /// Restores a container whose node has returned, with those that moved together with it. Their replacements are removed.
+    /// Refused if the move was confirmed.
+    CancelMove {
+        /// The placement that the original had.
+        request: RequestId,
+    },
+    /// Deletes the record of a replaced container: it is gone, or a user has taken it over.
+    ForgetReplaced {
+        /// The node that kept the container.
+        node: NodeId,
+        /// The request that the container was created for.
+        request: RequestId,
+    },
     /// Begins to bring volumes to another node. The containers in `running` stop, and run again in the end.
     BeginVolumeMove(VolumeMove),
     /// Gives up a volume move whose data is not at its new node yet.
@@ -526,6 +544,10 @@ impl Command {
         )]
         match self {
             Self::RaiseFeatureLevel { level } => *level,
+            Self::ConfirmMove { .. } | Self::CancelMove { .. } | Self::ForgetReplaced { .. } => {
+                SAFE_MOVES
+            }
+            Self::Move { moves, .. } if moves.iter().any(|one| one.group.is_some()) => SAFE_MOVES,
             Self::Started { .. }
             | Self::SetRecipe(_)
             | Self::Move { .. }
@@ -644,6 +666,9 @@ pub struct Move {
     /// The reservation for the new container. `None` for a container with `--rm`, which an engine that starts again removes
     /// too.
     pub reservation: Option<Reservation>,
+    /// Set if the move can be cancelled. Containers that move together have the same value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<RequestId>,
 }
 
 /// A volume that a container of the cluster mounts for the first time.

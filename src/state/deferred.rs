@@ -15,7 +15,7 @@ use crate::model::{NetworkId, NodeId, Placement, RequestId};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "job", rename_all = "snake_case")]
 pub enum DeferredJob {
-    /// Removes a container.
+    /// Removes a container, or stops and renames one that is kept after its replacement.
     RemoveContainer {
         /// The request that the container was created for. Its tombstone has the rest.
         request: RequestId,
@@ -110,6 +110,7 @@ impl Cluster {
             // The tombstone stays for a while: an earlier message about the container may still arrive. Where none was known,
             // the engine may still create it.
             let cause = match stone.container {
+                Some(_) if self.begin_retention(node, *request) => Cause::Superseded,
                 Some(_) => Cause::Removed,
                 None => Cause::Released,
             };

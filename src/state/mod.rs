@@ -10,6 +10,7 @@
 
 mod apply;
 mod audit;
+mod cancelled_moves;
 mod certificates;
 mod command;
 mod deferred;
@@ -28,6 +29,7 @@ mod nodes;
 mod placements;
 mod ports;
 mod refusal;
+mod replaced;
 mod restarts;
 mod rotation;
 mod service_addresses;
@@ -78,6 +80,7 @@ pub use machine::{Outcome, read_outcome};
 pub use node_numbers::{is_full_for, is_number_free};
 pub use ports::{PortBook, PortHold};
 pub use refusal::{Change, Refusal};
+pub use replaced::Replaced;
 pub use restarts::{RestartStep, why_not_twice};
 pub use services::{ServiceChange, WantedService};
 pub use tasks::TaskStep;
@@ -107,6 +110,8 @@ pub struct Cluster {
     deferred: OrdSet<(NodeId, DeferredJob)>,
     /// Volumes that nodes brought back after the cluster had replaced or removed them.
     superseded_volumes: OrdSet<(NodeId, String)>,
+    /// Rescheduled containers that their former nodes keep.
+    replaced: OrdMap<(NodeId, RequestId), Replaced>,
     /// Engines that an operator removed, by endpoint. The configuration alone does not add them again.
     retired: OrdMap<String, Retired>,
     tombstones: Tombstones,
@@ -575,8 +580,8 @@ impl Cluster {
         if let Some(old) = &old {
             placement.version = old.version + 1;
             self.index.remove_placement(old);
-            self.released
-                .extend(old.recipe.filter(|_| old.recipe != placement.recipe));
+            let is_unused = |blob: &BlobId| placement.recipes().all(|used| used != *blob);
+            self.released.extend(old.recipes().filter(is_unused));
         }
         self.index.add_placement(&placement);
         self.placements
@@ -605,7 +610,7 @@ impl Cluster {
     fn take(&mut self, request: RequestId) -> Option<Arc<Placement>> {
         let placement = self.placements.remove(&request)?;
         self.index.remove_placement(&placement);
-        self.released.extend(placement.recipe);
+        self.released.extend(placement.recipes());
         self.unbind_unused(&placement.networks);
         Some(placement)
     }

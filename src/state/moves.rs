@@ -1,13 +1,15 @@
 //! Commands that move containers to other nodes, and that record what is needed for it.
 //!
 //! The new container is another placement with the same name, which knows the ids that its container had before. The old
-//! one is removed by a deferred job: once its node is back, or if the node was there all the time, once the new one runs.
+//! one is stopped by a deferred job: once its node is back, or if the node was there all the time, once the new one runs.
+//! Then it is [kept](super::replaced) for a while, or removed.
 //!
 //! **Invariant**: a container and the one that replaces it never have a placement at the same time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{BlobId, NodeId, Placement, Realm, RequestId};
+use crate::model::{BlobId, NodeId, Original, Placement, Realm, RequestId};
 
 use super::MOVES;
 use super::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
@@ -17,7 +19,7 @@ use super::tombstones::{Cause, Tombstone};
 use super::{Cluster, DeferredJob};
 
 /// Limit for the earlier ids by which a container is found.
-const PAST_IDS: usize = 16;
+pub(super) const PAST_IDS: usize = 16;
 
 impl Reservation {
     /// The reservation of a container on its new node. It has what the old one had, host ports included.
@@ -150,11 +152,17 @@ impl Cluster {
         if let Some(volumes) = volumes {
             self.take_volumes_along(volumes)?;
         }
+        let mut sizes = BTreeMap::<RequestId, usize>::new();
+        let replacing = moves.iter().filter(|one| one.reservation.is_some());
+        for group in replacing.filter_map(|one| one.group) {
+            *sizes.entry(group).or_default() += 1;
+        }
         let mut arriving = Vec::new();
         // All of them leave first: then their names, ports and networks are free.
         for Move {
             replaced,
             reservation,
+            group,
         } in moves
         {
             let was_moved = |new: &Reservation| self.placement(new.request).is_some();
@@ -163,15 +171,25 @@ impl Cluster {
             }
             match self.placement(replaced).cloned() {
                 Some(placement) => {
+                    // A replacement that moves on before it has started passes on its original.
+                    let original = placement.original.clone().or_else(|| {
+                        let group = group.filter(|_| because == MoveReason::Lost)?;
+                        let size = *sizes.get(&group)?;
+                        self.original_of(&placement, group, size).map(Box::new)
+                    });
                     self.leave_node(because, &placement)?;
-                    arriving.extend(reservation.map(|reservation| (placement, reservation)));
+                    // A container whose volumes move would keep the former copies from being removed.
+                    if reservation.is_some() && volumes.is_none() {
+                        self.keep_replaced(&placement);
+                    }
+                    arriving.extend(reservation.map(|new| (placement, new, original)));
                 }
                 None if reservation.is_none() => {}
                 None => return Err(Refusal::NoSuchPlacement { request: replaced }),
             }
         }
-        for (replaced, reservation) in arriving {
-            self.arrive(realm, &replaced, reservation)?;
+        for (replaced, reservation, original) in arriving {
+            self.arrive(realm, &replaced, reservation, original)?;
         }
         if let Some(volumes) = volumes {
             self.check_users_left(volumes)?;
@@ -211,6 +229,7 @@ impl Cluster {
         realm: Realm,
         replaced: &Placement,
         reservation: Reservation,
+        original: Option<Box<Original>>,
     ) -> Result<(), Refusal> {
         let (request, node) = (reservation.request, reservation.node);
         let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
@@ -233,6 +252,11 @@ impl Cluster {
         let too_many = placement.past.len().saturating_sub(PAST_IDS);
         placement.past.drain(..too_many);
         placement.if_lost.was_started = runs;
+        if let Some(original) = &original {
+            let recipe = original.placement.recipe;
+            self.released.retain(|blob| Some(*blob) != recipe);
+        }
+        placement.original = original;
         self.put(placement);
         Ok(())
     }

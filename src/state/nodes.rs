@@ -141,6 +141,7 @@ impl Cluster {
         let due = self.deferred_removals_on(id).cloned().collect();
         self.tombstones.supersede(self.now, due);
         self.forget_deferred_on(id);
+        self.forget_replaced_on(id);
         self.index.remove_node(&node);
         self.nodes.remove(&id);
         let retired = Retired {

@@ -120,6 +120,7 @@ impl Cluster {
             .iter()
             .filter(|claim| is_held(claim, holds_resources));
         self.check_ports_free(reservation.node, request, held)?;
+        self.take_back_replaced(reservation.node, request, container);
         self.hold(realm, reservation, Some(container), holds_resources);
         Ok(Change::Placement(request))
     }
@@ -376,6 +377,7 @@ impl Cluster {
             recipe_outdated: 0,
             if_lost,
             restarts: Restarts::default(),
+            original: None,
             at: self.now,
             version: 1,
         };
@@ -459,7 +461,7 @@ impl Cluster {
         Ok(())
     }
 
-    fn check_name_free(&self, realm: Realm, name: &str) -> Result<(), Refusal> {
+    pub(super) fn check_name_free(&self, realm: Realm, name: &str) -> Result<(), Refusal> {
         let (holder, request, container) = match self.holder(&Name::container(realm, name)) {
             None => return Ok(()),
             Some(NameHolder::Network(id)) => (format!("network {id}"), None, None),

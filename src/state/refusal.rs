@@ -362,6 +362,12 @@ pub enum Refusal {
         /// The container's node.
         node: String,
     },
+    /// A replacement may have started, or something that the original needs has changed.
+    #[error("the move of the container of request {request} can no longer be cancelled")]
+    MoveIsFinal {
+        /// The request of the original.
+        request: RequestId,
+    },
     /// The observation belongs to an earlier run of the container.
     #[error("container {name} on node {node} was started again since")]
     Stale {

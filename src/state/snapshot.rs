@@ -15,7 +15,7 @@ use super::envelope::FEATURE_LEVEL;
 use super::index::Index;
 use super::services::ServiceRecords;
 use super::tombstones::Tombstones;
-use super::{Authority, Cluster, DeferredJob, Founding, Retired, Tombstone};
+use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone};
 use crate::model::{
     BlobId, ClientCertificate, Network, Node, NodeId, Placement, Tag, Volume, VolumeMove,
 };
@@ -36,6 +36,8 @@ struct Written<'a> {
     volume_moves: Vec<&'a VolumeMove>,
     deferred: Vec<&'a (NodeId, DeferredJob)>,
     superseded_volumes: Vec<&'a (NodeId, String)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<&'a Replaced>,
     retired: BTreeMap<&'a str, &'a Retired>,
     tombstones: Vec<&'a Tombstone>,
     authority: Option<&'a Authority>,
@@ -57,6 +59,8 @@ struct Read {
     volume_moves: Vec<VolumeMove>,
     deferred: Vec<(NodeId, DeferredJob)>,
     superseded_volumes: Vec<(NodeId, String)>,
+    #[serde(default)]
+    replaced: Vec<Replaced>,
     retired: BTreeMap<String, Retired>,
     tombstones: Vec<Tombstone>,
     #[serde(default)]
@@ -86,7 +90,7 @@ impl Cluster {
 
     /// The blobs that the cluster needs: recipes, and the data of secrets and configs. They are stored beside the log.
     pub fn blobs(&self) -> impl Iterator<Item = BlobId> {
-        let recipes = self.placements.values().filter_map(|it| it.recipe);
+        let recipes = self.placements.values().flat_map(|it| it.recipes());
         recipes.chain(self.files().map(|file| file.data))
     }
 
@@ -104,6 +108,7 @@ impl Cluster {
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
             deferred: self.deferred.iter().collect(),
             superseded_volumes: self.superseded_volumes.iter().collect(),
+            replaced: self.replaced.values().collect(),
             retired: self
                 .retired
                 .iter()
@@ -166,6 +171,11 @@ impl Cluster {
                 .collect(),
             deferred: read.deferred.into_iter().collect(),
             superseded_volumes: read.superseded_volumes.into_iter().collect(),
+            replaced: read
+                .replaced
+                .into_iter()
+                .map(|one| ((one.node, one.request), one))
+                .collect(),
             retired: read.retired.into_iter().collect(),
             tombstones: Tombstones::restored(read.tombstones),
             authority: read.authority.map(Arc::new),

@@ -20,6 +20,7 @@ mod network_check;
 mod networks;
 mod overlay;
 mod projects;
+mod replaced;
 mod service_addresses;
 mod service_dependencies;
 mod services;

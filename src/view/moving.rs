@@ -31,7 +31,7 @@ impl View<'_> {
     /// Returns true if a container has come back to the node that it was leaving, because its new node failed.
     fn is_back_beside_former(&self, new: &Placement) -> bool {
         let mut former = new.past.iter().filter_map(|id| self.inventory.get(id));
-        former.any(|former| former.host.id == new.node)
+        former.any(|former| former.host.id == new.node && former.superseded.is_none())
     }
 
     /// Returns true if a container cannot start unless one runs that only the cluster restarts.
@@ -93,6 +93,7 @@ impl View<'_> {
             return true;
         }
         let former = new.past.last().and_then(|id| self.inventory.get(id));
+        let former = former.filter(|former| former.superseded.is_none());
         self.leaves_first(new)
             && former.is_some_and(|former| former.state.is_up() && self.is_up(former.host.id))
     }

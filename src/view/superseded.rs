@@ -1,7 +1,8 @@
 //! Decides whether a container with labels of the cluster is current or superseded.
 //!
 //! A container is *superseded* if the cluster replaced it while its node was down: by the time the node joins again,
-//! another container has its name, or a volume that it mounts is on another node.
+//! another container has its name, or a volume that it mounts is on another node. A rescheduled container that
+//! its former node keeps is superseded too.
 
 use std::sync::Arc;
 
@@ -84,7 +85,23 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
     let node = container.host.id;
     let stone = cluster.tombstone(request);
     let stone = stone.filter(|stone| stone.container == Some(container.id));
+    let says_so = || {
+        let mut names = container.names.iter();
+        names.any(|name| superseded::name_before(name).is_some())
+    };
+    let is_renamed = stone.is_some_and(|stone| says_so() && stone.name != container.name());
     match stone.map(|stone| (stone.cause, stone.node)) {
+        Some((Cause::RemovalDeferred, _))
+            if is_renamed && cluster.replaced(node, request).is_some() =>
+        {
+            return Standing::Superseded;
+        }
+        // Its move may yet be cancelled.
+        Some((Cause::RemovalDeferred, on))
+            if on == node && cluster.unconfirmed_replacement(request).is_some() =>
+        {
+            return Standing::AsLabelled;
+        }
         // On a node that works it is on its way elsewhere, and runs until it has been stopped.
         Some((Cause::RemovalDeferred, on))
             if on == node
@@ -100,12 +117,10 @@ fn standing(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> Stan
     if cluster.placement(request).is_some() {
         return Standing::AsLabelled;
     }
-    let mut names = container.names.iter();
-    let says_so = names.any(|name| superseded::name_before(name).is_some());
     // Only a new node can bring containers along. A container that appears later may be an unmanaged one with copies
     // of the cluster's labels.
     let is_brought = cluster.node(node).is_some_and(|node| !node.was_ready);
-    if says_so || (is_brought && is_replaced(container, cluster, made)) {
+    if says_so() || (is_brought && is_replaced(container, cluster, made)) {
         return Standing::Superseded;
     }
     Standing::AsLabelled

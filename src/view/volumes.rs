@@ -99,7 +99,9 @@ impl View<'_> {
             return Err(format!("volume {name}, which is {device} of its host,"));
         }
         let mounting = self.inventory.mounting(&node, name);
-        let mut unmanaged = mounting.iter().filter(|one| one.request.is_none());
+        let mut unmanaged = mounting
+            .iter()
+            .filter(|one| one.request.is_none() && self.kept(one).is_none());
         match unmanaged.next() {
             Some(other) => Err(format!(
                 "volume {name}, which {} mounts, a container that was made on its node itself,",

@@ -181,6 +181,7 @@ impl Fleet {
                 let request = self.next_request();
                 self.bodies.insert(request, self.bodies[replaced].clone());
                 Move {
+                    group: None,
                     replaced: *replaced,
                     reservation: Some(Reservation {
                         request,

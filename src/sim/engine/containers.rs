@@ -70,7 +70,7 @@ pub struct Made {
     /// Whether it is removed when it ends.
     pub auto_remove: bool,
     /// The name of its restart policy.
-    pub(super) restart: String,
+    pub restart: String,
     /// Somebody has stopped it, so that it does not start with its engine.
     pub(super) stopped: bool,
     pub(super) created_nanos: i64,
@@ -397,6 +397,11 @@ impl Engine {
             && let Some(cpu_nanos) = body["NanoCpus"].as_u64()
         {
             made.cpu_nanos = cpu_nanos;
+        }
+        if let Some(made) = state.containers.get_mut(&id)
+            && let Some(policy) = body["RestartPolicy"]["Name"].as_str()
+        {
+            policy.clone_into(&mut made.restart);
         }
         state.container_event(&id, "update", &[]);
         Ok(())

@@ -102,12 +102,15 @@ fn any_command() -> impl Strategy<Value = Command> {
         2 => id().prop_map(|request| Command::Remove { request }),
         3 => (any::<bool>(), prop::collection::vec((id(), prop::option::of(any_promise())), 1..3)).prop_map(|(lost, moves)| {
             let because = if lost { MoveReason::Lost } else { MoveReason::Planned };
-            let moves = moves.into_iter().map(|(replaced, reservation)| Move { replaced, reservation });
+            let moves = moves.into_iter().map(|(replaced, reservation)| Move { replaced, reservation, group: lost.then(|| request(0)) });
             Command::Move { because, moves: moves.collect(), volumes: None }
         }),
         2 => (id(), id(), 0u8..9).prop_map(|(request, again, recipe)| {
             Command::AskAgain { request, again, recipe: BlobId::from_bytes([recipe; 32]) }
         }),
+        1 => id().prop_map(|request| Command::ConfirmMove { request }),
+        3 => id().prop_map(|request| Command::CancelMove { request }),
+        1 => (on(), id()).prop_map(|(node, request)| Command::ForgetReplaced { node, request }),
         1 => id().prop_map(|request| Command::ForgetTombstone { request }),
         1 => (id(), 0u8..12, on()).prop_map(|(request, number, node)| Command::Supersede {
             request, container: container(number), node, name: "c0".to_owned()

@@ -79,6 +79,7 @@ fn a_container_is_found_by_every_id_that_it_had() {
             volumes: None,
             because: MoveReason::Lost,
             moves: vec![Move {
+                group: None,
                 replaced: request(number - 1),
                 reservation: Some(reservation(number, "web", to)),
             }],
@@ -117,6 +118,7 @@ fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
     world.ok(Command::Move {
         because: MoveReason::Lost,
         moves: vec![Move {
+            group: None,
             replaced: request(1),
             reservation: Some(Reservation {
                 claim: Resources::new(1, GIB),

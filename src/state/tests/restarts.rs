@@ -38,6 +38,7 @@ fn moved(because: MoveReason) -> Command {
     Command::Move {
         because,
         moves: vec![Move {
+            group: None,
             replaced: request(1),
             reservation,
         }],

@@ -67,6 +67,7 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
     assert!(world.refused(switch(Vec::new())).contains("is mounted by"));
     assert_eq!(place(&world), Some(node(1)));
     world.ok(switch(vec![Move {
+        group: None,
         replaced: request(1),
         reservation: Some(mounts(3, "db", 2)),
     }]));

@@ -1,0 +1,71 @@
+//! Checks the containers that their former nodes keep after a reschedule.
+//!
+//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+
+/// A rescheduled container that still exists on its former node, and that no user has started or renamed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Kept {
+    /// The node's name.
+    pub node: String,
+    /// The container's name on its engine.
+    pub name: String,
+    /// Set if that name marks it as superseded.
+    pub is_renamed: bool,
+    /// Set while it runs.
+    pub is_up: bool,
+    /// Set if its engine has a restart policy for it.
+    pub restarts: bool,
+    /// Set if the cluster has a time for its removal.
+    pub expires: bool,
+    /// Set if that time has passed.
+    pub is_overdue: bool,
+}
+
+/// Lists what is wrong once nothing happens any more.
+pub fn check(all: &[Kept]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for kept in all {
+        let faults = [
+            (!kept.is_renamed, "has an ordinary name"),
+            (kept.is_up, "runs"),
+            (kept.restarts, "has a restart policy"),
+            (!kept.expires, "never expires"),
+            (kept.is_overdue, "has expired"),
+        ];
+        for (_, fault) in faults.iter().filter(|(is_so, _)| *is_so) {
+            wrong.push(format!(
+                "{} is kept on {} and {fault}",
+                kept.name, kept.node
+            ));
+        }
+    }
+    wrong
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_container_is_stopped_and_expires() {
+        let verdict = |change: fn(&mut Kept)| {
+            let mut kept = Kept {
+                node: "n1".to_owned(),
+                name: "web".to_owned(),
+                is_renamed: true,
+                expires: true,
+                ..Kept::default()
+            };
+            change(&mut kept);
+            check(&[kept])
+                .join("; ")
+                .replace("web is kept on n1 and ", "")
+        };
+        assert_eq!(verdict(|_| {}), "");
+        assert_eq!(verdict(|it| it.is_renamed = false), "has an ordinary name");
+        assert_eq!(verdict(|it| it.is_up = true), "runs");
+        assert_eq!(verdict(|it| it.restarts = true), "has a restart policy");
+        assert_eq!(verdict(|it| it.expires = false), "never expires");
+        assert_eq!(verdict(|it| it.is_overdue = true), "has expired");
+    }
+}

@@ -1,0 +1,164 @@
+//! Follows containers from node to node: which ids belong to one container, and which ones their former nodes keep.
+//!
+//! **Invariant**: a kept container that no user has taken over is judged by [`kept::check`](super::checker::kept::check).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use jiff::SignedDuration;
+
+use super::checker::kept::Kept;
+use super::engine::Made;
+use super::world::World;
+use crate::clock;
+use crate::inventory::superseded;
+use crate::state::{Cluster, Replaced};
+
+/// An expired container is removed within this time.
+const REMOVAL: SignedDuration = SignedDuration::from_secs(10);
+
+/// What the states of a world have shown about rescheduled containers.
+#[derive(Debug, Default)]
+pub(super) struct Lineage(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The id by which each container was known first.
+    first_ids: BTreeMap<String, String>,
+    /// The id of the container that has taken the place of each earlier one.
+    latest_ids: BTreeMap<String, String>,
+    /// The containers that were ever stopped and kept.
+    kept: BTreeSet<String>,
+    /// The containers that a user may have started or renamed while they were kept.
+    taken_over: BTreeSet<String>,
+}
+
+impl Lineage {
+    /// Notes which containers take the places of others, and which are kept.
+    pub(super) fn note(&self, now: &Cluster) {
+        let mut known = self.lock();
+        for placement in now.placements().filter(|one| !one.past.is_empty()) {
+            let ids = placement.past.iter().chain(&placement.container);
+            let ids: Vec<_> = ids.map(ToString::to_string).collect();
+            let first = ids.iter().find_map(|id| known.first_ids.get(id));
+            let first = first.or(ids.first()).cloned().unwrap_or_default();
+            for id in ids {
+                if let Some(latest) = placement.container {
+                    known.latest_ids.insert(id.clone(), latest.to_string());
+                }
+                known.first_ids.insert(id, first.clone());
+            }
+        }
+        let kept = records(now).filter(|record| record.since.is_some());
+        known
+            .kept
+            .extend(kept.map(|record| record.container.to_string()));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl World {
+    /// The id by which a container was known first. For its users it is the same one wherever it runs.
+    pub(super) fn first_id(&self, id: &str) -> String {
+        let known = self.lineage.lock();
+        known
+            .first_ids
+            .get(id)
+            .map_or(id, String::as_str)
+            .to_owned()
+    }
+
+    /// The id by which the checker knows a container of an engine. One that was kept is no longer the one that its user created.
+    pub(super) fn checked_id(&self, id: &str) -> String {
+        let is_kept = self.lineage.lock().kept.contains(id);
+        match is_kept {
+            true => format!("kept-{id}"),
+            false => self.first_id(id),
+        }
+    }
+
+    /// The id for a user who means the container that works. The id of a kept container means that one. `None` if the replacement
+    /// does not exist.
+    pub(super) fn working_id(&self, id: &str) -> Option<String> {
+        let seen = self.seen();
+        let known = self.lineage.lock();
+        let is_kept = |id: &str| known.kept.contains(id) || record_of(&seen, id).is_some();
+        match is_kept(id) {
+            true => known.latest_ids.get(id).filter(|id| !is_kept(id)).cloned(),
+            false => Some(id.to_owned()),
+        }
+    }
+
+    /// Returns true if a request may have reached a kept container. `takes_over` is true for a start or a rename.
+    pub(super) fn reaches_kept(&self, request: &str, takes_over: bool) -> bool {
+        let seen = self.seen();
+        let renamed = self.hosts.iter().flat_map(|host| host.engine.containers());
+        let renamed = renamed.filter(|made| self.is_kept(made, &seen));
+        let named = renamed.filter(|made| {
+            request.contains(&made.id) || request.contains(&format!("/{}/", made.name))
+        });
+        let mut ids: Vec<_> = named.map(|made| made.id).collect();
+        let mut known = self.lineage.lock();
+        ids.extend(
+            known
+                .kept
+                .iter()
+                .filter(|id| request.contains(*id))
+                .cloned(),
+        );
+        let is_any = !ids.is_empty();
+        if takes_over {
+            known.taken_over.extend(ids);
+        }
+        is_any
+    }
+
+    /// Returns true if a container has the name of a kept one, and the cluster has decided to keep it.
+    pub(super) fn is_kept(&self, made: &Made, seen: &Cluster) -> bool {
+        superseded::name_before(&made.name).is_some()
+            && (self.lineage.lock().kept.contains(&made.id) || record_of(seen, &made.id).is_some())
+    }
+
+    /// The kept containers of the cluster's nodes that no user has taken over.
+    pub(super) fn kept(&self, seen: &Cluster) -> Vec<Kept> {
+        let known = self.lineage.lock();
+        let retention = SignedDuration::try_from(seen.policy().keep_replaced);
+        let limit = retention
+            .unwrap_or(SignedDuration::MAX)
+            .saturating_add(REMOVAL);
+        let mut all = Vec::new();
+        for host in &self.hosts {
+            let node = seen.nodes().find(|node| node.name.as_str() == host.name);
+            for made in host.engine.containers() {
+                let since = record_of(seen, &made.id).and_then(|record| record.since);
+                let is_users = since.is_none() && known.taken_over.contains(&made.id);
+                if node.is_some() && known.kept.contains(&made.id) && !is_users {
+                    all.push(Kept {
+                        node: host.name.clone(),
+                        is_renamed: superseded::name_before(&made.name).is_some(),
+                        is_up: made.phase.is_up(),
+                        restarts: made.restart != "no",
+                        expires: since.is_some(),
+                        is_overdue: since
+                            .is_some_and(|since| clock::now().duration_since(since) > limit),
+                        name: made.name,
+                    });
+                }
+            }
+        }
+        all
+    }
+}
+
+fn records(cluster: &Cluster) -> impl Iterator<Item = &Replaced> {
+    cluster
+        .nodes()
+        .flat_map(|node| cluster.replaced_on(node.id))
+}
+
+fn record_of<'a>(cluster: &'a Cluster, id: &str) -> Option<&'a Replaced> {
+    records(cluster).find(|record| record.container.to_string() == id)
+}

@@ -1,0 +1,103 @@
+//! Records of replaced containers, which stay stopped on their former nodes so that their logs and files can be recovered.
+//!
+//! A record begins with the move. Its retention time begins once the node's engine has stopped and renamed the container.
+//!
+//! **Invariant**: every record belongs to a node of the cluster, and ends when its container is adopted or restored.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::refusal::Change;
+use super::{Cluster, DeferredJob, SAFE_MOVES};
+use crate::model::{ContainerId, NodeId, Placement, RequestId};
+
+/// A container that was rescheduled and is kept on its former node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replaced {
+    /// The former node.
+    pub node: NodeId,
+    /// The request that the container was created for.
+    pub request: RequestId,
+    /// The container.
+    pub container: ContainerId,
+    /// The time at which it was stopped and renamed. `None` until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
+}
+
+impl Cluster {
+    /// The record of a container that a node keeps, or is going to keep.
+    pub fn replaced(&self, node: NodeId, request: RequestId) -> Option<&Replaced> {
+        self.replaced.get(&(node, request))
+    }
+
+    /// The replaced containers of a node.
+    pub fn replaced_on(&self, node: NodeId) -> impl Iterator<Item = &Replaced> {
+        let from = self
+            .replaced
+            .range((node, RequestId::from_bytes([0; 16]))..);
+        from.map(|(_, one)| one)
+            .take_while(move |one| one.node == node)
+    }
+
+    /// Records that a container that leaves its node is to be kept there. An exclusive container is removed instead: a delayed
+    /// start request could make it run beside its replacement.
+    pub(super) fn keep_replaced(&mut self, placement: &Placement) {
+        let is_wanted = self.feature_level() >= SAFE_MOVES
+            && !self.policy().keep_replaced.is_zero()
+            && placement.if_lost.exclusive.is_none();
+        if let Some(container) = placement.container.filter(|_| is_wanted) {
+            let (node, request) = (placement.node, placement.request);
+            let record = Replaced {
+                node,
+                request,
+                container,
+                since: None,
+            };
+            self.replaced.insert((node, request), record);
+        }
+    }
+
+    /// Starts the retention time of a replaced container. Returns false if the container is not kept.
+    pub(super) fn begin_retention(&mut self, node: NodeId, request: RequestId) -> bool {
+        let Some(mut record) = self.replaced(node, request).copied() else {
+            return false;
+        };
+        record.since.get_or_insert(self.now);
+        self.replaced.insert((node, request), record);
+        true
+    }
+
+    /// Deletes the record. If the container still exists, nothing removes it any more.
+    pub(super) fn forget_replaced(&mut self, node: NodeId, request: RequestId) -> Change {
+        if self.replaced(node, request).is_some() {
+            self.job_done(node, DeferredJob::RemoveContainer { request });
+            self.replaced.remove(&(node, request));
+        }
+        Change::Node(node)
+    }
+
+    /// Separates a replaced container from its replacement, because it has a placement of its own again.
+    pub(super) fn take_back_replaced(
+        &mut self,
+        node: NodeId,
+        request: RequestId,
+        container: ContainerId,
+    ) {
+        self.replaced.remove(&(node, request));
+        let replacement = self.replacement_of(container).cloned();
+        if let Some(replacement) = replacement.filter(|_| self.feature_level() >= SAFE_MOVES) {
+            let mut replacement = Placement::clone(&replacement);
+            replacement.past.retain(|id| *id != container);
+            self.put(replacement);
+        }
+    }
+
+    /// Deletes the records of a node that leaves the cluster. Its engine keeps the containers.
+    pub(super) fn forget_replaced_on(&mut self, node: NodeId) {
+        let all: Vec<_> = self.replaced_on(node).map(|one| one.request).collect();
+        for request in all {
+            self.replaced.remove(&(node, request));
+        }
+    }
+}
