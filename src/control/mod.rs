@@ -68,6 +68,7 @@ mod service_images;
 mod service_sockets;
 mod service_tasks;
 mod services;
+mod stray_volumes;
 mod superseded;
 mod switch_round;
 mod switches;

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `volume create` commits the record | the volume is unbound, and no engine has it |
 //! | a container's reservation binds its volumes to the node | the reservation is given up: the volumes are unbound again, or forgotten if no user created them |
-//! | the engine creates a volume | the same; the node lists the volume, so the next container that mounts it goes there |
+//! | the engine creates a volume | the same, and the volume is removed as a stray (`stray_volumes`) |
 //! | the engine creates the container | the manager finds the container, and so knows that its volumes exist |
 //! | `volume rm`: the engine removes the volume | the node does not list it, so it is forgotten |
 //! | commit a removal for a node that is down | the removal runs once the node is back |
@@ -205,6 +205,11 @@ impl Manager {
         let call = EngineCall::post("/volumes/create", Some(Bytes::from(body)));
         let reply = host.within(MAKE_PATIENCE, host.call(call)).await?;
         Ok((!reply.status.is_success()).then_some(reply))
+    }
+
+    /// Keeps volumes of this node from being removed until the result is dropped.
+    pub async fn volume_creation_turn(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
+        self.volume_turns.to_make(node).await
     }
 
     /// Keeps new containers from mounting volumes of this node until the result is dropped.

@@ -20,6 +20,7 @@ mod replaced;
 mod restart;
 pub mod scale;
 mod service;
+mod stray_volume;
 mod superseded;
 mod task_files;
 #[cfg(test)]
@@ -41,6 +42,7 @@ pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
 pub use service::failed_task;
+pub use stray_volume::{StrayVerdict, stray_verdict};
 pub use volume::missing_volumes;
 
 /// The time after which a container is looked at again that waits for the one that it replaces.
@@ -124,6 +126,8 @@ pub enum Job {
     RemoveSwitchImage,
     /// Checks which volumes were removed on the engine itself.
     ConfirmVolumes,
+    /// Removes a volume that the engine created for an abandoned create, unless it may hold data.
+    RemoveStrayVolume(String),
     /// Removes a tag from its former image.
     Untag(StaleTag),
     /// Stops the container of a task that is to run no longer.

@@ -1,8 +1,8 @@
 //! Decides what a node needs now: its status, its deferred jobs, and the removal of things that nothing needs.
 
 use super::{
-    Action, Job, Progress, drained_node, image, lost_node, network, replaced, superseded,
-    task_files, volume, volume_move,
+    Action, Job, Progress, drained_node, image, lost_node, network, replaced, stray_volume,
+    superseded, task_files, volume, volume_move,
 };
 use crate::inventory::{Facts, Liveness};
 use crate::model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
@@ -56,6 +56,7 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
         actions.extend(replaced::retention(view, id));
         actions.extend(network::orphans(view, id));
         actions.extend(volume::confirmation(view, id));
+        actions.extend(stray_volume::actions(view, known));
         actions.extend(task_files::left(view, id));
         actions.extend(image::untagging(view, progress, id));
     }

@@ -692,6 +692,47 @@ fn volumes_that_an_engine_lost_are_asked_for() {
 }
 
 #[test]
+fn a_stray_volume_is_removed_until_its_watch_expires() {
+    let mut world = World::new();
+    let key = Key::Node(node(1));
+    let level = crate::state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    world.apply(Command::Reserve(Reservation {
+        request: request(1),
+        name: "web".to_owned(),
+        node: node(1),
+        owner: Owner::Plain,
+        claim: Resources::ZERO,
+        generic: Counts::default(),
+        ports: Vec::new(),
+        networks: Vec::new(),
+        volumes: vec!["data".to_owned()],
+        new_volumes: Vec::new(),
+        replaces: None,
+        recipe: None,
+        if_lost: Default::default(),
+    }));
+    let list = |world: &mut World, driver: &str, options: serde_json::Value| {
+        let body = json!({"Volumes": [{"Name": "data", "Driver": driver, "Options": options}]});
+        let listed = Volumes::read(body.to_string().as_bytes()).expect("reads");
+        world.sees(1, |node| node.volumes = Arc::new(listed));
+        world.follows(key)
+    };
+    assert_eq!(list(&mut world, "local", json!(null)), "");
+    let request = request(1);
+    world.apply(Command::Release { request });
+    assert_eq!(list(&mut world, "rexray", json!(null)), "UnwatchVolume");
+    let bind = json!({"device": "/srv"});
+    assert_eq!(list(&mut world, "local", bind), "UnwatchVolume");
+    assert_eq!(list(&mut world, "local", json!({})), "RemoveStrayVolume");
+    world.sees(1, |node| node.volumes = Arc::default());
+    assert_eq!(world.follows(key), "");
+    world.now = Timestamp::from_second(700).expect("a time");
+    assert_eq!(world.follows(key), "UnwatchVolume");
+    world.settle(key);
+}
+
+#[test]
 fn secrets_that_a_task_has_left_are_removed() {
     let mut world = World::new();
     let key = Key::Node(node(1));

@@ -299,7 +299,8 @@ impl View<'_> {
             let node = self
                 .inventory
                 .node(node)
-                .filter(|_| !self.is_volume_due(node, name));
+                .filter(|_| !self.is_volume_due(node, name))
+                .filter(|_| !self.cluster.is_stray_volume(node, name));
             node?.volumes.spec(name)
         };
         let known = |volume: &Mounted<'_>| {

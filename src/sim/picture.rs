@@ -133,6 +133,7 @@ impl World {
                         name: key.1,
                         is_meant,
                         is_removed,
+                        was_used: volume.was_used,
                     }
                 })
                 .collect(),

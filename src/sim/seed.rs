@@ -9,7 +9,6 @@ use futures_util::future::{join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::Dice;
 
-use super::checker::volumes;
 use super::client::{Answer, Client, Wanted};
 use super::host::Rates;
 use super::steps::Crash;
@@ -481,12 +480,6 @@ impl Play {
             if !removed.is(204) {
                 stuck(&name, &removed);
             }
-        }
-        let contents = self.world.contents();
-        for (node, volume) in volumes::left(&contents) {
-            client
-                .remove_volume(&format!("{node}/{volume}"), true)
-                .await;
         }
         let objects = NETWORKS.iter().zip(VOLUMES).zip(PORTS);
         let mut objects = objects.map(|((network, volume), port)| (*network, volume, port));

@@ -43,6 +43,7 @@ pub fn audit(cluster: &Cluster) -> Vec<Broken> {
     audit_deferred(cluster, say);
     audit_superseded_volumes(cluster, say);
     audit_replaced(cluster, say);
+    audit_watched_volumes(cluster, say);
     cluster
         .placements()
         .for_each(|it| audit_placement(cluster, it, say));
@@ -163,6 +164,14 @@ fn audit_deferred(cluster: &Cluster, say: &mut impl FnMut(String)) {
             && cluster.placement(*request).is_none()
         {
             say(format!("{job:?} is due for nothing"));
+        }
+    }
+}
+
+fn audit_watched_volumes(cluster: &Cluster, say: &mut impl FnMut(String)) {
+    for (node, name) in cluster.watched_volumes.keys() {
+        if cluster.node(*node).is_none() {
+            say(format!("volume {name} is watched on a node that is gone"));
         }
     }
 }

@@ -451,6 +451,15 @@ pub enum Command {
         /// The volumes' names.
         names: Vec<String>,
     },
+    /// Stops watching a node for a volume that an abandoned create may have left there.
+    UnwatchVolume {
+        /// The node.
+        node: NodeId,
+        /// The volume's name.
+        name: String,
+        /// True if the node has the volume and keeps it, because it may hold data.
+        kept: bool,
+    },
     /// Has the cluster answer as a swarm and take services, or changes its spec.
     SetSwarm {
         /// The spec as the client sent it.
@@ -580,6 +589,7 @@ impl Command {
             Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
             Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
             Self::ShareTlsFiles { .. } => TLS_FILES,
+            Self::UnwatchVolume { .. } => SAFE_MOVES,
             Self::AddNetwork {
                 overlay: Some(_), ..
             }

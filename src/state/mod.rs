@@ -37,6 +37,7 @@ mod service_networks;
 mod services;
 mod serving;
 mod snapshot;
+mod stray_volumes;
 mod superseded;
 mod tasks;
 #[cfg(test)]
@@ -83,6 +84,7 @@ pub use refusal::{Change, Refusal};
 pub use replaced::Replaced;
 pub use restarts::{RestartStep, why_not_twice};
 pub use services::{ServiceChange, WantedService};
+pub use stray_volumes::VolumeWatch;
 pub use tasks::TaskStep;
 pub use tombstones::{Cause, Tombstone};
 
@@ -112,6 +114,8 @@ pub struct Cluster {
     superseded_volumes: OrdSet<(NodeId, String)>,
     /// Rescheduled containers that their former nodes keep.
     replaced: OrdMap<(NodeId, RequestId), Replaced>,
+    /// Volumes that engines may have created for creates that were abandoned.
+    watched_volumes: OrdMap<(NodeId, String), VolumeWatch>,
     /// Engines that an operator removed, by endpoint. The configuration alone does not add them again.
     retired: OrdMap<String, Retired>,
     tombstones: Tombstones,
@@ -397,6 +401,8 @@ impl Cluster {
         nodes.extend(deferred.map(|item| match item {
             SetDiffItem::Add((node, _)) | SetDiffItem::Remove((node, _)) => *node,
         }));
+        let watched = before.watched_volumes.diff(&self.watched_volumes);
+        nodes.extend(watched.map(|item| key(&item).0));
         for placement in self.placements_changed_since(before) {
             let node = self.node(placement.node);
             let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);

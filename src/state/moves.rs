@@ -116,6 +116,7 @@ impl Cluster {
             cause: Cause::Released,
             until: self.now,
         };
+        self.watch_volumes_of(&placement);
         self.rename_request(&placement, again, recipe);
         self.reassign_task(&placement.owner, again);
         self.tombstones.add(self.now, stone);

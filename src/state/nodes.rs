@@ -138,6 +138,7 @@ impl Cluster {
         let superseded_volumes = superseded.map(str::to_owned).collect();
         self.forget_volumes_of(id);
         self.forget_superseded_volumes_of(id);
+        self.unwatch_volumes_on(id);
         let due = self.deferred_removals_on(id).cloned().collect();
         self.tombstones.supersede(self.now, due);
         self.forget_deferred_on(id);

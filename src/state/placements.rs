@@ -392,6 +392,7 @@ impl Cluster {
             return;
         };
         self.let_go_of_volumes(&placement);
+        self.watch_volumes_of(&placement);
         self.forget_disconnects(&placement);
         let stone = Tombstone {
             request,

@@ -15,7 +15,7 @@ use super::envelope::FEATURE_LEVEL;
 use super::index::Index;
 use super::services::ServiceRecords;
 use super::tombstones::Tombstones;
-use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone};
+use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
 use crate::model::{
     BlobId, ClientCertificate, Network, Node, NodeId, Placement, Tag, Volume, VolumeMove,
 };
@@ -38,6 +38,8 @@ struct Written<'a> {
     superseded_volumes: Vec<&'a (NodeId, String)>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<&'a Replaced>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    watched_volumes: Vec<(&'a (NodeId, String), &'a VolumeWatch)>,
     retired: BTreeMap<&'a str, &'a Retired>,
     tombstones: Vec<&'a Tombstone>,
     authority: Option<&'a Authority>,
@@ -61,6 +63,8 @@ struct Read {
     superseded_volumes: Vec<(NodeId, String)>,
     #[serde(default)]
     replaced: Vec<Replaced>,
+    #[serde(default)]
+    watched_volumes: Vec<((NodeId, String), VolumeWatch)>,
     retired: BTreeMap<String, Retired>,
     tombstones: Vec<Tombstone>,
     #[serde(default)]
@@ -109,6 +113,7 @@ impl Cluster {
             deferred: self.deferred.iter().collect(),
             superseded_volumes: self.superseded_volumes.iter().collect(),
             replaced: self.replaced.values().collect(),
+            watched_volumes: self.watched_volumes.iter().collect(),
             retired: self
                 .retired
                 .iter()
@@ -176,6 +181,7 @@ impl Cluster {
                 .into_iter()
                 .map(|one| ((one.node, one.request), one))
                 .collect(),
+            watched_volumes: read.watched_volumes.into_iter().collect(),
             retired: read.retired.into_iter().collect(),
             tombstones: Tombstones::restored(read.tombstones),
             authority: read.authority.map(Arc::new),

@@ -25,13 +25,16 @@ impl View<'_> {
         nodes
     }
 
-    /// Returns true if a node lists a volume of this name, superseded or not, and does not have to remove it.
+    /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a stray.
     pub fn has_volume(&self, node: NodeId, name: &str) -> bool {
         let lists = self
             .inventory
             .node(node)
             .is_some_and(|node| node.volumes.has(name));
-        lists && !self.is_volume_due(node, name) && !self.is_volume_arriving(node, name)
+        lists
+            && !self.is_volume_due(node, name)
+            && !self.is_volume_arriving(node, name)
+            && !self.cluster.is_stray_volume(node, name)
     }
 
     /// Returns true if a node has a volume of this name that is not the copy of a move, or has to remove one.

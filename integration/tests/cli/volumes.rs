@@ -23,6 +23,7 @@ pub(crate) fn cases() -> Vec<Case> {
         case("volumes_of_one_name_are_told_apart", twins),
         case("shared_and_per_node_volumes_tie_nobody", on_every_node),
         case("unused_volumes_are_pruned", pruned),
+        case("a_failed_create_leaves_no_empty_volume", failed_create),
         case("a_volume_on_a_lost_node_has_no_twin", lost_node),
         case(
             "a_volume_is_removed_when_its_node_is_back",
@@ -122,6 +123,28 @@ fn late_bound(lab: &Lab) -> Result<()> {
     pool.ok("volume create never")?;
     pool.says("volume rm never named", "never\nnamed")?;
     pool.says("volume ls -q", "")
+}
+
+/// An engine creates the volumes first, and keeps them when it then fails to mount one over a file.
+fn failed_create(lab: &Lab) -> Result<()> {
+    let pool = Pool::over(lab)?;
+    pool.ok("volume create host1/existing")?;
+    pool.refusal("create -v existing:/d -v pinned:/bin/sh busybox true")?;
+    pool.refusal("create -v stray:/bin/sh busybox true")?;
+    wait::until_true("the new volumes to be removed", SOON, || {
+        let events = lab.hosts()[0].docker(&[
+            "events",
+            "--since=5m",
+            "--until=0s",
+            "--filter=volume=pinned",
+            "--format={{.Action}}",
+        ])?;
+        let left = [holders(lab, "pinned")?, holders(lab, "stray")?].concat();
+        Ok(events.contains("destroy") && left.is_empty())
+    })?;
+    pool.says("volume ls -q", "existing")?;
+    ensure!(holder(lab, "existing")? == "host1");
+    Ok(())
 }
 
 fn as_asked(lab: &Lab) -> Result<()> {

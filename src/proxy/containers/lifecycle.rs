@@ -245,6 +245,10 @@ async fn remove(
     if can_wait && !host.is_up() {
         return remove_later(proxy, &host, &container, &caller).await;
     }
+    if !container.volumes.is_empty() {
+        let bound = proxy.manager.ensure_bound(&container).await;
+        bound.map_err(from_manager)?;
+    }
     let changing = proxy.manager.changing(&container);
     let change = host.change(container.id).await;
     let reply = match exchange.attempt.is_repeated {

@@ -7,6 +7,7 @@ use api_compat::labels::GROUP;
 use api_compat::route::Operation;
 use api_compat::volume_create::VolumeCreate;
 use api_compat::volume_labels;
+use bytes::Bytes;
 use http::StatusCode;
 
 use super::super::exchange::Exchange;
@@ -35,7 +36,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     };
     let body = volume_labels::normalise_create(&body)?.map_or(body, Into::into);
     if let Some(host) = only {
-        return make_on_the_only_one(&host, exchange.again(body)).await;
+        return make_on_the_only_one(proxy, &host, exchange, body).await;
     }
     let wanted = VolumeCreate::parse(&body)?;
     check_supported(&wanted)?;
@@ -60,11 +61,23 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     Ok(reply)
 }
 
-async fn make_on_the_only_one(host: &Arc<Host>, exchange: Exchange) -> Outcome {
+async fn make_on_the_only_one(
+    proxy: &Proxy,
+    host: &Arc<Host>,
+    exchange: Exchange,
+    body: Bytes,
+) -> Outcome {
+    let name = VolumeCreate::parse(&body).map(|wanted| wanted.name);
     let target = with_query(Operation::VolumeCreate.target(&[]), exchange.raw_query());
-    let reply = forward(host, &target, exchange).await?;
+    let _turn = proxy.manager.volume_creation_turn(host.info.id).await;
+    let reply = forward(host, &target, exchange.again(body)).await?;
     if reply.status().is_success() {
         host.reread(ListKind::Volumes).await;
+        if let Ok(name) = name {
+            let caller = &exchange.peer.caller;
+            let protected = proxy.manager.protect_volume(host, &name, caller).await;
+            protected.map_err(from_manager)?;
+        }
     }
     Ok(reply)
 }

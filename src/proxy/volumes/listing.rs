@@ -127,12 +127,15 @@ impl Listing<'_> {
         self.cluster.volume_users(volume.realm, &volume.spec.name) > 0
     }
 
-    /// The rows of the whole list. Volumes with a deferred removal are left out.
+    /// The rows of the whole list. Strays and volumes with a deferred removal are left out.
     fn rows(&self, present: &ByPlace<'_>) -> Vec<Row> {
         let nodes = || self.kept.nodes.iter().enumerate();
         let due: BTreeSet<(usize, &str)> = nodes()
             .flat_map(|(at, node)| {
-                let due = self.cluster.deferred_volumes_on(node.info.id);
+                let id = node.info.id;
+                let watched = self.cluster.watched_volumes_on(id).map(|(name, _)| name);
+                let strays = watched.filter(move |name| self.cluster.is_stray_volume(id, name));
+                let due = self.cluster.deferred_volumes_on(id).chain(strays);
                 due.map(move |name| (at, name))
             })
             .collect();

@@ -42,45 +42,33 @@ pub struct Made {
     pub is_meant: bool,
     /// Set if a client was told that this very volume is removed.
     pub is_removed: bool,
-}
-
-/// Not kept yet: a create that is given up leaves the volumes that an engine has made for it, by itself or when it does the
-/// create late. They are empty, and in the way once the volume that the cluster means by that name is removed.
-const WHAT_IS_GIVEN_UP_LEAVES_NO_VOLUMES: bool = false;
-
-/// The volumes that creates which were given up have left: nodes and names.
-pub fn left(engines: &[Contents]) -> Vec<(&str, &str)> {
-    let mut left = Vec::new();
-    for engine in engines {
-        let is_mounted = |volume: &Made| {
-            // One that came late and was taken into use is not the cluster's.
-            let mut ours = engine.containers.iter().filter(|one| one.request.is_some());
-            ours.any(|container| container.volumes.contains(&volume.name))
-        };
-        let volumes = engine.volumes.iter();
-        let nobodys = volumes.filter(|volume| !volume.is_meant && !is_mounted(volume));
-        left.extend(nobodys.map(|volume| (engine.node.as_str(), volume.name.as_str())));
-    }
-    left
+    /// Set if a container has run with it.
+    pub was_used: bool,
 }
 
 /// Lists what is wrong, in sentences; nothing if all is well.
 pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, BTreeSet<&str>>::new();
-    let left = match WHAT_IS_GIVEN_UP_LEAVES_NO_VOLUMES {
-        true => Vec::new(),
-        false => left(engines),
-    };
+    let mut taken_into_use = BTreeSet::new();
+    let mut leaked = Vec::new();
     for engine in engines {
         // Those without a name of their own are their containers'.
-        let named = engine.volumes.iter().map(|volume| volume.name.as_str());
-        for name in named.filter(|name| name.len() < 64) {
-            if !left.contains(&(&engine.node, name)) {
-                nodes.entry(name).or_default().insert(&engine.node);
+        for volume in engine.volumes.iter().filter(|it| it.name.len() < 64) {
+            let (name, node) = (volume.name.as_str(), engine.node.as_str());
+            nodes.entry(name).or_default().insert(node);
+            if volume.is_meant {
+                continue;
+            }
+            let mut users = engine.containers.iter();
+            if volume.was_used || users.any(|user| user.volumes.contains(&volume.name)) {
+                taken_into_use.insert(name);
+            } else if !may_be_requested(history, name) {
+                leaked.push(format!("volume {name} is left over on {node}"));
             }
         }
     }
-    let mut wrong = acknowledged(history, known, &nodes, &left);
+    let mut wrong = acknowledged(history, known, &nodes, &taken_into_use);
+    wrong.extend(leaked);
     for (name, nodes) in nodes.iter().filter(|(_, nodes)| nodes.len() > 1) {
         let nodes: Vec<_> = nodes.iter().copied().collect();
         wrong.push(format!("volume {name} is on {}", nodes.join(" and on ")));
@@ -119,12 +107,22 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
     wrong
 }
 
-/// Checks that each volume is there until a client removes it, and not after that.
+/// Returns true if a client's `volume create` may have created a volume of this name.
+fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
+    history.iter().any(|operation| {
+        matches!(&operation.action, Action::Volume(Asked::Create { name }) if name == wanted)
+            && operation.may_be_done()
+    })
+}
+
+/// Checks that each volume is there until a client removes it, and not after that. `taken_into_use` names the volumes of late
+/// creates whose containers a client has used. These are new volumes with that client's data, which an earlier removal does not
+/// cover.
 fn acknowledged(
     history: &[Operation],
     known: &[Known],
     nodes: &BTreeMap<&str, BTreeSet<&str>>,
-    left: &[(&str, &str)],
+    taken_into_use: &BTreeSet<&str>,
 ) -> Vec<String> {
     let makes = |operation: &Operation, wanted: &str| match &operation.action {
         Action::Volume(Asked::Create { name }) => name == wanted,
@@ -156,12 +154,10 @@ fn acknowledged(
             |o: &Operation| makes(o, name),
             |o: &Operation| removes(o, name),
         );
-        // Where an engine is asked by itself, one that was left is as good.
-        let is_left = left.iter().any(|(_, left)| left == name);
-        if !is_there && !is_left && by(&makes, &removes) {
+        if !is_there && by(&makes, &removes) {
             wrong.push(format!("volume {name} was made and is not there"));
         }
-        if is_there && by(&removes, &makes) {
+        if is_there && !taken_into_use.contains(name.as_str()) && by(&removes, &makes) {
             let nodes = nodes.get(name.as_str()).into_iter().flatten();
             let nodes: Vec<_> = nodes.copied().collect();
             let nodes = match nodes.as_slice() {
@@ -181,7 +177,7 @@ mod tests {
 
     /// `history`: `create data`, `remove data`, `run web data`, followed by `?` if it was not answered and `5` if it failed; all at once if they are
     /// joined by `&`. `known`: `data@n1`, `data@-`, or with `?` if it is not made. `engines`: `n1: data web+data`, with `data!` for one
-    /// that the cluster never meant, and `data-` for one that was removed.
+    /// that the cluster never meant, `data*` for such a one that a container has run with, and `data-` for one that was removed.
     fn check_that(history: &str, known: &str, engines: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();
@@ -252,8 +248,9 @@ mod tests {
                     volumes: volumes
                         .into_iter()
                         .map(|name| Made {
-                            name: name.trim_end_matches(['!', '-']).to_owned(),
-                            is_meant: !name.ends_with('!'),
+                            name: name.trim_end_matches(['!', '*', '-']).to_owned(),
+                            is_meant: !name.ends_with(['!', '*']),
+                            was_used: name.ends_with('*'),
                             is_removed: name.ends_with('-'),
                         })
                         .collect(),
@@ -295,9 +292,22 @@ mod tests {
     }
 
     #[test]
+    fn an_abandoned_create_leaves_no_volume_unless_it_was_used() {
+        let leaked = "volume data is left over on n2";
+        check_that("run web data5", "", "n2: data!", leaked);
+        check_that("run web data5", "", "n2: data*", "");
+        check_that("create data", "", "n2: data!", "");
+        let twice = "volume data is on n1 and on n2";
+        check_that("create data", "data@n1", "n1: data; n2: data!", twice);
+        check_that("", "data@n1", "n1: data; n2: data*", twice);
+        let back = "volume data was removed and is on n2";
+        check_that("create data, remove data", "", "n2: data!", back);
+        check_that("create data, remove data", "", "n2: data*", "");
+    }
+
+    #[test]
     fn a_volume_is_on_one_node_with_all_that_mounts_it() {
         check_that("", "data@n1", "n1: data web+data", "");
-        check_that("", "data@n1", "n1: data; n2: data!", "");
         check_that("", "data@n1?", "n1: web", "");
         check_that(
             "",

@@ -102,6 +102,7 @@ impl Engine {
             ["images", ..] => self.image(asked, &parts)?,
             ["networks", ..] => self.network(asked, &parts)?,
             ["volumes", ..] => self.volume(asked, &parts)?,
+            ["system", "df"] if get && query == "type=volume" => json(200, self.volume_usage()),
             // What has an end is history here: nobody asks a simulated engine for the future.
             ["events"] if get && value(query, "until").is_some() => {
                 text(200, "application/json", self.remembered(since(query)))

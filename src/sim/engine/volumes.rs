@@ -19,6 +19,8 @@ pub struct Volume {
     pub(super) options: Option<Vec<(String, String)>>,
     /// What it holds.
     pub data: String,
+    /// Set once a container has run with it. Every container writes something.
+    pub was_used: bool,
     /// When it was made, in nanoseconds since 1970: another one of its name has another time.
     pub created_nanos: i64,
 }
@@ -45,6 +47,19 @@ impl Engine {
         let state = self.lock();
         let items: Vec<_> = state.volumes.values().map(shapes::volume).collect();
         format!("{{\"Volumes\":[{}],\"Warnings\":null}}\n", items.join(","))
+    }
+
+    /// The response to `GET /system/df?type=volume`.
+    pub(super) fn volume_usage(&self) -> String {
+        let state = self.lock();
+        let measured = state.volumes.values().map(|volume| {
+            let size = volume.data.len() + usize::from(volume.was_used);
+            let users = state.users(&volume.name).count();
+            let usage = format!(r#"{{"UsageData":{{"RefCount":{users},"Size":{size}}},"#);
+            shapes::volume(volume).replacen('{', &usage, 1)
+        });
+        let items: Vec<_> = measured.collect();
+        format!("{{\"Volumes\":[{}]}}\n", items.join(","))
     }
 
     pub(super) fn inspect_volume(&self, name: &str) -> Result<String, Refused> {
@@ -128,6 +143,9 @@ impl State {
         for mount in mounts {
             let mut attributes = vec![("container", container), ("driver", "local")];
             if action == "mount" {
+                if let Some(volume) = self.volumes.get_mut(&mount.volume) {
+                    volume.was_used = true;
+                }
                 attributes.extend([
                     ("destination", &*mount.target),
                     ("propagation", ""),

@@ -115,6 +115,9 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (id(), 0u8..12, on()).prop_map(|(request, number, node)| Command::Supersede {
             request, container: container(number), node, name: "c0".to_owned()
         }),
+        1 => (on(), 0u8..3, any::<bool>()).prop_map(|(node, name, kept)| Command::UnwatchVolume {
+            node, name: format!("v{name}"), kept
+        }),
         1 => (on(), 0u8..3).prop_map(|(node, name)| Command::SupersedeVolumes {
             node, names: vec![format!("v{name}")]
         }),

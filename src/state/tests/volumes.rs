@@ -216,3 +216,37 @@ fn volumes_leave_with_their_node() {
     });
     assert_eq!(volumes_of(&world), ["later unbound"]);
 }
+
+#[test]
+fn an_abandoned_create_makes_unrecorded_volumes_strays() {
+    let release = |number| Command::Release {
+        request: request(number),
+    };
+    let is_stray = |world: &World| world.cluster.is_stray_volume(node(1), "data");
+    let mut world = World::new();
+    world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.ok(mounting(1, 1, &["data"]));
+    assert!(!is_stray(&world), "the create is in progress");
+    world.ok(release(1));
+    assert!(is_stray(&world));
+    assert!(!world.cluster.is_stray_volume(node(2), "data"));
+    let restored = Cluster::from_snapshot(&world.cluster.to_snapshot()).expect("restores");
+    assert!(restored.is_stray_volume(node(1), "data"));
+
+    world.ok(mounting(2, 1, &["data"]));
+    assert!(!is_stray(&world), "another create mounts it");
+    world.ok(bound(2));
+    world.ok(remove(2));
+    assert!(!is_stray(&world), "it outlives its container");
+    world.ok(remove_volume("data", None, &[]));
+    assert!(is_stray(&world), "the first create may still bring it back");
+
+    world.ok(mounting(3, 2, &["data"]));
+    world.ok(Command::UnwatchVolume {
+        node: node(1),
+        name: "data".to_owned(),
+        kept: true,
+    });
+    assert!(!is_stray(&world));
+    assert!(world.cluster.is_superseded_volume(node(1), "data"));
+}

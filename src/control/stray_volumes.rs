@@ -1,0 +1,95 @@
+//! Removes the volumes that engines created for abandoned creates.
+//!
+//! **Invariant**: a volume is removed only if its engine reports it as new, empty and unused, and the state still considers it
+//! a stray while no create can mount it.
+
+use std::time::Duration;
+
+use bollard::query_parameters::RemoveVolumeOptions;
+
+use super::{Error, Manager};
+use crate::engine::{self, EngineCall, Host, ListKind};
+use crate::model::{Caller, Realm, Residence};
+use crate::reconcile::{StrayVerdict, stray_verdict};
+use crate::state::Command;
+
+/// Time limit for an engine to measure its volumes. It walks through all their files.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time limit for removing an empty volume.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Manager {
+    /// Removes a stray volume, or keeps it for good if it may hold data. Returns false if another attempt is needed.
+    pub(super) async fn remove_stray_volume(&self, host: &Host, name: &str) -> bool {
+        let outcome = self.try_remove_stray_volume(host, name).await;
+        outcome.unwrap_or_else(|error| {
+            tracing::warn!(volume = name, node = %host.info.name, %error, "failed to remove a stray volume");
+            false
+        })
+    }
+
+    async fn try_remove_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
+        let node = host.info.id;
+        let Some(watch) = self.term().log.expected().volume_watch(node, name) else {
+            return Ok(true);
+        };
+        let usage = host.ask(EngineCall::get("/system/df?type=volume"));
+        let usage = host.within(USAGE_TIMEOUT, usage).await?;
+        match stray_verdict(&usage.body, name, watch.reserved) {
+            StrayVerdict::Gone => {
+                host.reread(ListKind::Volumes).await;
+                Ok(true)
+            }
+            StrayVerdict::InUse => Ok(false),
+            StrayVerdict::Keep => {
+                let (name, kept) = (name.to_owned(), true);
+                self.commit(Command::UnwatchVolume { node, name, kept })
+                    .await?;
+                Ok(true)
+            }
+            StrayVerdict::Remove => Ok(self.remove_if_still_stray(host, name).await?),
+        }
+    }
+
+    async fn remove_if_still_stray(&self, host: &Host, name: &str) -> Result<bool, engine::Error> {
+        let node = host.info.id;
+        let _turn = self.volume_turns.to_remove(node).await;
+        let states = [self.cluster(), self.term().log.expected()];
+        if !states.iter().all(|state| state.is_stray_volume(node, name)) {
+            return Ok(false);
+        }
+        let docker = host.docker();
+        let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
+        let removed = host.answer(REMOVE_TIMEOUT, removal).await;
+        // A create that waits for the lock relies on the list to know which volumes are missing.
+        host.reread(ListKind::Volumes).await;
+        match removed {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => {
+                tracing::info!(volume = name, node = %host.info.name, "removed a stray volume");
+                Ok(true)
+            }
+        }
+    }
+
+    /// Records a volume that a client's request created directly on the engine, if it could otherwise be taken for a stray.
+    /// The caller must hold the node's [creation turn](Self::volume_creation_turn).
+    pub async fn protect_volume(
+        &self,
+        host: &Host,
+        name: &str,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let (node, cluster) = (host.info.id, self.cluster());
+        let record = cluster.volume(Realm::DEFAULT, name);
+        let is_reserved =
+            record.is_some_and(|it| it.residence == Residence::On { node, made: false });
+        if !is_reserved && !cluster.is_stray_volume(node, name) {
+            return Ok(());
+        }
+        match host.volumes().spec(name) {
+            Some(spec) => self.add_volume(spec, Some(node), caller).await,
+            None => Ok(()),
+        }
+    }
+}
