@@ -4,7 +4,7 @@ use std::f64::consts::TAU;
 
 pub(crate) const HOUR: usize = 3600;
 /// The most by which a synthetic load is off its shape.
-pub(crate) const NOISE: f64 = 0.15;
+const NOISE: f64 = 0.15;
 
 /// Real traces of CPU: name, folder, and the seconds between two points.
 const REAL: [(&str, &str, usize); 3] = [

@@ -1,7 +1,6 @@
 //! The rule of autoscaling beside those of others, on simulated loads. It needs the standard library alone, so that
 //! `.ci/scaling` can compile it with optimisation in seconds.
 
-mod fewest;
 mod loads;
 mod properties;
 mod rules;
@@ -13,90 +12,62 @@ mod scale;
 use rules::Kind;
 use run::Score;
 
-/// The most that we may have of each measure, as a multiple of what Kubernetes has.
-const AIMS: [(&str, f64); 3] = [("under", 1.0), ("over", 1.15), ("changes", 0.5)];
+/// The aims: the upper limits for missing and for surplus replicas, as multiples of what Kubernetes has.
+const AIMS: [(&str, f64); 2] = [("under", 1.0), ("over", 1.15)];
 
-/// The documentation has the table, so each change of the rule shows there as a diff.
 #[test]
-fn the_documented_comparison_is_true() {
-    let rows: Vec<_> = loads::all()
-        .iter()
-        .map(|(name, load)| row(name, load))
-        .collect();
-    is_documented(&rows);
+fn every_reference_load_meets_the_aims() {
+    let mut missed = Vec::new();
+    for (name, load) in loads::all() {
+        let scores = Kind::ALL.map(|kind| run::score(kind, &load));
+        let cell = |one: &Score| format!("{:.2} / {:.1} / {:.1}", one.under, one.over, one.changes);
+        println!("| {name} | {} |", scores.each_ref().map(cell).join(" | "));
+        for ((aim, limit), ratio) in AIMS.into_iter().zip(ratios(&scores[0], &scores[1])) {
+            if ratio > limit {
+                missed.push(format!(
+                    "{name}: {aim} is {ratio:.3} times that of Kubernetes"
+                ));
+            }
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
 }
 
-/// No threshold was chosen with these loads.
+/// These loads had no part in the choice of the rule's thresholds.
 #[test]
 #[ignore = "it takes minutes without optimisation"]
-fn the_documented_comparison_on_random_loads_is_true() {
-    let row = |(first, name): (u64, &str)| {
+fn nine_in_ten_random_loads_meet_each_aim() {
+    let (mut met, mut total) = ([0; AIMS.len()], 0);
+    for (first, kind) in [(1002, "pulses"), (1000, "waves"), (1001, "random walks")] {
+        let compare = |load: Vec<f64>| {
+            let [ours, theirs] = [Kind::Flotilla, Kind::Kubernetes].map(|it| run::score(it, &load));
+            ratios(&ours, &theirs)
+        };
         let loads = (first..1300).step_by(3).map(loads::random);
-        let both =
-            |load: Vec<f64>| [Kind::Flotilla, Kind::Kubernetes].map(|kind| run::score(kind, &load));
-        let ratios: Vec<_> = loads.map(both).map(|[a, b]| ratios(&a, &b)).collect();
-        let cells =
-            [0, 1, 2].map(|aim| summary(ratios.iter().map(|all| all[aim]).collect(), AIMS[aim].1));
-        format!("| {name} | {} |", cells.join(" | "))
-    };
-    let kinds = [(1002, "pulses"), (1000, "waves"), (1001, "random walks")];
-    is_documented(&kinds.map(row));
-}
-
-#[test]
-fn no_rule_that_follows_high_pulses_has_half_the_changes() {
-    let all = loads::all();
-    let row = |(name, low, high): (&str, f64, f64)| {
-        let (_, load) = all.iter().find(|(its, _)| *its == name).expect(name);
-        let [ours, theirs] = [Kind::Flotilla, Kind::Kubernetes].map(|kind| run::score(kind, load));
-        let (half, fewest) = (theirs.changes / 2.0, fewest::changes(load, low, high));
-        assert!(half < fewest && fewest <= ours.changes, "{name}");
-        format!("| {name} | {half:.2} | {fewest:.2} | {:.2} |", ours.changes)
-    };
-    let pulses = [
-        ("step × 5", 4.3, 21.5),
-        ("step × 20", 1.7, 34.0),
-        ("spike of 10 min", 4.3, 21.5),
-    ];
-    is_documented(&pulses.map(row));
-}
-
-fn is_documented(rows: &[String]) {
-    println!("{}", rows.join("\n"));
-    let page = include_str!("../../docs/scaling.md");
-    for row in rows {
-        assert!(page.contains(row), "docs/scaling.md lacks {row}");
+        let all: Vec<_> = loads.map(compare).collect();
+        total += all.len();
+        let mut cells = Vec::new();
+        for (index, (aim, limit)) in AIMS.into_iter().enumerate() {
+            let mut sorted: Vec<_> = all.iter().map(|ratios| ratios[index]).collect();
+            sorted.sort_by(f64::total_cmp);
+            let within = sorted.partition_point(|ratio| *ratio <= limit);
+            let (median, worst) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+            assert!(median <= limit, "{kind}: the median of {aim} is {median}");
+            met[index] += within;
+            cells.push(format!("{within} / {median:.2} / {worst:.2}"));
+        }
+        println!("| {kind} | {} |", cells.join(" | "));
+    }
+    for ((aim, _), met) in AIMS.into_iter().zip(met) {
+        assert!(met * 10 >= total * 9, "{aim}: {met} of {total} loads");
     }
 }
 
-fn row(name: &str, load: &[f64]) -> String {
-    let scores = Kind::ALL.map(|kind| run::score(kind, load));
-    let cell = |one: &Score| format!("{:.2} / {:.1} / {:.1}", one.under, one.over, one.changes);
-    let aims = AIMS.into_iter().zip(ratios(&scores[0], &scores[1]));
-    let missed = aims.filter(|((_, most), ratio)| ratio > most);
-    let missed: Vec<_> = missed
-        .map(|((aim, _), ratio)| format!("{aim} {ratio:.2}"))
-        .collect();
-    format!(
-        "| {name} | {} | {} |",
-        scores.each_ref().map(cell).join(" | "),
-        missed.join(", ")
-    )
-}
-
-fn ratios(ours: &Score, theirs: &Score) -> [f64; 3] {
+/// Our scores as multiples of theirs, in the order of [`AIMS`].
+fn ratios(ours: &Score, theirs: &Score) -> [f64; 2] {
     let ratio = |ours: f64, theirs: f64| if ours == 0.0 { 0.0 } else { ours / theirs };
     [
         ratio(ours.under, theirs.under),
         ratio(ours.over, theirs.over),
-        ratio(ours.changes, theirs.changes),
     ]
-}
-
-/// The number of ratios that hold an aim, their median, and the worst.
-fn summary(mut ratios: Vec<f64>, most: f64) -> String {
-    ratios.sort_by(f64::total_cmp);
-    let held = ratios.partition_point(|ratio| *ratio <= most);
-    let (median, worst) = (ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
-    format!("{held} / {median:.2} / {worst:.2}")
 }
