@@ -2,7 +2,6 @@
 //!
 //! **Invariant**: nothing here awaits; both looks are values.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::model::{Node, NodeId, NodeStatus, Placement, Residence, Volume};
@@ -213,21 +212,33 @@ pub(super) fn broken(before: &Cluster, now: &Cluster) -> Vec<String> {
     broken
 }
 
-/// A node on which something was reserved while it had no room for that.
+/// The nodes on which a new reservation requests a resource that is overcommitted. Overcommitment alone is no violation: a
+/// container that its engine has started unasked is counted whether it fits or not.
 fn overpromised(before: &Cluster, now: &Cluster) -> Vec<String> {
-    let news = now.placements().filter(|placement| {
-        before.placement(placement.request).is_none() && placement.container.is_none()
+    // A retried create keeps its reservation under another request id.
+    let is_retry = |placement: &Placement| {
+        let earlier = before.placement_named(placement.realm, &placement.name);
+        earlier.is_some_and(|it| {
+            (it.node, it.at, it.claim) == (placement.node, placement.at, placement.claim)
+                && it.container.is_none()
+        })
+    };
+    let new = now.placements().filter(|placement| {
+        before.placement(placement.request).is_none()
+            && placement.container.is_none()
+            && !is_retry(placement)
     });
-    let nodes: BTreeSet<_> = news.map(|placement| placement.node).collect();
-    let over = nodes.into_iter().filter_map(|id| {
-        let node = now.node(id)?;
-        let (claimed, has) = (now.totals(id).claimed, node.capacity());
-        let over = claimed.cpu_nanos > has.cpu_nanos || claimed.memory_bytes > has.memory_bytes;
-        let stock = now.stock(id);
-        (over || stock.is_overdrawn()).then(|| {
+    let over = new.filter_map(|placement| {
+        let node = now.node(placement.node)?;
+        let (claimed, has) = (now.totals(node.id).claimed, node.capacity());
+        let (wants, stock) = (placement.claim, now.stock(node.id));
+        let is_over = (wants.cpu_nanos > 0 && claimed.cpu_nanos > has.cpu_nanos)
+            || (wants.memory_bytes > 0 && claimed.memory_bytes > has.memory_bytes)
+            || (!placement.generic.is_empty() && stock.is_overdrawn());
+        is_over.then(|| {
             format!(
-                "{} has {has:?} and promised {claimed:?}, of {stock:?}",
-                node.name
+                "{} is reserved on {}, which has {has:?} and promised {claimed:?}, of {stock:?}",
+                placement.name, node.name
             )
         })
     });
