@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::client::Docker;
 use crate::clock::Clock;
-use crate::lab::{self, Host, tail};
+use crate::lab::{self, Host, Machine, tail};
 use crate::process::{self, Process};
 use crate::{http, wait};
 
@@ -156,6 +156,11 @@ impl Flotilla {
         Ok(())
     }
 
+    /// Runs it on a machine without an engine from its next start on.
+    pub fn move_to(&mut self, machine: &Machine) {
+        self.network_of = Some(machine.pid());
+    }
+
     /// Has it follow this clock from its next start on.
     pub fn follow(&mut self, clock: Clock) {
         self.clock = Some(clock);
@@ -193,7 +198,7 @@ impl Flotilla {
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
         // A manager would warn that it has no such settings.
-        for own in ["AGAIN", "BIN", "CLIENTS", "LAB", "LAB_DIR"] {
+        for own in ["BIN", "CLIENTS", "LAB", "LAB_DIR"] {
             command.env_remove(format!("FLOTILLA_{own}"));
         }
         Ok(command)

@@ -3,12 +3,12 @@
 //! A lab starts when a case needs it and no other is idle, and ends with the last case. After each case its faults
 //! are undone and its leftovers are removed. If no lab can run here, every case is ignored, with the reason.
 //! `FLOTILLA_LAB=required` makes that a failure, and `FLOTILLA_LAB=off` ignores the cases everywhere.
+//! `LAB_SLOTS` limits how many cases run at once on this machine, across all test binaries.
 //!
 //! **Invariant**: listing cases starts nothing.
 
 use std::cmp::Reverse;
-use std::fs::File;
-use std::io::Write as _;
+use std::fs::{File, TryLockError};
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -18,11 +18,12 @@ use anyhow::{Context as _, Result};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 use crate::flotilla;
-use crate::install::is_required;
+use crate::install::{self, is_required};
 use crate::lab::{self, ClientNetwork, Lab, Spec, Unavailable, tail};
 
 /// Number of slowest cases to print at the end.
 const SLOWEST: usize = 20;
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Work = Box<dyn FnOnce(&Lab) -> Result<()> + Send>;
 
@@ -95,10 +96,11 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
             is_long,
         } = case;
         Trial::ignorable_test(name.clone(), move || {
+            let _slot = take_slot()?;
             let begun = Instant::now();
             let outcome = shared.run(work);
-            shared.note(name.clone(), begun.elapsed());
-            outcome.or_else(|failure| leave_for_later(&name, failure))
+            shared.note(name, begun.elapsed());
+            outcome
         })
         .with_ignored_flag(is_long)
     });
@@ -108,21 +110,25 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
     conclusion.exit_code()
 }
 
-/// Adds a failed case to the file that `FLOTILLA_AGAIN` names, whose owner runs it again and judges it. Without one, it fails now.
-fn leave_for_later(name: &str, failure: Failed) -> Result<Completion, Failed> {
-    let Some(list) = std::env::var_os("FLOTILLA_AGAIN") else {
-        return Err(failure);
-    };
-    println!(
-        "---- {name} FAILED ----\n{}",
-        failure.message().unwrap_or_default()
-    );
-    let line = format!("{name} {}\n", std::env::current_exe()?.display());
-    File::options()
-        .append(true)
-        .open(list)?
-        .write_all(line.as_bytes())?;
-    Ok(Completion::ignored_with("failed, and runs again alone"))
+/// Waits for one of the machine's `LAB_SLOTS`, and holds it until the file is dropped. Returns `None` if there is no limit.
+fn take_slot() -> Result<Option<File>> {
+    let slots = number("LAB_SLOTS", 0)?;
+    if slots == 0 {
+        return Ok(None);
+    }
+    // Only the first in line polls, so a suite that releases a slot cannot take it back at once.
+    let _first_in_line = install::lock("slots.lock")?;
+    loop {
+        for slot in 0..slots {
+            let file = File::create(install::folder().join(format!("slot{slot}.lock")))?;
+            match file.try_lock() {
+                Ok(()) => return Ok(Some(file)),
+                Err(TryLockError::WouldBlock) => {}
+                Err(TryLockError::Error(error)) => return Err(error.into()),
+            }
+        }
+        thread::sleep(SLOT_POLL_INTERVAL);
+    }
 }
 
 /// The reason why no case can run.

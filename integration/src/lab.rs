@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Hosts are as separate as real machines: each has its own file system, and none has a route out of the lab. Managers
-//! know every second host by its DNS name.
+//! know every second host by its DNS name. A [`Host`] can lose its power, network or engine, and the switch can drop or delay
+//! chosen [`Traffic`].
 //!
 //! The lab changes nothing on this machine except one link, one folder and one control group per lab, and a limit on
 //! inotify that ten engines need. The machine's firewall sees only traffic between the machine and the lab.
@@ -18,8 +19,11 @@
 
 mod authority;
 mod claim;
+mod delay;
+mod faults;
 mod host;
 mod leavings;
+mod machine;
 mod name_server;
 pub(crate) mod network;
 mod resolver;
@@ -29,6 +33,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::atomic::{AtomicU8, AtomicU16};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
@@ -36,8 +41,10 @@ use anyhow::{Context, Result, anyhow};
 
 pub use authority::Authority;
 pub use claim::sweep;
+pub use faults::{NetworkFault, Traffic};
 pub use host::Host;
 pub(crate) use host::tail;
+pub use machine::Machine;
 pub use name_server::{DOMAIN, NameServer};
 pub use network::ClientNetwork;
 pub use resolver::with_name_server;
@@ -195,6 +202,11 @@ pub struct Lab {
     hosts: Vec<Host>,
     claim: Arc<Claim>,
     switch: Mutex<Option<Child>>,
+    switch_process: Process,
+    /// The number of network faults so far.
+    faults: AtomicU16,
+    /// The number of machines without an engine so far.
+    machines: AtomicU8,
     keep: bool,
     authority: Authority,
     ssh: Option<Ssh>,
@@ -226,6 +238,9 @@ impl Lab {
             hosts: Vec::new(),
             claim,
             switch: Mutex::new(Some(child)),
+            switch_process: switch,
+            faults: AtomicU16::new(0),
+            machines: AtomicU8::new(0),
             keep: spec.keep,
             authority,
             ssh: None,

@@ -6,6 +6,7 @@
 //! * [`flotilla`]: builds, starts and stops the `flotilla` binary
 //! * [`pool`]: a cluster of engines behind one manager, and short ways to run the CLI against it
 //! * [`managers`]: several managers over the engines of a lab, each beside one of them, and their faults
+//! * [`outage`]: a cluster with healthy work, and faults that must not restart it
 //! * [`mod@contents`]: what an engine has, to compare it with what was promised
 //! * [`small_disk`]: a disk that a test can fill
 //! * [`counter`]: a proxy that records the requests to an engine
@@ -45,6 +46,7 @@ pub mod install;
 pub mod lab;
 pub mod liar;
 pub mod managers;
+pub mod outage;
 pub mod pool;
 mod process;
 pub mod registry;

@@ -23,7 +23,7 @@ use crate::pool::words;
 use crate::{http, wait};
 
 /// The port where managers listen for each other, beside the engine's 2375.
-const PORT: u16 = 2376;
+pub(crate) const PORT: u16 = 2376;
 /// Time limit for one question to a manager.
 const ANSWER: Duration = Duration::from_secs(10);
 /// Time limit for the removal of a manager, on which all others have to agree.
@@ -436,7 +436,7 @@ pub fn invitation(endpoint: &str) -> Result<[String; 4]> {
     Ok(["--join", &address, "--token", &token].map(str::to_owned))
 }
 
-fn ask<T: serde::de::DeserializeOwned>(endpoint: &str, path: &str) -> Result<T> {
+pub(crate) fn ask<T: serde::de::DeserializeOwned>(endpoint: &str, path: &str) -> Result<T> {
     let reply = http::get(endpoint, path, ANSWER)?;
     ensure!(reply.status == 200, "{path}: {}", reply.text());
     serde_json::from_slice(&reply.body).with_context(|| format!("{path}: {}", reply.text()))

@@ -6,14 +6,14 @@
 )]
 
 use std::io::{BufRead, BufReader};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{self, case};
-use integration::lab::{self, Host, HostSpec, Lab, Spec};
+use integration::lab::{self, Host, HostSpec, Lab, Spec, Traffic};
 use integration::registry::Registry;
 use integration::{http, wait};
 
@@ -57,6 +57,7 @@ fn main() -> ExitCode {
             case("input_and_terminals_work", input_and_terminals),
             case("compose_and_buildx_are_there", plugins),
             case("a_cut_host_is_silent_and_heals", cut_and_heal),
+            case("the_switch_blocks_loses_and_delays_packets", network_faults),
             case("a_hung_engine_accepts_and_does_not_answer", hang_and_resume),
             case(
                 "a_killed_engine_refuses_and_its_containers_run_on",
@@ -302,6 +303,49 @@ fn cut_and_heal(lab: &Lab) -> Result<()> {
     ensure!(lab.host(0).answers(), "the others must not notice");
     host.heal()?;
     host.wait_until_it_answers()
+}
+
+fn network_faults(lab: &Lab) -> Result<()> {
+    let (host, here) = (lab.host(1), lab.gateway().parse()?);
+    let cut = lab.block(&Traffic::one_way(&[host.ip()], &[here]))?;
+    ensure!(!host.answers(), "a response crossed the cut");
+    ensure!(lab.host(0).answers(), "the cut affects another host");
+    cut.end()?;
+    host.wait_until_it_answers()?;
+
+    let each_way = Duration::from_millis(150);
+    let latency = lab.delay(&Traffic::of(host.ip()), each_way)?;
+    let begun = Instant::now();
+    TcpStream::connect_timeout(&(host.ip(), 2375).into(), SOON)?;
+    let took = begun.elapsed();
+    ensure!(took >= 2 * each_way, "the handshake took only {took:?}");
+    latency.end()?;
+
+    // The name server records the queries that reach it. 70 of 100 are expected, with a standard deviation below 5.
+    let name_server = lab.name_server().address();
+    let loss = lab.lose(&Traffic::one_way(&[here], &[name_server]), 30)?;
+    let socket = UdpSocket::bind((here, 0))?;
+    let query = |name: &[u8]| {
+        let header: &[u8] = b"\0\0\x01\0\0\x01\0\0\0\0\0\0";
+        let message = [header, b"\x04", name, b"\0\0\x01\0\x01"].concat();
+        socket.send_to(&message, (name_server, 53))
+    };
+    let received = |name: &str| {
+        let queries = lab.name_server().queries();
+        queries.iter().filter(|query| *query == name).count()
+    };
+    for _ in 0..100 {
+        query(b"loss")?;
+    }
+    loss.end()?;
+    query(b"last")?;
+    wait::until_true("the last query", SOON, || Ok(received("last") == 1))?;
+    let arrived = received("loss");
+    ensure!((40..98).contains(&arrived), "{arrived} of 100 arrived");
+
+    let unused = lab.block(&Traffic::one_way(&[name_server], &[name_server]))?;
+    ensure!(unused.end().is_err(), "a fault without effect passed");
+    Ok(())
 }
 
 fn hang_and_resume(lab: &Lab) -> Result<()> {

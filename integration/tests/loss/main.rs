@@ -3,6 +3,7 @@
 
 mod again;
 mod kinds;
+mod outages;
 mod planned;
 mod told;
 mod volumes;
@@ -16,7 +17,8 @@ use anyhow::{Context, Result, anyhow, ensure};
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
 use integration::http;
-use integration::lab::{Host, Lab, Spec};
+use integration::lab::{Host, Lab};
+use integration::outage::lab_spec;
 use integration::pool::Pool;
 use integration::wait;
 
@@ -27,7 +29,8 @@ const MOVED: Duration = Duration::from_secs(40);
 const SETTLED: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
-    harness::main(Spec::hosts(3), cases())
+    let cases = cases().into_iter().chain(outages::cases());
+    harness::main(lab_spec(), cases.collect())
 }
 
 fn cases() -> Vec<Case> {

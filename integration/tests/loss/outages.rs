@@ -1,0 +1,209 @@
+//! Faults that leave containers healthy restart none of them, and work that is really down is still rescheduled.
+
+#![expect(clippy::disallowed_methods, reason = "these tests happen in real time")]
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use integration::harness::{Case, case};
+use integration::lab::{Host, Lab};
+use integration::outage::Fault::{
+    CutFromHosts, CutToHosts, HungEngine, Isolation, IsolationWithStaggeredReturn, Latency,
+    LeaderIsolation, PacketLoss,
+};
+use integration::outage::{CONTAINERS, Cluster, Fault, Setup, Snapshot, Transport};
+use integration::wait;
+
+use super::MOVED;
+
+/// Time limit until the containers of a host without power run elsewhere. It allows for a debug build on a busy machine, and is
+/// well below every grace period.
+const PROMPTLY: Duration = Duration::from_secs(15);
+const ONE_OVER_TCP: Setup = Setup(1, Transport::Tcp);
+const THREE_OVER_SSH: Setup = Setup(3, Transport::Ssh);
+
+/// Faults with their durations in seconds.
+type Faults = &'static [(Fault, u64)];
+
+const EVERY_FAULT: Faults = &[
+    (Isolation, 5),
+    (Isolation, 30),
+    (IsolationWithStaggeredReturn, 10),
+    (LeaderIsolation, 15),
+    (CutToHosts, 10),
+    (CutFromHosts, 10),
+    (HungEngine, 6),
+    (HungEngine, 45),
+    (Latency(300), 30),
+    (PacketLoss(5), 30),
+    (PacketLoss(15), 30),
+    (PacketLoss(30), 30),
+];
+
+pub(super) fn cases() -> Vec<Case> {
+    let mut cases = vec![
+        case("brief_faults_restart_nothing_with_one_manager", |lab| {
+            let faults = &[
+                (IsolationWithStaggeredReturn, 5),
+                (CutFromHosts, 5),
+                (HungEngine, 6),
+                (Latency(300), 5),
+                (PacketLoss(15), 5),
+            ];
+            only_a_power_loss_moves_work(lab, ONE_OVER_TCP, faults)
+        }),
+        case("brief_faults_restart_nothing_with_three_managers", |lab| {
+            let faults = &[(Isolation, 5), (HungEngine, 6)];
+            only_a_power_loss_moves_work(lab, THREE_OVER_SSH, faults)
+        }),
+        case("only_dead_containers_leave_a_hung_engine", |lab| {
+            hung_engine(lab, ONE_OVER_TCP)
+        }),
+        case("most_hosts_are_replaced_after_the_outage_grace", |lab| {
+            outage_grace(lab, ONE_OVER_TCP)
+        }),
+        case("confirm_lost_skips_the_outage_grace", |lab| {
+            confirm_lost(lab, ONE_OVER_TCP)
+        }),
+        case("five_minutes_of_isolation_restart_nothing", |lab| {
+            only_a_power_loss_moves_work(lab, ONE_OVER_TCP, &[(Isolation, 300)])
+        })
+        .long(),
+        case("ten_minutes_of_packet_loss_restart_nothing", |lab| {
+            only_a_power_loss_moves_work(lab, ONE_OVER_TCP, &[(PacketLoss(15), 600)])
+        })
+        .long(),
+    ];
+    type Work = fn(&Lab, Setup) -> Result<()>;
+    let matrix: [(&str, Work); 5] = [
+        ("no_fault_restarts_healthy_work", |lab, setup| {
+            only_a_power_loss_moves_work(lab, setup, EVERY_FAULT)
+        }),
+        ("a_staggered_boot_moves_nothing", staggered_boot),
+        ("the_engine_grace_ends", hung_engine),
+        ("the_outage_grace_ends", outage_grace),
+        ("a_loss_is_confirmed", confirm_lost),
+    ];
+    for (name, work) in matrix {
+        for setup in Setup::ALL {
+            let name = format!("{name}_with_{setup}").replace(' ', "_");
+            cases.push(case(&name, move |lab| work(lab, setup)).long());
+        }
+    }
+    cases
+}
+
+fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Result<()> {
+    let cluster = Cluster::start(lab, setup, &[])?;
+    for &(fault, seconds) in faults {
+        let damage = cluster.endure(fault, seconds)?;
+        let result = format!("{setup}, {fault} for {seconds} s: {damage}");
+        ensure!(damage.is_none(), "{result}");
+        println!("{result}");
+    }
+    let survivors = &lab.hosts()[..2];
+    let before = Snapshot::of(survivors)?;
+    let took = cluster.lose_power()?;
+    let result = format!("{setup}, power loss: rescheduled after {took:.1?}");
+    ensure!(took < PROMPTLY, "{result}");
+    println!("{result}");
+    let damage = before.damage(survivors)?;
+    ensure!(damage.restarted.is_empty(), "{damage}");
+    Ok(())
+}
+
+/// The second host has `web2` and two replicas, which still serve, `job2`, which cannot be checked, and `victim`, which dies.
+fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
+    const GRACE: Duration = Duration::from_secs(6);
+    let cluster = Cluster::start(lab, setup, &[&format!("--engine-grace={GRACE:?}")])?;
+    let (hung, others) = (lab.host(1), [lab.host(0), lab.host(2)]);
+    cluster.run_server("victim", hung, 8100)?;
+    let pid = hung.docker(&["inspect", "-f", "{{.State.Pid}}", "victim"])?;
+    let before = Snapshot::of(lab.hosts())?;
+    let begun = Instant::now();
+    hung.hang()?;
+    let killed = hung.command("kill")?.args(["-KILL", &pid]).status()?;
+    ensure!(killed.success(), "cannot kill the container's process");
+    for (name, grace) in [("victim", GRACE), ("job2", 2 * GRACE)] {
+        wait::until_true(&format!("{name} to run elsewhere"), MOVED, || {
+            Ok(Snapshot::of(others)?.named(name).is_some())
+        })?;
+        let took = begun.elapsed();
+        ensure!(took >= grace, "{name} moved after only {took:?}");
+    }
+    hung.resume()?;
+    cluster.wait_until_ready()?;
+    cluster.wait_until_serving()?;
+    wait::until_true("the replaced containers to stop", MOVED, || {
+        Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS + 1)
+    })?;
+    let mut damage = before.damage(lab.hosts())?;
+    damage.restarted.sort();
+    ensure!(
+        damage.restarted == ["job2", "victim"] && damage.created.len() == 2,
+        "{damage}"
+    );
+    Ok(())
+}
+
+fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
+    const GRACE: Duration = Duration::from_secs(12);
+    let cluster = Cluster::start(lab, setup, &[&format!("--outage-grace={GRACE:?}")])?;
+    let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
+    let before = Snapshot::of([survivor])?;
+    let begun = Instant::now();
+    lost.iter().try_for_each(Host::power_off)?;
+    cluster.wait_until_paused()?;
+    wait::until_true("the first replacement", GRACE + MOVED, || {
+        Ok(!before.damage([survivor])?.created.is_empty())
+    })?;
+    let took = begun.elapsed();
+    ensure!(took >= GRACE, "work moved after only {took:?}");
+    wait_until_all_runs_on(survivor, &cluster, &before)
+}
+
+fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
+    let cluster = Cluster::start(lab, setup, &[])?;
+    let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
+    let before = Snapshot::of([survivor])?;
+    lost.iter().try_for_each(Host::power_off)?;
+    cluster.wait_until_paused()?;
+    let damage = before.damage([survivor])?;
+    ensure!(damage.is_none(), "{damage}");
+    for host in lost {
+        cluster.wait_until_down(host)?;
+        let confirm = format!("node confirm-lost {}", host.name());
+        cluster.pool().flotilla(&confirm)?.ok()?;
+    }
+    wait_until_all_runs_on(survivor, &cluster, &before)
+}
+
+/// Waits until one host runs the whole workload. Fails if that has restarted one of its own containers.
+fn wait_until_all_runs_on(survivor: &Host, cluster: &Cluster<'_>, before: &Snapshot) -> Result<()> {
+    wait::until_true("all work to run on the last host", MOVED, || {
+        let running = Snapshot::of([survivor])?.running;
+        ensure!(running.len() == CONTAINERS, "{running:?}");
+        Ok(true)
+    })?;
+    cluster.wait_until_serving()?;
+    let damage = before.damage([survivor])?;
+    ensure!(damage.restarted.is_empty(), "{damage}");
+    Ok(())
+}
+
+/// Engines restart plain containers after a boot, so those keep their ids. Tasks are replaced, as in swarm mode.
+fn staggered_boot(lab: &Lab, setup: Setup) -> Result<()> {
+    let plain = || -> Result<Vec<_>> {
+        let running = Snapshot::of(lab.hosts())?.running.into_iter();
+        let plain = running.filter(|it| !it.name.starts_with("shop."));
+        Ok(plain.map(|it| (it.host, it.name, it.id)).collect())
+    };
+    let mut cluster = Cluster::start(lab, setup, &[])?;
+    let before = plain()?;
+    cluster.cold_boot([10, 120, 30].map(Duration::from_secs))?;
+    let after = plain()?;
+    ensure!(after == before, "{before:?} became {after:?}");
+    wait::until_true("each replica to run once", MOVED, || {
+        Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS)
+    })
+}
