@@ -23,8 +23,10 @@ const LOST: usize = 7;
 pub(crate) fn losses(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let [noticed, moved] = lose(cluster, Condition::Silent)?;
     table.at_most("host silent: noticed (s)", "", "", noticed, 5.0);
+    // A fake engine still accepts connections, and containers without a published port get twice the grace.
+    let moved = moved - 2.0 * GRACE.as_secs_f64();
     table.at_most(
-        &format!("  its {MOVED} containers run elsewhere (s)"),
+        &format!("  {MOVED} run elsewhere, without grace (s)"),
         "",
         "",
         moved,

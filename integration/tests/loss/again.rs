@@ -89,6 +89,8 @@ struct Work<'of, 'lab> {
 
 pub(super) fn again(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, 1)?;
+    // Two of three hosts fail together, which pauses rescheduling for this long.
+    managers.flotilla(0, "settings outage-grace=3s")?.ok()?;
     let work = Work {
         managers: &managers,
         spare: lab.host(0),
@@ -116,6 +118,7 @@ pub(super) fn again(lab: &Lab) -> Result<()> {
 pub(super) fn leader_dies(lab: &Lab) -> Result<()> {
     const COUNT: usize = 20;
     let mut managers = Managers::start(lab, 3)?;
+    managers.flotilla(0, "settings engine-grace=1s")?.ok()?;
     let (lost, others) = lab.hosts().split_first().context("no host")?;
     for number in 0..COUNT {
         let there = format!("-e constraint:node==~{}", lost.name());

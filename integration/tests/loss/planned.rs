@@ -31,7 +31,8 @@ fn run_on(pool: &Pool, host: &Host, name: &str) -> Result<String> {
 }
 
 pub(super) fn maintenance(lab: &Lab) -> Result<()> {
-    let pool = Pool::over(lab)?;
+    // Two of the three hosts are off together.
+    let pool = Pool::of(&lab.endpoints(), &["--outage-grace=1s"])?;
     let (announced, other) = (lab.host(0), lab.host(1));
     let id = run_on(&pool, announced, "web")?;
     run_on(&pool, other, "witness")?;
