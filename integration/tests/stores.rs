@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use integration::harness::{self, Case, case};
 use integration::images;
 use integration::lab::{Host, HostSpec, Lab, Spec};
@@ -28,7 +28,24 @@ fn cases() -> Vec<Case> {
         case("a_loaded_image_is_listed_once", loaded),
         case("info_says_that_the_stores_differ", warned),
         case("a_digest_is_told_when_its_registry_is_not_reached", offline),
+        case("sizes_are_reported_while_containers_are_removed", sizes),
     ]
+}
+
+/// An engine with containerd's store fails to report sizes while it removes a container.
+fn sizes(lab: &Lab) -> Result<()> {
+    let (pool, host) = (Pool::over(lab)?, lab.host(1));
+    let create = |_| host.docker(&["create", "busybox", "true"]);
+    let ids = (0..12).map(create).collect::<Result<Vec<_>>>()?;
+    std::thread::scope(|scope| {
+        let remove = |id: &String| host.docker(&["rm", id]).map(drop);
+        let removals = scope.spawn(move || ids.iter().try_for_each(remove));
+        while !removals.is_finished() {
+            let usage = pool.ask("GET", "/system/df?type=container", b"")?;
+            ensure!(usage.status == 200, "{}", usage.text());
+        }
+        removals.join().map_err(|_| anyhow!("a thread panicked"))?
+    })
 }
 
 fn id_on(host: &Host, name: &str) -> Result<String> {

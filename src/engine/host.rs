@@ -22,6 +22,7 @@ use super::client::{Body, Client};
 use super::dial::Connection;
 use super::error::Error;
 use super::shared_inventory::SharedInventory;
+use super::sizes::call_past_removals;
 use super::typed::{from_bollard, typed};
 use crate::clock;
 use crate::inventory::{
@@ -429,7 +430,7 @@ impl Host {
         let began = clock::instant();
         tokio::select! {
             biased;
-            reply = self.client.call(call) => {
+            reply = call_past_removals(call, |call| self.client.call(call)) => {
                 self.noted(reply).inspect(|_| self.metrics.engine_answered(kind, began))
             }
             lost = self.lost() => Err(lost),

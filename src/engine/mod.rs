@@ -22,6 +22,7 @@ mod rereads;
 mod ring;
 mod say;
 mod shared_inventory;
+mod sizes;
 mod turns;
 mod typed;
 mod usage;

@@ -1,0 +1,87 @@
+//! Repeats a request for sizes that has met a container which is being removed.
+//!
+//! With containerd's image store, an engine removes a container's writable layer before it stops listing the container. A list
+//! with sizes, or the disk usage, fails as a whole in between. The manager removes containers by itself, so clients cannot avoid that.
+//!
+//! **Invariant**: only reads are repeated, and only a few times.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+
+use super::call::{EngineCall, EngineReply};
+use super::error::Error;
+
+/// The pauses before the repetitions. A container whose layer is lost for good makes the request fail after the last.
+const BACKOFF: [Duration; 4] = [
+    Duration::from_millis(50),
+    Duration::from_millis(200),
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+];
+
+/// Performs `call` with `send`, again if it asks for sizes and the engine misses a layer.
+pub(super) async fn call_past_removals<F: Future<Output = Result<EngineReply, Error>>>(
+    call: EngineCall,
+    send: impl Fn(EngineCall) -> F,
+) -> Result<EngineReply, Error> {
+    if asks_for_sizes(&call) {
+        for pause in BACKOFF {
+            match send(call.clone()).await {
+                Ok(reply) if misses_a_layer(&reply) => {}
+                outcome => return outcome,
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+    send(call).await
+}
+
+fn asks_for_sizes(call: &EngineCall) -> bool {
+    let (path, query) = call.target.split_once('?').unwrap_or((&call.target, ""));
+    call.method == Method::GET
+        && (path == "/system/df" || query.split('&').any(|pair| pair.starts_with("size=")))
+}
+
+fn misses_a_layer(reply: &EngineReply) -> bool {
+    reply.status == StatusCode::INTERNAL_SERVER_ERROR && {
+        let message = reply.message();
+        message.contains("snapshot")
+            && (message.contains("not found") || message.contains("does not exist"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use api_compat::error::ApiError;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_sizes_that_meet_a_removal_are_requested_again() {
+        let missing = "rw layer snapshot not found for container 17aa";
+        for (target, message, failures, expected) in [
+            ("/system/df", missing, 0, (1, true)),
+            ("/system/df?type=container", missing, 1, (2, true)),
+            ("/containers/json?all=1&size=1", missing, 4, (5, true)),
+            ("/containers/json?all=1&size=1", missing, 9, (5, false)),
+            ("/containers/json?all=1", missing, 1, (1, false)),
+            ("/system/df", "input/output error", 1, (1, false)),
+        ] {
+            let sent = Cell::new(0);
+            let send = |_| {
+                sent.set(sent.get() + 1);
+                let mut reply = EngineReply::refusal(&ApiError::internal(message.to_owned()));
+                if sent.get() > failures {
+                    reply.status = StatusCode::OK;
+                }
+                std::future::ready(Ok(reply))
+            };
+            let reply = call_past_removals(EngineCall::get(target), send).await;
+            let is_ok = reply.expect("a reply").status.is_success();
+            assert_eq!((sent.get(), is_ok), expected, "{target}: {message}");
+        }
+    }
+}
