@@ -135,6 +135,11 @@ impl Manager {
             while !is_silent() && is_doubtful() {
                 tokio::time::sleep(ATTEMPT_INTERVAL).await;
             }
+            if self.is_back_for_others(host.info.id).await {
+                host.show_evidence(|evidence| *evidence = Evidence::UNKNOWN);
+                tokio::time::sleep(HOST_INTERVAL).await;
+                continue;
+            }
             let has_replied = last_reply.is_some_and(|at| clock::instant() < at + RECENT);
             let (duration, interval) = match (is_silent(), has_replied) {
                 // Nothing is urgent any more, and the host may stay away for weeks.
@@ -157,6 +162,12 @@ impl Manager {
             }
             tokio::time::sleep(HOST_INTERVAL).await;
         }
+    }
+
+    /// Returns true if a node that is marked down answers another manager again, though not this one, which leads.
+    async fn is_back_for_others(&self, node: NodeId) -> bool {
+        let is_leader = self.store.status().borrow().is_leader();
+        is_leader && self.cluster().is_down(node) && self.is_reached_elsewhere(node).await
     }
 
     /// Returns true if the host replies to a connection attempt, a container on it accepts one, or a peer receives its packets.
