@@ -2,6 +2,7 @@
 //! why it does not, and nothing runs twice.
 
 mod again;
+mod evidence;
 mod kinds;
 mod outages;
 mod planned;
@@ -30,7 +31,7 @@ const SETTLED: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let cases = cases().into_iter().chain(outages::cases());
-    harness::main(lab_spec(), cases.collect())
+    harness::main(lab_spec(), cases.chain(evidence::cases()).collect())
 }
 
 fn cases() -> Vec<Case> {
