@@ -26,8 +26,8 @@ pub use networks::{
     SwitchState,
 };
 pub use nodes::{
-    AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, Spec, State, Status,
-    Superseded, UpdateNode,
+    AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, SetEndpoint, Spec,
+    State, Status, Superseded, UpdateNode,
 };
 pub use plans::{AskPlan, Loss, Moved, Plan, Stranded};
 pub use rebalancing::{AskRebalance, Balance, GroupMove, Rebalance, Usage};

@@ -216,6 +216,17 @@ pub struct UpdateNode {
     pub maintenance_seconds: Option<u32>,
 }
 
+/// The body of `POST /flotilla/v1/nodes/{node}/endpoint`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct SetEndpoint {
+    /// The address at which managers reach the node's engine from now on.
+    pub endpoint: String,
+    /// The address shown for its published ports. By default it follows the endpoint, unless an operator has chosen it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

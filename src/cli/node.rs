@@ -14,7 +14,7 @@ use super::drain::{Drain, Undrain, before_removal};
 use super::keywords::one_of;
 use super::node_table::{Filter, is_wanted, table};
 use super::superseded::about;
-use crate::api::{self, AddNode, NODES, UpdateNode};
+use crate::api::{self, AddNode, NODES, SetEndpoint, UpdateNode};
 use crate::clock;
 use crate::config::read_duration;
 use crate::model::{Availability, NO_NODES};
@@ -41,7 +41,7 @@ enum Command {
     /// Add an engine to the cluster
     ///
     /// Prints the name of the new node. If its engine has containers of this cluster, they get their names back, so a
-    /// removed node can be added again. Containers and volumes that were replaced in the meantime are kept apart, and
+    /// removed node can be added again. Former tasks of services are stopped first. Containers and volumes that were replaced in the meantime are kept apart, and
     /// the command prints what can be done with them. The engine must answer now.
     Add(Add),
     /// Remove nodes from the cluster
@@ -67,7 +67,7 @@ enum Command {
     /// Containers with the label com.flotilla.exclusive=true must not run twice, and leave a silent node only then. Say it only if
     /// nothing runs on the machine any more. Refused if the node answers.
     ConfirmLost(ConfirmLost),
-    /// Change labels, availability or address of a node
+    /// Change labels, availability, address or endpoint of a node
     Update(Update),
     /// Show all details of nodes, as JSON
     Inspect(Inspect),
@@ -140,6 +140,11 @@ struct Update {
     /// Show its published ports with this IP address
     #[arg(long, group = "change", value_name = "IP")]
     address: Option<String>,
+
+    /// Reach its engine at this endpoint from now on, given as for `node add`. It must be the same engine. The node keeps its
+    /// containers, volumes and labels, and nothing restarts
+    #[arg(long, group = "change", value_name = "URL")]
+    endpoint: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -181,6 +186,9 @@ Examples:
   Have the containers of a node go elsewhere, and take it out:
     flotilla node drain gamma --wait
     flotilla node rm gamma
+
+  Follow a machine to its new address:
+    flotilla node update gamma --endpoint tcp://10.0.1.3:2375
 
   Restart a machine without moving anything:
     flotilla node maintenance gamma --for 10m
@@ -288,7 +296,7 @@ impl Update {
             "drain" => Availability::Drain,
             _ => Availability::Active,
         });
-        let asked = UpdateNode {
+        let mut asked = UpdateNode {
             add_labels: labels(&self.add_labels)?,
             remove_labels: self.remove_labels.into_iter().collect(),
             availability,
@@ -296,7 +304,16 @@ impl Update {
             address: self.address,
             maintenance_seconds: None,
         };
-        update(client, &self.node, &asked).await?;
+        if let Some(endpoint) = self.endpoint {
+            let address = asked.address.take();
+            let path = format!("{}/endpoint", path(&self.node));
+            let _: api::Node = client
+                .post(&path, &SetEndpoint { endpoint, address })
+                .await?;
+        }
+        if asked != UpdateNode::default() {
+            update(client, &self.node, &asked).await?;
+        }
         writeln!(out, "{}", self.node)?;
         Ok(())
     }

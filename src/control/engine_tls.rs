@@ -59,7 +59,11 @@ impl Manager {
         }
     }
 
-    async fn share_files_for(&self, host: &Host, done: &mut BTreeMap<NodeId, TlsContent>) {
+    pub(super) async fn share_files_for(
+        &self,
+        host: &Host,
+        done: &mut BTreeMap<NodeId, TlsContent>,
+    ) {
         let (node, endpoint) = (host.info.id, &host.info.endpoint);
         let Endpoint::Tcp { tls: Some(dir), .. } = endpoint else {
             return;
@@ -68,7 +72,9 @@ impl Manager {
         let Ok(files) = TlsFiles::within(dir).read() else {
             return;
         };
-        if cluster.feature_level() < TLS_FILES || done.get(&node) == Some(&files) {
+        // A change of the endpoint may have dropped the shared files.
+        let has_files = cluster.node(node).is_some_and(|it| it.tls_files.is_some());
+        if cluster.feature_level() < TLS_FILES || (has_files && done.get(&node) == Some(&files)) {
             return;
         }
         if files.replace(files_in(&cluster, &self.seal, endpoint).as_ref()) {

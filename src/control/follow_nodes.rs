@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Manager;
 use super::new_node::Member;
 use super::nodes::START_PATIENCE;
-use crate::model::{Node, NodeId};
+use crate::model::{Endpoint, Node, NodeId};
 use crate::state::{Cause, Cluster, Tombstone};
 use crate::tasks::Stopping;
 
@@ -15,12 +15,12 @@ impl Manager {
     /// Keeps the fleet as the state has the nodes, until the manager stops.
     pub(super) async fn follow_nodes(self: Arc<Self>, mut stopping: Stopping) {
         let mut applied = self.store.watch();
-        let mut seen = Arc::default();
+        let mut seen = Arc::<Cluster>::default();
         loop {
             let now = self.cluster();
             self.fleet.set_node_timeout(now.policy().node_timeout);
             for node in now.nodes_updated_since(&seen) {
-                self.follow_node(node).await;
+                self.follow_node(node, seen.node(node)).await;
             }
             self.hide_removed(&seen, &now);
             self.show_restored(&seen, &now);
@@ -81,13 +81,16 @@ impl Manager {
         }
     }
 
-    /// Begins to watch a node, ends it, gives up one whose machine is off, or lists its containers with their new address.
-    async fn follow_node(self: &Arc<Self>, id: NodeId) {
+    /// Begins to watch a node, ends it, gives up one whose machine is off, or watches it with its new endpoint or address.
+    async fn follow_node(self: &Arc<Self>, id: NodeId, before: Option<&Arc<Node>>) {
         if let (Some(node), Some(host)) = (self.cluster().node(id), self.fleet.host(&id)) {
             host.give_up(node.confirmed_lost);
         }
         let is_as_known = |cluster: &Cluster| match (cluster.node(id), self.fleet.host(&id)) {
-            (Some(node), Some(host)) => node.address == host.info.configured_address,
+            (Some(node), Some(host)) => {
+                node.address == host.info.configured_address
+                    && !has_moved(node, before, &host.info.endpoint)
+            }
             (None, None) => true,
             _ => false,
         };
@@ -101,11 +104,11 @@ impl Manager {
             return;
         }
         match (cluster.node(id), self.fleet.host(&id)) {
-            (Some(node), Some(host)) => {
+            (Some(node), Some(host)) if !has_moved(node, before, &host.info.endpoint) => {
                 let address = node.address.clone();
                 self.watch_anew(&host, address).await;
             }
-            (Some(node), None) => self.watch_node(node).await,
+            (Some(node), _) => self.watch_node(node).await,
             (None, _) => self.fleet.remove(&id).await,
         }
     }
@@ -118,20 +121,25 @@ impl Manager {
                 return;
             }
         };
-        let member = Member {
-            endpoint,
-            name: None,
-            address: None,
-            assumed: false,
-        };
+        let member = Member::at(endpoint);
         let (met, address) = tokio::join!(
             biased;
             tokio::time::timeout(START_PATIENCE, self.meet(&member)),
             self.resolve_address(&member.endpoint, node.address.as_deref(), None),
         );
         let met = met.unwrap_or_else(|_| Err("no answer".to_owned()));
+        self.fleet.remove(&node.id).await;
         self.resume(node.id, &member, met, address);
         self.fleet.note_joining(&member.endpoint, None);
+    }
+}
+
+/// Returns true if the node's endpoint is not the one that is `watched`. This manager's settings may name another directory of TLS
+/// files than the state, so the directory counts only when the state's endpoint has just changed.
+fn has_moved(node: &Node, before: Option<&Arc<Node>>, watched: &Endpoint) -> bool {
+    match before.is_some_and(|before| before.endpoint != node.endpoint) {
+        true => node.endpoint != watched.to_string(),
+        false => Endpoint::text_as_shown(&node.endpoint) != watched.shown(),
     }
 }
 

@@ -54,6 +54,16 @@ pub(super) fn contacts(cluster: &Cluster, given: Vec<Member>) -> (Vec<Contact>, 
             if matches!(member.endpoint, Endpoint::Tcp { tls: Some(_), .. }) {
                 there.member.endpoint = member.endpoint;
             }
+        } else if let Some(node) = cluster
+            .retired(&endpoint)
+            .and_then(|it| cluster.node(it.moved?))
+        {
+            notices.extend((!member.assumed).then(|| {
+                format!(
+                    "engine {endpoint} is ignored: node {} is at {} now. Change the settings, or take the engine out of them",
+                    node.name, node.endpoint
+                )
+            }));
         } else if let Some(retired) = cluster.retired(&endpoint) {
             let name = retired.name.as_ref();
             let named = name.map_or_else(
@@ -216,6 +226,31 @@ mod tests {
         check(&cluster_of(by_tls.clone()), vec![silent], &[old], &[]);
         check(&cluster_of(by_tls), vec![moved.clone()], &[new], &[]);
         check(&cluster_of(add(1, "alpha")), vec![moved], &[new], &[]);
+    }
+
+    #[test]
+    fn the_former_endpoint_of_a_node_is_ignored() {
+        let move_to = |number: u8| Command::SetNodeEndpoint {
+            node: NodeId::from_bytes([1; 16]),
+            endpoint: format!("tcp://10.0.0.{number}:2375"),
+            address: None,
+        };
+        let level = crate::state::SAFE_MOVES;
+        let moved = [
+            Command::RaiseFeatureLevel { level },
+            add(1, "alpha"),
+            move_to(7),
+        ];
+        let given = || vec![given("alpha=tcp://10.0.0.1:2375", None)];
+        check(
+            &cluster(moved.clone()),
+            given(),
+            &["alpha tcp://10.0.0.7:2375"],
+            &["node alpha is at tcp://10.0.0.7:2375 now"],
+        );
+        let back = cluster(moved.into_iter().chain([move_to(1), move_to(1)]));
+        check(&back, given(), &["alpha tcp://10.0.0.1:2375"], &[]);
+        assert!(crate::state::audit(&back).is_empty());
     }
 
     #[test]

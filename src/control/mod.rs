@@ -45,6 +45,7 @@ mod networks;
 mod new_node;
 mod node_addresses;
 mod node_change;
+mod node_endpoints;
 mod node_reach;
 mod nodes;
 mod other_managers;

@@ -22,8 +22,25 @@ pub struct Member {
     pub assumed: bool,
 }
 
+impl Member {
+    /// The engine at an endpoint, without further settings.
+    pub(super) const fn at(endpoint: Endpoint) -> Self {
+        Self {
+            endpoint,
+            name: None,
+            address: None,
+            assumed: false,
+        }
+    }
+}
+
 /// The reason why an engine with these facts cannot join.
-pub(super) fn why_not(facts: &Facts, cluster: ClusterId, joined: &[Arc<Node>]) -> Option<String> {
+pub(super) fn why_not(
+    member: &Member,
+    facts: &Facts,
+    cluster: ClusterId,
+    joined: &[Arc<Node>],
+) -> Option<String> {
     if facts.engine_id == cluster.to_string() {
         let why = "it is this cluster itself: give the address of a Docker Engine";
         return Some(why.to_owned());
@@ -31,10 +48,11 @@ pub(super) fn why_not(facts: &Facts, cluster: ClusterId, joined: &[Arc<Node>]) -
     let mut joined = joined.iter();
     let twin = joined.find(|node| node.facts.engine_id == facts.engine_id)?;
     let (name, endpoint) = (&twin.info.name, twin.info.endpoint.shown());
+    let new = &member.endpoint;
     Some(format!(
-        "its engine id is that of node {name} ({endpoint}): either both are one engine, then give it once (if it has moved, \
-         `flotilla node rm --force {name}` first); or one machine is a copy of the other, then remove \
-         /var/lib/docker/engine-id on one and restart its engine"
+        "its engine id is that of node {name} ({endpoint}). If that engine has a new address, run `flotilla node update {name} \
+         --endpoint {new}`. If one machine is a copy of the other, remove /var/lib/docker/engine-id on the copy and restart \
+         its engine"
     ))
 }
 

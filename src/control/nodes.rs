@@ -26,7 +26,7 @@ const CONTACT_EVERY: Duration = Duration::from_secs(1);
 /// The interval at which [`Manager::add_node`] checks whether the new node is ready.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// The longest time that a starting manager waits for the first lists of its engines.
-const FIRST_LISTS: Duration = Duration::from_secs(3);
+pub(super) const FIRST_LISTS: Duration = Duration::from_secs(3);
 
 impl Manager {
     /// Contacts all engines: the nodes of the state and those in `given`. Returns once each has answered or failed, and
@@ -124,7 +124,7 @@ impl Manager {
     }
 
     /// Waits until a node is ready and its superseded containers are stopped.
-    async fn until_ready(&self, node: NodeId) {
+    pub(super) async fn until_ready(&self, node: NodeId) {
         let is_ready = |view: &View<'_>| {
             let known = view.cluster.node(node);
             let superseded = view.inventory.superseded_on(&node);
@@ -362,7 +362,7 @@ impl Manager {
     ) -> Result<NodeId, Error> {
         let hosts = self.fleet.hosts();
         let joined: Vec<_> = hosts.values().map(|host| host.observed()).collect();
-        if let Some(why) = new_node::why_not(&facts, self.settings.cluster, &joined) {
+        if let Some(why) = new_node::why_not(member, &facts, self.settings.cluster, &joined) {
             return Err(Error::Conflict(why));
         }
         let name = new_node::name(member, &facts, &self.settings, &joined);

@@ -205,6 +205,7 @@ fn node_news<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
     };
     let asked = [
         (old.availability != new.availability, availability),
+        (old.endpoint != new.endpoint, "has a new endpoint"),
         (
             new.maintained_until > old.maintained_until,
             "is in maintenance",

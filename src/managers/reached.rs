@@ -49,8 +49,8 @@ fn local_only(endpoint: &Endpoint) -> Option<String> {
         Endpoint::Ssh { .. } => false,
     };
     is_local.then(|| {
-        "only its own machine reaches it there. Give it an endpoint that all managers reach: `flotilla node rm --force NODE`, then \
-         `flotilla node add ssh://USER@HOST` or `tcp://HOST:PORT`; its containers run on and are found again"
+        "only its own machine reaches it there. Give it an endpoint that all managers reach: `flotilla node update NODE \
+         --endpoint ssh://USER@HOST` or `tcp://HOST:PORT`; its containers keep running"
             .to_owned()
     })
 }

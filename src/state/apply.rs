@@ -80,6 +80,11 @@ impl Cluster {
                 }
                 Ok(changed)
             }
+            Command::SetNodeEndpoint {
+                node,
+                endpoint,
+                address,
+            } => self.set_node_endpoint(node, endpoint, address),
             Command::TrustNode { node } => self.trust_node(node),
             Command::Maintain { node, until } => self.maintain(node, until),
             Command::ConfirmLost { node, is_off } => self.confirm_lost(node, is_off),

@@ -94,6 +94,15 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         with_volumes: bool,
     },
+    /// Changes where managers reach a node's engine. The cluster's configuration alone does not add the former endpoint again.
+    SetNodeEndpoint {
+        /// The node.
+        node: NodeId,
+        /// The new endpoint.
+        endpoint: String,
+        /// The address that clients see for the node's published ports from now on.
+        address: Option<String>,
+    },
     /// Records that a node has been there for long, so that its former losses do not count any more.
     TrustNode {
         /// The node.
@@ -589,7 +598,7 @@ impl Command {
             Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
             Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
             Self::ShareTlsFiles { .. } => TLS_FILES,
-            Self::UnwatchVolume { .. } => SAFE_MOVES,
+            Self::UnwatchVolume { .. } | Self::SetNodeEndpoint { .. } => SAFE_MOVES,
             Self::AddNetwork {
                 overlay: Some(_), ..
             }

@@ -142,7 +142,7 @@ pub struct Cluster {
     released: Vec<BlobId>,
 }
 
-/// A node that an operator removed, or an engine that an operator kept out.
+/// An endpoint that is not in use: an operator removed its node, gave that another endpoint, or kept its engine out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retired {
     /// The node's name, or `None` if the engine never joined.
@@ -153,6 +153,9 @@ pub struct Retired {
     /// remove them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub superseded_volumes: Vec<String>,
+    /// Set if the node was not removed, and has another endpoint now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use crate::model::{Availability, EngineFacts, Node, NodeId, NodeName, NodeStatus, Sealed};
+use crate::model::{
+    Availability, Endpoint, EngineFacts, Node, NodeId, NodeName, NodeStatus, Sealed,
+};
 
 use super::refusal::{Change, Refusal};
 use super::{Cluster, MOVES, Retired};
@@ -88,6 +90,37 @@ impl Cluster {
         Ok(Change::Node(id))
     }
 
+    pub(super) fn set_node_endpoint(
+        &mut self,
+        id: NodeId,
+        endpoint: String,
+        address: Option<String>,
+    ) -> Result<Change, Refusal> {
+        let mut node = self.expect_node(id)?.clone();
+        if let Some(other) = self.node_at(&endpoint).filter(|other| other.id != id) {
+            let node = other.name.clone();
+            return Err(Refusal::EndpointTaken { endpoint, node });
+        }
+        let tls_directory = |text: &str| match text.parse() {
+            Ok(Endpoint::Tcp { tls, .. }) => tls,
+            Ok(Endpoint::Unix(_) | Endpoint::Ssh { .. }) | Err(_) => None,
+        };
+        if tls_directory(&endpoint) != tls_directory(&node.endpoint) {
+            node.tls_files = None;
+        }
+        let former = Retired {
+            name: Some(node.name.clone()),
+            at: self.now,
+            superseded_volumes: Vec::new(),
+            moved: Some(id),
+        };
+        self.retired.insert(node.endpoint.clone(), former);
+        self.retired.remove(&endpoint);
+        (node.endpoint, node.address) = (endpoint, address);
+        self.put_node(node);
+        Ok(Change::Node(id))
+    }
+
     /// Records whether volumes leave the node with their containers.
     pub(super) fn drain_volumes(
         &mut self,
@@ -149,6 +182,7 @@ impl Cluster {
             name: Some(node.name.clone()),
             at: self.now,
             superseded_volumes,
+            moved: None,
         };
         self.retired.insert(node.endpoint.clone(), retired);
         Ok(Change::NodeRemoved(id))
@@ -166,6 +200,7 @@ impl Cluster {
             name: None,
             at: self.now,
             superseded_volumes: Vec::new(),
+            moved: None,
         });
         Ok(Change::EngineRetired(endpoint))
     }

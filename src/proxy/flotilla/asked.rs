@@ -10,10 +10,10 @@ use api_compat::error::ApiError;
 use api_compat::query::Query;
 use serde_json::Value;
 
-use crate::api::{AddNode, AskPlan, UpdateNode};
+use crate::api::{AddNode, AskPlan, SetEndpoint, UpdateNode};
 use crate::config::set_policy;
 use crate::control::{Member, NodeChange};
-use crate::model::{NodeName, Policy};
+use crate::model::{Endpoint, NodeName, Policy};
 use crate::scheduler::{SLOTS_LABELS, slots};
 
 /// Most containers that one plan may ask for.
@@ -73,6 +73,14 @@ pub(super) fn new_node(body: &[u8]) -> Result<(Member, BTreeMap<String, String>)
     };
     check_labels(&asked.labels)?;
     Ok((member, asked.labels))
+}
+
+/// Reads a node's new endpoint, and its address if one is given.
+pub(super) fn endpoint(body: &[u8]) -> Result<(Endpoint, Option<String>), ApiError> {
+    let asked: SetEndpoint = read_json(body)?;
+    let endpoint = asked.endpoint.trim().parse::<Endpoint>();
+    let endpoint = endpoint.map_err(|error| ApiError::bad_parameter(error.to_string()))?;
+    Ok((endpoint, asked.address.as_deref().map(address).transpose()?))
 }
 
 /// Reads a change of a node's settings.

@@ -49,7 +49,7 @@ use crate::state::MoveReason;
 use crate::tasks::to_its_end;
 use crate::view::View;
 
-use not_added::not_added;
+use not_added::{not_added, not_moved};
 pub(super) use routes::is_ours;
 use routes::{Operation, lookup};
 
@@ -130,6 +130,7 @@ async fn perform(
         Operation::Inspect(node) => reply::ok_json(&node_of(proxy, find(proxy, &node)?)?),
         Operation::Add => add(proxy, body).await,
         Operation::Update(node) => update(proxy, &node, body).await,
+        Operation::SetEndpoint(node) => Box::pin(set_endpoint(proxy, &node, body)).await,
         Operation::ConfirmLost(node) => {
             let node = find(proxy, &node)?;
             let confirmed = proxy.manager.confirm_lost(node).await;
@@ -298,6 +299,16 @@ async fn update(proxy: &Proxy, node: &str, body: &Bytes) -> Outcome {
     let node = find(proxy, node)?;
     let updated = proxy.manager.update_node(node, change).await;
     updated.map_err(from_manager)?;
+    reply::ok_json(&node_of(proxy, node)?)
+}
+
+async fn set_endpoint(proxy: &Proxy, reference: &str, body: &Bytes) -> Outcome {
+    let (endpoint, address) = asked::endpoint(body)?;
+    let node = find(proxy, reference)?;
+    let changed = proxy.manager.set_node_endpoint(node, &endpoint, address);
+    changed
+        .await
+        .map_err(|error| not_moved(reference, &endpoint, error))?;
     reply::ok_json(&node_of(proxy, node)?)
 }
 

@@ -1,4 +1,4 @@
-//! The error for an operator whose engine did not become a node.
+//! The error for an operator whose endpoint was not accepted for a new or an existing node.
 //!
 //! **Invariant**: it names the endpoint, since the engine has no name yet.
 
@@ -10,13 +10,22 @@ use crate::{control, engine};
 
 /// Turns a failed join into an error that says what to look at.
 pub(super) fn not_added(endpoint: &Endpoint, error: control::Error) -> ApiError {
+    refused(endpoint, "cannot join", error)
+}
+
+/// The same for a failed change of a node's endpoint.
+pub(super) fn not_moved(node: &str, endpoint: &Endpoint, error: control::Error) -> ApiError {
+    refused(endpoint, &format!("cannot be node {node}"), error)
+}
+
+fn refused(endpoint: &Endpoint, verdict: &str, error: control::Error) -> ApiError {
     let endpoint = endpoint.shown();
     match error {
         control::Error::Engine(engine::Error::Unreachable { source, .. }) => ApiError::unavailable(
             format!("the engine at {endpoint} cannot be reached: {source}"),
         ),
         control::Error::Engine(engine::Error::Incompatible { why, .. }) => {
-            ApiError::conflict(format!("the engine at {endpoint} cannot join: {why}"))
+            ApiError::conflict(format!("the engine at {endpoint} {verdict}: {why}"))
         }
         control::Error::Engine(engine::Error::InvalidResponse { why, .. }) => {
             ApiError::conflict(format!(
@@ -24,7 +33,7 @@ pub(super) fn not_added(endpoint: &Endpoint, error: control::Error) -> ApiError 
             ))
         }
         control::Error::Conflict(why) => {
-            ApiError::conflict(format!("the engine at {endpoint} cannot join: {why}"))
+            ApiError::conflict(format!("the engine at {endpoint} {verdict}: {why}"))
         }
         error => from_manager(error),
     }

@@ -20,6 +20,7 @@ pub(super) enum Operation {
     Add,
     Inspect(String),
     Update(String),
+    SetEndpoint(String),
     ConfirmLost(String),
     Remove(String),
     Explain(String),
@@ -122,6 +123,7 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
         ("GET", ["", node]) if !node.is_empty() => name(node).map(Operation::Inspect),
         ("DELETE", ["", node]) if !node.is_empty() => name(node).map(Operation::Remove),
         ("POST", ["", node, "update"]) => name(node).map(Operation::Update),
+        ("POST", ["", node, "endpoint"]) => name(node).map(Operation::SetEndpoint),
         ("POST", ["", node, "confirm-lost"]) => name(node).map(Operation::ConfirmLost),
         _ => None,
     }
