@@ -274,6 +274,8 @@ pub struct Superseded {
     pub is_renamed: bool,
     /// True if compose would find it by its labels, if they were shown.
     pub is_of_project: bool,
+    /// True if it was created for a task of a service.
+    pub is_task: bool,
 }
 
 /// A port at the managers that leads to a container.
@@ -499,6 +501,7 @@ impl Container {
         let superseded = Superseded {
             request,
             is_renamed: had.is_some(),
+            is_task: self.is_task(),
             is_of_project: self.labels.contains(&label_hash(labels::GROUP, None)),
             name: had.unwrap_or(&known_as).into(),
         };

@@ -350,6 +350,10 @@ fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Acti
     if let Some(command) = network_brought(view, container) {
         return vec![Action::Commit(command)];
     }
+    // Its node stops it before it takes work.
+    if view.is_leftover_task(container) {
+        return Vec::new();
+    }
     let Some(holder) = view.cluster.placement_named(Realm::DEFAULT, &name) else {
         let adopted = adoption(view, container, request);
         return adopted.into_iter().map(Action::Commit).collect();

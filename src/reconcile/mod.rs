@@ -106,7 +106,7 @@ pub enum Job {
         /// The run that has ended.
         run: u32,
     },
-    /// Removes an orphaned container, whose create was given up, unless someone has started it.
+    /// Removes an orphaned container, whose create was given up or whose task is over, unless someone has started it.
     RemoveOrphan(ContainerId),
     /// Gives a container its former name back, because another container has the new one.
     RevertRename(ContainerId),

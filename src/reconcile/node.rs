@@ -4,7 +4,7 @@ use super::{
     Action, Job, Progress, drained_node, image, lost_node, network, replaced, stray_volume,
     superseded, task_files, volume, volume_move,
 };
-use crate::inventory::{Facts, Liveness};
+use crate::inventory::{Container, Facts, Liveness};
 use crate::model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
 use crate::state::{Command, DeferredJob};
 use crate::view::View;
@@ -39,8 +39,11 @@ pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<
     if !known.is_ready() {
         actions.extend(unconfirmed(view, id));
     }
-    // A node accepts work once its resource usage is known and its deferred jobs have been tried.
-    if seen.usage_known && actions.iter().all(|action| was_tried(progress, action)) {
+    let leftovers = view.leftover_tasks(id);
+    actions.extend(leftovers.iter().map(|one| Action::Run(id, cleanup(one))));
+    // A node accepts work once its resource usage is known, no former task runs, and its deferred jobs have been tried.
+    let is_clear = !leftovers.iter().any(|one| one.state.is_up());
+    if seen.usage_known && is_clear && actions.iter().all(|action| was_tried(progress, action)) {
         actions.extend(new_facts(view, known, &seen.facts));
         if !known.is_ready() {
             actions.push(Action::Commit(Command::MarkNodeReady { node: id }));
@@ -91,6 +94,15 @@ fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
         );
     }
     actions
+}
+
+/// The next job for the container of a former task.
+fn cleanup(leftover: &Container) -> Job {
+    match (leftover.superseded.is_some(), leftover.state.is_up()) {
+        (true, _) => Job::StopSuperseded(leftover.id),
+        (false, true) => Job::StopTask(leftover.id),
+        (false, false) => Job::RemoveOrphan(leftover.id),
+    }
 }
 
 /// Asks about the containers that the node should have and does not list.

@@ -78,7 +78,9 @@ pub struct ServiceStatus {
 impl View<'_> {
     /// The placement of a task's container. `None` before it has a node, and once the container is removed.
     pub fn placement_of_task(&self, task: &Task) -> Option<&Arc<Placement>> {
-        self.cluster.placement(task.request?)
+        // A container that a node has brought back is adopted under the same request, but not as the task's.
+        let placement = self.cluster.placement(task.request?);
+        placement.filter(|placement| placement.is_of_task())
     }
 
     /// The container of a task, if its node has listed it.

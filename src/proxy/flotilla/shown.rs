@@ -50,7 +50,7 @@ pub(super) fn one(view: &View<'_>, node: &model::Node, health: Option<Health>) -
     let promised = view.cluster.totals(node.id);
     let counted = seen.is_some_and(|seen| seen.usage_known);
     let last_seen = health.as_ref().map(|health| health.last_seen);
-    let (state, message) = status(node, health, counted);
+    let (state, message) = status(view, node, health, counted);
     let message = with_maintenance(node, message, view.now);
     Node {
         id: Some(node.id.to_string()),
@@ -130,7 +130,12 @@ fn generic(view: &View<'_>, node: NodeId) -> BTreeMap<String, api::Generic> {
     all.collect()
 }
 
-fn status(node: &model::Node, health: Option<Health>, counted: bool) -> (State, String) {
+fn status(
+    view: &View<'_>,
+    node: &model::Node,
+    health: Option<Health>,
+    counted: bool,
+) -> (State, String) {
     let Some(health) = health else {
         let why = "its endpoint cannot be used: the manager's log says why";
         return (State::Down, why.to_owned());
@@ -140,8 +145,11 @@ fn status(node: &model::Node, health: Option<Health>, counted: bool) -> (State, 
         Liveness::Suspect => (State::Suspect, health.reason),
         Liveness::Ready if node.is_ready() && counted => (State::Ready, String::new()),
         Liveness::Ready => {
-            let why = "its containers are being counted";
-            (State::Joining, why.to_owned())
+            let why = match view.leftover_tasks(node.id).first() {
+                Some(task) => format!("stopping leftover tasks, such as {}", task.name()),
+                None => "its containers are being counted".to_owned(),
+            };
+            (State::Joining, why)
         }
     }
 }

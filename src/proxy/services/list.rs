@@ -16,7 +16,7 @@ use super::super::reply::{self, Outcome};
 use super::find::{Named, find};
 use super::nodes;
 use super::shown::{self, TaskSpecs};
-use crate::model::{Service, ServiceId, Slot, Task};
+use crate::model::{NodeId, Service, ServiceId, Slot, Task};
 use crate::view::View;
 
 impl Named for &Arc<Service> {
@@ -46,23 +46,23 @@ impl Named for NamedTask<'_> {
     }
 }
 
-/// Why tasks have no node yet. Those of one spec wait for the same.
+/// Why tasks have no node yet. Those of one spec wait for the same, unless each has a node of its own.
 #[derive(Default)]
-struct Waiting(BTreeMap<(ServiceId, u64), Option<String>>);
+struct Waiting(BTreeMap<(ServiceId, u64, Option<NodeId>), Option<String>>);
 
 impl Waiting {
     fn of<'a>(proxy: &Proxy, tasks: impl Iterator<Item = &'a Arc<Task>>) -> Self {
         let mut reasons = BTreeMap::new();
         for task in tasks.filter(|task| task.is_waiting()) {
             let why = || proxy.manager.why_task_waits(task);
-            let key = (task.service, task.spec_version);
+            let key = (task.service, task.spec_version, task.node);
             reasons.entry(key).or_insert_with(why);
         }
         Self(reasons)
     }
 
     fn why(&self, task: &Task) -> Option<&str> {
-        let reason = self.0.get(&(task.service, task.spec_version))?;
+        let reason = self.0.get(&(task.service, task.spec_version, task.node))?;
         reason.as_deref().filter(|_| task.is_waiting())
     }
 }

@@ -141,6 +141,8 @@ pub(super) fn task(
     specs: &mut TaskSpecs,
 ) -> String {
     let shown = view.shown_task(task);
+    let error = shown.error.or_else(|| why_it_waits.map(str::to_owned));
+    let error = error.or_else(|| view.why_pending(task));
     let container = view.container_of_task(task);
     let container = container.map(AsRef::as_ref);
     let container_id = container.map(|container| container.id.to_string());
@@ -175,7 +177,7 @@ pub(super) fn task(
             at: task.state_since,
             state: shown.state,
             message: &shown.message,
-            error: shown.error.as_deref().or(why_it_waits),
+            error: error.as_deref(),
             container: container_id.as_deref().map(|id| show::TaskContainer {
                 id,
                 pid: 0,
