@@ -328,6 +328,7 @@ impl Manager {
                     exposed: choice.exposed(),
                     needs: order.wanted.needed().collect(),
                     dns: dns.map(Arc::new),
+                    stop_timeout: None,
                     outdated: false,
                 },
                 order.wanted.linked().collect(),

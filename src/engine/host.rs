@@ -198,15 +198,15 @@ impl Host {
 
     /// Records that the usage of all its containers is known.
     pub(super) fn show_usage_known(&self) {
-        if !self.usage_known() {
-            self.observe(|node| node.usage_known = true);
+        if !self.observed.load().is_inspected {
+            self.observe(|node| (node.usage_known, node.is_inspected) = (true, true));
             self.inventory.changes().note(self.info.id);
         }
     }
 
     /// Records that all its containers were listed.
     pub(super) fn show_listed(&self) {
-        self.observe(|node| node.is_listed = true);
+        self.observe(|node| (node.is_listed, node.is_inspected) = (true, false));
         self.synced.send_replace(true);
     }
 
@@ -576,7 +576,8 @@ impl Host {
 /// The advice when an endpoint leads to another engine than before.
 pub fn another_engine(tag: &NodeInfo, known: &str, found: &str) -> String {
     format!(
-        "the engine at {} is not the one that node {} was: its id is {found}, not {known}. If the machine was replaced, or \
+        "the engine at {} is not the one that node {} was: its id is {found}, not {known}. If the node has a new address, \
+         use `flotilla node update --endpoint`. If the machine was replaced, or \
          its engine got a new id, `flotilla node rm --force {}` and add it again: what it has of the cluster's containers \
          is found by their labels",
         tag.endpoint, tag.name, tag.name

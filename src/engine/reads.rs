@@ -9,17 +9,19 @@ use api_compat::container_dns::ContainerDns;
 use api_compat::create::exposed_ports;
 use api_compat::inspect::{Link, Summary};
 use api_compat::json_view::{Malformed, View};
+use api_compat::version::ApiVersion;
+use http::Request;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
 use super::call::EngineCall;
-use super::client::Client;
+use super::client::{Client, empty};
 use super::error::Error;
 use super::facts;
 use super::host::{Host, ListKind};
 use super::typed::{from_bollard, typed};
 use crate::clock;
-use crate::inventory::{Container, Facts, Images, Networks, Volumes};
+use crate::inventory::{Container, Facts, Images, Networks, RunState, Volumes};
 use crate::model::generic::Wishes;
 use crate::model::{ContainerId, PublishedPort, Resources};
 
@@ -27,6 +29,10 @@ use crate::model::{ContainerId, PublishedPort, Resources};
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for the list of all images. An engine with containerd's image store needs 10 to 30 ms for each.
 const IMAGES_TIMEOUT: Duration = Duration::from_secs(120);
+/// The stop timeout of a container that has none of its own.
+const DEFAULT_STOP_SECONDS: i64 = 10;
+/// The API version of Engine 25. Older engines may keep serving open connections while they shut down.
+const CLOSES_CONNECTIONS_ON_SHUTDOWN: ApiVersion = ApiVersion::new(1, 44);
 
 /// The details that an inspect adds to a list item.
 pub(super) struct Inspected {
@@ -42,6 +48,8 @@ pub(super) struct Inspected {
     pub(super) needs: Box<[String]>,
     /// Its hostname and name servers.
     pub(super) dns: Option<Arc<ContainerDns>>,
+    /// The seconds between its stop signal and SIGKILL. `None` if that is unlimited.
+    pub(super) stop_timeout: Option<u32>,
     /// Its names for other containers.
     pub(super) links: Vec<Link>,
     /// The time of its creation, in nanoseconds since 1970.
@@ -76,14 +84,26 @@ pub(super) async fn read_container(
         .body;
     let items: Vec<&RawValue> =
         serde_json::from_slice(&body).map_err(|error| host.client.invalid_response(error))?;
-    items
-        .first()
-        .map(|item| {
-            Container::read(item.get().as_bytes(), &host.info)
-                .map(Box::new)
-                .map_err(|error| host.client.invalid_response(error))
-        })
-        .transpose()
+    let Some(item) = items.first() else {
+        return Ok(None);
+    };
+    let container = Container::read(item.get().as_bytes(), &host.info)
+        .map_err(|error| host.client.invalid_response(error))?;
+    if container.is_task() && container.state == RunState::Exited {
+        Box::pin(check_not_shutting_down(host)).await?;
+    }
+    Ok(Some(Box::new(container)))
+}
+
+/// Fails if the engine is shutting down, so that a task which it has stopped for that is not taken for complete. Every engine
+/// stops listening before it stops its containers.
+async fn check_not_shutting_down(host: &Host) -> Result<(), Error> {
+    if host.client.window().max >= CLOSES_CONNECTIONS_ON_SHUTDOWN {
+        return Ok(());
+    }
+    let ping = Request::new(empty());
+    let on_new_connection = host.client.send_long(ApiVersion::MAX, "/_ping", ping);
+    in_time(host, on_new_connection).await.map(drop)
 }
 
 /// Reads the details that list items lack.
@@ -113,11 +133,18 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
         generic: summary.generic,
         needs: summary.needs.into(),
         dns: ContainerDns::of_inspect(view).map(Arc::new),
+        stop_timeout: stop_timeout(view),
         links: summary.links,
         created: nanos(created),
         started: nanos(summary.started_at),
         finished: nanos(summary.finished_at),
     })
+}
+
+fn stop_timeout(inspect: View<'_>) -> Option<u32> {
+    let seconds = inspect.at(&["Config", "StopTimeout"]);
+    let seconds = seconds.and_then(|seconds| seconds.i64());
+    seconds.unwrap_or(DEFAULT_STOP_SECONDS).try_into().ok()
 }
 
 /// The ports that a container on its host's network exposes.

@@ -47,7 +47,10 @@ impl Step<'_> {
                 "failed",
                 new.error.clone().unwrap_or_default(),
             ),
-            false => (Kind::Move, "was given up", self.why_left(new.node?)?),
+            false => {
+                let why = self.why_left(new.node?).or_else(|| new.error.clone())?;
+                (Kind::Move, "was given up", why)
+            }
         };
         let service = self.now.service(new.service)?.name.clone();
         let slot = slot_name(&service, new.slot);

@@ -212,6 +212,8 @@ pub struct Details {
     pub needs: Box<[String]>,
     /// Its hostname and name servers. `None` if it has only defaults.
     pub dns: Option<Arc<ContainerDns>>,
+    /// The seconds between its stop signal and SIGKILL. `None` if that is unknown or unlimited.
+    pub stop_timeout: Option<u32>,
     /// True if the container was updated since. The next inspect brings its new resources.
     pub outdated: bool,
 }

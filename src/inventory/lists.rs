@@ -8,6 +8,7 @@ use api_compat::json_view::View;
 use api_compat::labels;
 use api_compat::network_list::is_builtin;
 use api_compat::swarm::task_files;
+use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -28,6 +29,9 @@ pub struct Networks {
     groups: BTreeSet<String>,
     /// The names of the builtin networks, by id.
     builtin: BTreeMap<String, String>,
+    /// The time at which the engine started, in nanoseconds since 1970 by its own clock. An engine recreates its default
+    /// bridge at each start, unless `live-restore` has kept containers running. `None` if it has no default bridge.
+    pub engine_started: Option<i64>,
 }
 
 impl Networks {
@@ -40,6 +44,10 @@ impl Networks {
             let [name, id] = ["Name", "Id"].map(|of| network.text_of(of).into_owned());
             if is_builtin(&name) {
                 networks.builtin.insert(id.clone(), name.clone());
+            }
+            if name == "bridge" {
+                let created = network.text_of("Created").parse::<Timestamp>().ok();
+                networks.engine_started = created.and_then(|at| at.as_nanosecond().try_into().ok());
             }
             if let Some(ours) = OwnNetwork::read(network, cluster) {
                 own.push(ours);

@@ -48,6 +48,8 @@ pub struct Node {
     pub is_listed: bool,
     /// True if the usage of all its containers is known, and so its free resources are.
     pub usage_known: bool,
+    /// True once each container of the latest full list was inspected, so that the times of its last run are known.
+    pub is_inspected: bool,
     /// The images that the engine last listed.
     pub images: Arc<Images>,
     /// The networks that the engine last listed.
@@ -70,6 +72,7 @@ impl Node {
             facts: Arc::new(facts),
             is_listed: false,
             usage_known: false,
+            is_inspected: false,
             images: Arc::default(),
             networks: Arc::default(),
             volumes: Arc::default(),
@@ -92,6 +95,12 @@ impl Node {
             let mut names = list.elements().filter_map(|name| name.str());
             names.any(|name| is_it(&name))
         })
+    }
+
+    /// Returns true if its engine leaves containers running when it shuts down.
+    pub fn has_live_restore(&self) -> bool {
+        let info = View::parse(&self.facts.info).ok();
+        info.and_then(|info| info.get("LiveRestoreEnabled")?.bool()) == Some(true)
     }
 
     /// The names of the volumes that the engine last listed.

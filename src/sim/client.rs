@@ -323,6 +323,13 @@ impl Client {
         answer
     }
 
+    /// Gives a node another endpoint.
+    pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Answer {
+        let target = format!("/flotilla/v1/nodes/{node}/endpoint");
+        let body = json!({ "Endpoint": endpoint });
+        self.ask(Method::POST, &target, body).await
+    }
+
     /// Takes an engine into the cluster.
     pub(super) async fn add_node(&self, endpoint: &str) -> Answer {
         let body = json!({ "Endpoint": endpoint });

@@ -172,7 +172,12 @@ impl Engine {
         let mut state = self.lock();
         state.remembered.clear();
         state.followers.clear();
-        state.end_all();
+        state.end_all(137);
+    }
+
+    /// The engine stops its containers in order to shut down, and their programs exit with 0 on SIGTERM.
+    pub(in crate::sim) fn stop_all(&self) {
+        self.lock().end_all(0);
     }
 
     /// All who follow its events lose their stream.

@@ -98,6 +98,8 @@ struct State {
     run: u64,
     /// Nothing reaches the machine, nothing leaves it.
     cut: bool,
+    /// Only its second endpoint leads to it.
+    is_renumbered: bool,
     /// Event streams are open, and tell nothing.
     silent: bool,
     wires: Vec<Handle>,
@@ -128,6 +130,7 @@ impl Host {
                 up: true,
                 run: 0,
                 cut: false,
+                is_renumbered: false,
                 silent: false,
                 wires: Vec::new(),
                 rates: Rates::default(),
@@ -144,6 +147,21 @@ impl Host {
     pub(super) fn endpoint(&self) -> Endpoint {
         let text = format!("tcp://{}:2375", self.name);
         text.parse().expect("a host's name makes an endpoint")
+    }
+
+    /// Another endpoint of the same engine.
+    pub(super) fn second_endpoint(&self) -> Endpoint {
+        let text = format!("tcp://{}-new:2375", self.name);
+        text.parse().expect("a host's name makes an endpoint")
+    }
+
+    /// Takes the address of its first endpoint away. Packets to that vanish from now on.
+    pub(super) fn renumber(&self) {
+        let mut state = self.lock();
+        state.is_renumbered = true;
+        state.wires.drain(..).for_each(|wire| wire.hold(true));
+        drop(state);
+        self.steps.tell(format!("{}: has a new address", self.name));
     }
 
     /// How often things go wrong from now on.
@@ -179,6 +197,12 @@ impl Host {
         drop(state);
         self.engine.restart();
         self.steps.tell(format!("{}: engine ends", self.name));
+    }
+
+    /// Shuts the engine down in good order. Like a real one, it answers no request once it stops its containers.
+    pub(super) fn shut_down(&self) {
+        self.engine.stop_all();
+        self.stop();
     }
 
     /// Starts the engine again.
@@ -725,14 +749,21 @@ impl Body for Told {
 pub(super) struct DialHost {
     /// `None` for an endpoint where nothing listens.
     pub(super) host: Option<Arc<Host>>,
+    /// It uses the host's first endpoint.
+    pub(super) is_first: bool,
     pub(super) life: Arc<Life>,
 }
 
 impl Dial for DialHost {
     fn dial(&self) -> Dialling {
         let (host, life) = (self.host.clone(), Arc::clone(&self.life));
+        let is_first = self.is_first;
         Box::pin(async move {
             let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
+            if is_first && host.lock().is_renumbered {
+                tokio::time::sleep(CONNECT_PATIENCE).await;
+                return Err(io::ErrorKind::TimedOut.into());
+            }
             Ok(Box::new(host.dial(life).await?) as Connection)
         })
     }

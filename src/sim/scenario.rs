@@ -25,6 +25,8 @@
 //! | `advance 5s` | time passes |
 //! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s`, `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
 //! | `stop-engine n1`, `start-engine`, `hang`, `go-on`, `cut`, `heal`, `break-events`, `hide-events` (their stream stays open), `tell-events` | what happens to a host |
+//! | `shut-down-engine n1` | an engine stops its containers, which exit with 0, and ends |
+//! | `renumber n1` | a host is no longer reached at `tcp://n1:2375`, only at `tcp://n1-new:2375` |
 //! | `kill`, `power-off` | the manager dies, and is away for 2 s |
 //! | `kill-at n1: create`, `power-off-at …` | it dies at the next step with these words |
 //! | `write data text`, `data data` | a container that runs writes to a volume; what the engines have of it |
@@ -299,6 +301,8 @@ impl Stage {
                 let host = self.host(host)?;
                 match *happens {
                     "stop-engine" => host.stop(),
+                    "shut-down-engine" => host.shut_down(),
+                    "renumber" => host.renumber(),
                     "start-engine" => host.start(),
                     "hang" => host.hang(true),
                     "go-on" => host.hang(false),

@@ -159,12 +159,13 @@ impl Play {
         let mut terms = Dice::new(dice.roll());
         let mut cuts = Dice::new(dice.roll());
         let mut operator = Dice::new(dice.roll());
+        let mut endpoints = Dice::new(dice.roll());
         let fate = join5(
             join(self.mishaps(&mut mishaps), self.further(&mut further)),
             self.deaths(&mut deaths),
             self.terms(&mut terms),
             self.cuts(&mut cuts),
-            self.drains(&mut operator),
+            join(self.drains(&mut operator), self.endpoints(&mut endpoints)),
         );
         let mut members = Dice::new(dice.roll());
         join4(
@@ -259,7 +260,10 @@ impl Play {
             };
             match dice.below(5) {
                 0 => {
-                    host.stop();
+                    match dice.below(2) {
+                        0 => host.stop(),
+                        _ => host.shut_down(),
+                    }
                     tokio::time::sleep(long).await;
                     host.start();
                 }
@@ -305,6 +309,26 @@ impl Play {
                 self.world.steps.tell(what);
                 tokio::time::sleep(millis(dice, 20_000)).await;
             }
+        }
+    }
+
+    /// An operator gives nodes another endpoint, in worlds with services or overlay networks.
+    async fn endpoints(&self, dice: &mut Dice) {
+        if !self.has_services && !self.crosses_hosts {
+            return;
+        }
+        let client = self.client("operator");
+        for _ in 0..dice.below(3) {
+            tokio::time::sleep(millis(dice, 15_000)).await;
+            let number = dice.below(self.world.hosts.len() as u64);
+            let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
+            let endpoint = match dice.below(3) {
+                0 => host.endpoint().to_string(),
+                _ => host.second_endpoint().to_string(),
+            };
+            let answer = client.set_endpoint(&host.name, &endpoint).await.in_words();
+            let what = format!("operator: {} is at {endpoint}: {answer}", host.name);
+            self.world.steps.tell(what);
         }
     }
 

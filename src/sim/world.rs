@@ -797,9 +797,11 @@ impl Dials for Reach {
     }
 
     fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
-        let host = self.hosts.iter().find(|host| host.endpoint() == *endpoint);
+        let mut hosts = self.hosts.iter();
+        let host = hosts.find(|host| [host.endpoint(), host.second_endpoint()].contains(endpoint));
         Arc::new(DialHost {
             host: host.cloned(),
+            is_first: host.is_some_and(|host| host.endpoint() == *endpoint),
             life: Arc::clone(&self.life),
         })
     }

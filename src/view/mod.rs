@@ -10,6 +10,7 @@
 
 mod calm;
 mod containers;
+mod exit_causes;
 mod host_checks;
 mod images;
 mod isolation;
@@ -41,6 +42,7 @@ use crate::model::{NodeId, Policy};
 use crate::state::Cluster;
 
 pub use calm::NotNow;
+pub use exit_causes::ExitCause;
 pub use host_checks::CheckedPort;
 pub use images::{Image, TagCache, moved};
 pub use isolation::{is_isolated, with_ingress_network};

@@ -229,6 +229,7 @@ impl Watcher {
             exposed: inspected.exposed.clone(),
             needs: inspected.needs.clone(),
             dns: inspected.dns.clone(),
+            stop_timeout: inspected.stop_timeout,
             outdated: false,
         });
         container.since = Since {

@@ -1,6 +1,7 @@
 //! Decides which tasks have ended, and how, from what is seen of their containers.
 //!
-//! **Invariant**: silence is no end. A task ends when its engine says so, or once its node is lost.
+//! **Invariant**: silence is no end. A task ends when its engine says so, or once its node is lost. A task that its
+//! engine stopped in order to shut down has neither completed nor failed.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::{Next, Scene, Seen, after, failover, update};
 use crate::model::Task;
 use crate::reconcile::Progress;
 use crate::state::TaskStep;
-use crate::view::{Sight, View};
+use crate::view::{ExitCause, Sight, View};
 
 /// An end: the state, what went wrong, and the exit code.
 type End = (TaskState, Option<String>, Option<i32>);
@@ -44,7 +45,8 @@ pub(super) fn noticed(
                 error,
                 exit_code,
                 still_runs: seen.sight.is_up(),
-                fails_update: scene.is_some_and(|scene| update::is_failed_by(scene, task)),
+                fails_update: state != TaskState::Shutdown
+                    && scene.is_some_and(|scene| update::is_failed_by(scene, task)),
             }),
             None => {
                 let rest = task.node.and_then(|node| view.lost_in(node));
@@ -86,10 +88,15 @@ fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {
         (Sight::Ended(code), false) => stopped(code),
         // Its container is removed once the node is back.
         (Sight::Unseen, false) if is_given_up() => stopped(None),
-        (Sight::Ended(Some(0)), true) => Some((TaskState::Complete, None, Some(0))),
-        (Sight::Ended(Some(code)), true) => {
-            failed(format!("task: non-zero exit ({code})"), Some(code))
-        }
+        (Sight::Ended(Some(code)), true) => match view.exit_cause(view.container_of_task(task)?) {
+            ExitCause::Own if code == 0 => Some((TaskState::Complete, None, Some(0))),
+            ExitCause::Own => failed(format!("task: non-zero exit ({code})"), Some(code)),
+            ExitCause::EngineShutdown => {
+                let why = format!("the engine of node {} was restarted", node());
+                Some((TaskState::Shutdown, Some(why), Some(code)))
+            }
+            ExitCause::Unknown => None,
+        },
         (Sight::Ended(None), true) => {
             failed(format!("node {} has lost its container", node()), None)
         }

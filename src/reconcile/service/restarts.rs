@@ -107,11 +107,15 @@ fn after_end(
         RestartCondition::OnFailure => last.state != TaskState::Complete,
         RestartCondition::Any => true,
     };
-    if !restarts || is_used_up(policy, last, tasks) {
+    if !restarts {
         return None;
     }
-    if last.state == TaskState::Orphaned {
+    if matches!(last.state, TaskState::Orphaned | TaskState::Shutdown) {
+        // Its node or its engine went away. That is not the task's failure, so it costs no attempt and no delay.
         return Some((None, last.attempts));
+    }
+    if is_used_up(policy, last, tasks) {
+        return None;
     }
     let ran = last.ran_at.map(|at| last.state_since.duration_since(at));
     let ran = ran.and_then(|ran| Duration::try_from(ran).ok());
@@ -146,7 +150,16 @@ fn is_used_up(policy: &RestartPolicy, last: &Task, tasks: &[Seen<'_>]) -> bool {
                     && task.attempts.all > 0
                     && after(task.created_at, policy.window) > last.state_since
             };
-            tasks.iter().filter(|seen| is_counted(seen.task)).count() as u64
+            // A task that replaces one without a failure continues the same attempt.
+            let key = |seen: &Seen<'_>| {
+                (
+                    seen.task.spec_version,
+                    seen.task.job_iteration,
+                    seen.task.attempts.all,
+                )
+            };
+            let attempts = tasks.chunk_by(|one, next| key(one) == key(next));
+            attempts.filter(|same| is_counted(same[0].task)).count() as u64
         }
     };
     policy.max_attempts > 0 && counted >= policy.max_attempts

@@ -108,6 +108,8 @@ pub struct Run {
     pub service: String,
     /// The task's id.
     pub task: String,
+    /// Its last run ended because its engine shut down or crashed.
+    pub was_interrupted: bool,
     /// When the container was last started, in nanoseconds since 1970.
     pub started: i64,
     /// How often the container was started.
@@ -150,6 +152,7 @@ pub fn check(
     let mut wrong = acknowledged(history, listed);
     wrong.extend(outdated(history, listed));
     wrong.extend(left_over(listed, engines));
+    wrong.extend(falsely_complete(listed, engines));
     for service in &listed.services {
         let scene = Scene {
             service,
@@ -312,6 +315,26 @@ fn left_over(listed: &Listed, engines: &[Contents]) -> Vec<String> {
     let orphans = orphans.filter(|task| !services.contains(&task.service));
     let orphans = orphans.map(|task| format!("task {} is left of a removed service", task.id));
     left.chain(orphans).collect()
+}
+
+/// Tasks that count as complete although their engines stopped them.
+fn falsely_complete(listed: &Listed, engines: &[Contents]) -> Vec<String> {
+    let is_complete = |id: &str| {
+        let mut tasks = listed.tasks.iter();
+        tasks.any(|task| task.id == id && task.state == TaskState::Complete)
+    };
+    let wrong = containers(engines).filter(|(_, one)| {
+        let run = one.run.as_ref();
+        run.is_some_and(|run| run.was_interrupted && is_complete(&run.task))
+    });
+    wrong
+        .map(|(node, one)| {
+            format!(
+                "{} is complete, though the engine of {node} stopped it",
+                one.name
+            )
+        })
+        .collect()
 }
 
 type Places<'a> = BTreeMap<&'a str, Vec<&'a Task>>;

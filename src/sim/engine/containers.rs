@@ -82,6 +82,8 @@ pub struct Made {
     pub starts: u32,
     pub(super) finished: Option<i64>,
     pub(super) exit_code: i64,
+    /// Its last run ended because its engine did.
+    pub was_interrupted: bool,
     /// Why its last start failed; empty if it did not.
     pub(super) error: String,
     pub(super) network_mode: String,
@@ -123,6 +125,7 @@ impl Made {
             starts: 0,
             finished: None,
             exit_code: 0,
+            was_interrupted: false,
             error: String::new(),
             network_mode: "bridge".to_owned(),
             name_servers: Vec::new(),
@@ -290,6 +293,7 @@ impl Engine {
             made.started = Some(at);
             made.starts += 1;
             made.exit_code = 0;
+            made.was_interrupted = false;
             made.error.clear();
             made.stopped = false;
             made.check = made.check.map(Check::again);
@@ -323,6 +327,7 @@ impl Engine {
 
     /// The engine starts again, and with it all that ran and has a restart policy. Returns their names.
     pub(in crate::sim) fn start_all(&self) -> Vec<String> {
+        self.lock().recreate_default_bridge();
         let starts = |made: &&Made| {
             let is_kept_up = ["always", "unless-stopped"].contains(&made.restart.as_str());
             is_kept_up && made.phase == Phase::Exited && !made.stopped
@@ -505,8 +510,8 @@ impl State {
         self.containers.insert(made.id.clone(), made);
     }
 
-    /// All that ran has ended, as after a kill of the engine: nobody is told.
-    pub(super) fn end_all(&mut self) {
+    /// All that ran has ended with its engine: nobody is told.
+    pub(super) fn end_all(&mut self, exit_code: i64) {
         self.waiters.clear();
         self.removing.clear();
         let at = self.tick();
@@ -514,7 +519,8 @@ impl State {
         for made in up.filter(|made| made.phase.is_up()) {
             made.phase = Phase::Exited;
             made.finished = Some(at);
-            made.exit_code = 137;
+            made.exit_code = exit_code;
+            made.was_interrupted = true;
             made.ports.clear();
         }
         let over = |made: &&Made| made.auto_remove && made.phase == Phase::Exited;

@@ -253,6 +253,14 @@ impl Engine {
 }
 
 impl State {
+    /// An engine creates its default bridge again whenever it starts. Here it keeps its id.
+    pub(super) fn recreate_default_bridge(&mut self) {
+        let at = self.tick();
+        if let Some(bridge) = self.networks.values_mut().find(|one| one.name == DEFAULT) {
+            bridge.created_nanos = at;
+        }
+    }
+
     /// The networks that come with an engine.
     pub(super) fn add_predefined(&mut self, created_nanos: i64) {
         let [none, host, bridge] = shapes::network_ids(self.engine);

@@ -30,6 +30,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
         let run = Run {
             service: "api".to_owned(),
             task: id.clone(),
+            was_interrupted: false,
             started: 0,
             starts: 1,
         };
