@@ -17,6 +17,7 @@ mod leaders;
 mod logs;
 mod lost_node;
 mod many;
+mod moves;
 mod node_changes;
 mod proxying;
 mod reached;
@@ -51,6 +52,12 @@ fn cases() -> Vec<Case> {
         case("the_cli_waits_for_jobs", jobs),
         case("nothing_is_a_swarm_before_it_is_asked_for", off),
         case("nodes_are_listed_and_drained", nodes),
+        case("moves_follow_the_update_order", moves::order),
+        case(
+            "a_lost_node_keeps_exclusive_and_unreplaced_tasks",
+            moves::kept,
+        ),
+        case("a_service_spreads_again_after_a_loss", moves::respread).long(),
         case("ports_lead_to_all_tasks", reached::ports),
         case("names_lead_to_all_tasks", reached::names),
         case("a_service_has_one_address_from_all_hosts", addresses::kept),

@@ -1,0 +1,124 @@
+//! Tasks that move: in their update order, never twice at once if exclusive, and back to a node that was lost.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use integration::lab::Lab;
+use integration::pool::Pool;
+use integration::wait;
+use jiff::Timestamp;
+
+use crate::{SETTLED, container_of, create, nodes_of, runs, says_why, swarm, update};
+
+/// The minute for which a node must be stable, and time for the move.
+const SPREAD_AGAIN: Duration = Duration::from_secs(120);
+
+/// Waits until one task of the service is to run, and runs on this node.
+fn runs_on(pool: &Pool, service: &str, node: &str) -> Result<()> {
+    wait::until_true(&format!("{service} to run on {node}"), SETTLED, || {
+        Ok(nodes_of(pool, service)? == [node]
+            && pool.node_of(&container_of(pool, service)?)? == node)
+    })
+}
+
+fn time_of(pool: &Pool, container: &str, field: &str) -> Result<Timestamp> {
+    let inspected = pool.inspect(container)?;
+    Ok(inspected["State"][field]
+        .as_str()
+        .context("no time")?
+        .parse()?)
+}
+
+pub(crate) fn order(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    let [first, second] = [0, 1].map(|at| lab.host(at).name());
+    let allow = |node: &str| pool.ok(&format!("node update --label-add app=yes {node}"));
+    allow(first)?;
+    let mut old = Vec::new();
+    for order in ["stop-first", "start-first"] {
+        // As process 1, `sleep` ignores SIGTERM and runs for the whole grace period.
+        pool.ok(&format!(
+            "service create -d --no-resolve-image --name {order} --update-order {order} --stop-grace-period 2s \
+             --constraint node.labels.app==yes busybox sleep 600"
+        ))?;
+        runs(&pool, order, "1/1")?;
+        old.push((order, container_of(&pool, order)?));
+    }
+    allow(second)?;
+    pool.ok(&format!("node update --availability drain {first}"))?;
+    for (order, old) in old {
+        runs_on(&pool, order, second)?;
+        pool.comes_to_say(
+            &format!("inspect -f {{{{.State.Status}}}} {old}"),
+            "exited",
+            SETTLED,
+        )?;
+        let stopped = time_of(&pool, &old, "FinishedAt")?;
+        let started = time_of(&pool, &container_of(&pool, order)?, "StartedAt")?;
+        ensure!(
+            (stopped <= started) == (order == "stop-first"),
+            "{order}: the old task stopped at {stopped}, the new one started at {started}"
+        );
+    }
+    Ok(())
+}
+
+pub(crate) fn kept(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    let (other, lost) = (lab.host(0).name(), lab.host(2).name());
+    let rest = format!("--constraint node.hostname=={lost} busybox sleep 600");
+    let label = "--label com.flotilla.exclusive=true";
+    pool.refuses(
+        &format!("service create -d --no-resolve-image {label} --update-order start-first {rest}"),
+        "--update-order stop-first",
+    )?;
+    create(&pool, &format!("--name pinned {rest}"))?;
+    create(&pool, &format!("--name writer {label} {rest}"))?;
+    runs(&pool, "pinned", "1/1")?;
+    runs(&pool, "writer", "1/1")?;
+    let not_second = format!("node.hostname!={}", lab.host(1).name());
+    update(
+        &pool,
+        &format!("--constraint-rm node.hostname=={lost} --constraint-add {not_second} writer"),
+    )?;
+    let tasks = "service ps -q pinned writer";
+    let containers = || lab.host(2).docker(&["ps", "-q"]);
+    let before = (pool.ok(tasks)?, containers()?);
+
+    // One replacement fits no node, and the other is not allowed.
+    lab.host(2).cut()?;
+    says_why(&pool, "pinned", "constraint")?;
+    says_why(&pool, "writer", &format!("node confirm-lost {lost}"))?;
+    lab.host(2).heal()?;
+    pool.wait_until_ready(3)?;
+    pool.comes_to_say(tasks, &before.0, SETTLED)?;
+    ensure!(containers()? == before.1);
+
+    lab.host(2).power_off()?;
+    says_why(&pool, "writer", &format!("node confirm-lost {lost}"))?;
+    pool.flotilla(&format!("node confirm-lost {lost}"))?.ok()?;
+    runs_on(&pool, "writer", other)
+}
+
+pub(crate) fn respread(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    create(&pool, "--name web --replicas 3 busybox sleep 600")?;
+    runs(&pool, "web", "3/3")?;
+    let spread = nodes_of(&pool, "web")?;
+    let others = || -> Result<[String; 2]> {
+        let running = |at| lab.host(at).docker(&["ps", "-q"]);
+        Ok([running(0)?, running(1)?])
+    };
+    let before = others()?;
+
+    lab.host(2).cut()?;
+    says_why(&pool, "web", "is lost")?;
+    runs(&pool, "web", "3/3")?;
+    lab.host(2).heal()?;
+    wait::until_true("the service to spread again", SPREAD_AGAIN, || {
+        Ok(nodes_of(&pool, "web")? == spread)
+    })?;
+    runs(&pool, "web", "3/3")?;
+    ensure!(others()? == before, "a task moved that was not displaced");
+    Ok(())
+}
