@@ -2,12 +2,16 @@
 //! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
 //! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla::sim;
+
+/// A run of at least this many seeds must contain every kind of fault.
+const ALL_FAULTS_WITHIN: u64 = 200;
 
 /// Runs `world` in one thread, by a clock that jumps to whatever comes next.
 fn simulate<T>(world: impl Future<Output = T>) -> T {
@@ -54,6 +58,7 @@ fn try_seeds(managers: usize, usual: u64) {
     let first = number("FIRST").unwrap_or(0);
     let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     let (crashes, refusals) = (AtomicU64::new(0), AtomicU64::new(0));
+    let effects = Mutex::new(BTreeMap::<sim::Effect, u64>::new());
     let work = || {
         loop {
             let seed = first + next.fetch_add(1, Ordering::Relaxed);
@@ -66,6 +71,10 @@ fn try_seeds(managers: usize, usual: u64) {
             let report = simulate(sim::run(seed, managers));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
             refusals.fetch_add(u64::from(report.refused.is_some()), Ordering::Relaxed);
+            for effect in report.effects.keys() {
+                let mut effects = effects.lock().expect("not poisoned");
+                *effects.entry(*effect).or_default() += 1;
+            }
             if !report.broken.is_empty() {
                 let test = match managers {
                     1 => "nothing",
@@ -82,13 +91,20 @@ fn try_seeds(managers: usize, usual: u64) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     println!("{seeds} seeds, {crashes:?} crashes, {refusals:?} logs refused");
+    let effects = effects.into_inner().expect("not poisoned");
+    println!("seeds in which each fault took effect: {effects:?}");
     let failed = failed.into_inner().expect("not poisoned");
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+    if seeds >= ALL_FAULTS_WITHIN {
+        let mut missing = sim::Effect::expected(managers);
+        missing.retain(|effect| !effects.contains_key(effect));
+        assert!(missing.is_empty(), "no seed had these faults: {missing:?}");
+    }
 }
 
 #[test]
 fn a_seed_says_all() {
-    for (seed, managers) in [(0, 1), (1, 1), (2, 1), (3, 3)] {
+    for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (3, 3)] {
         let world = || simulate(sim::run(seed, managers));
         let (first, second) = (world(), world());
         let differs = first

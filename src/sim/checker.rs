@@ -10,6 +10,7 @@ pub mod moves;
 pub mod names;
 pub mod networks;
 pub mod reservations;
+pub mod restarts;
 pub mod services;
 pub mod volumes;
 

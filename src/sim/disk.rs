@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raft_store::Bytewise;
 use raft_store::sim::SimulatedFile;
 
+use super::faults::Effect;
 use super::steps::{Life, Steps};
 
 /// A file as one life of a manager has it open.
@@ -24,7 +25,11 @@ impl OpenFile {
         change: impl FnOnce(&SimulatedFile) -> io::Result<()>,
     ) -> io::Result<()> {
         self.is_alive()?;
-        change(&self.file)?;
+        change(&self.file).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::StorageFull {
+                self.steps.faults.count(Effect::FullDisk);
+            }
+        })?;
         self.steps.take(what);
         self.is_alive()
     }

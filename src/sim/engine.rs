@@ -8,6 +8,7 @@ mod archives;
 mod containers;
 mod health;
 mod images;
+mod journal;
 mod networks;
 mod ports;
 mod shapes;
@@ -68,6 +69,7 @@ struct State {
     remembered: VecDeque<(i64, Bytes)>,
     followers: Vec<mpsc::Sender<Bytes>>,
     waiters: Vec<Waiter>,
+    journal: Option<journal::Journal>,
 }
 
 /// An engine that only pretends.
@@ -178,6 +180,11 @@ impl Engine {
     /// The engine stops its containers in order to shut down, and their programs exit with 0 on SIGTERM.
     pub(in crate::sim) fn stop_all(&self) {
         self.lock().end_all(0);
+    }
+
+    /// Returns true if an event stream is open.
+    pub(in crate::sim) fn has_followers(&self) -> bool {
+        self.lock().followers.iter().any(|one| !one.is_closed())
     }
 
     /// All who follow its events lose their stream.

@@ -38,6 +38,11 @@ impl History {
         }
     }
 
+    /// The position of the latest beginning or end.
+    pub(super) fn position(&self) -> u64 {
+        self.lock().next
+    }
+
     /// All of it.
     pub(super) fn all(&self) -> Vec<Operation> {
         self.lock().operations.clone()

@@ -3,9 +3,11 @@
 //! **Invariant**: an engine that has read a request does what it asks, whether or not anybody still waits for the answer;
 //! what is on its way when the engine is killed is lost.
 
+mod ssh;
+mod work;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -23,15 +25,18 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use raft_store::sim::Dice;
 use raft_store::watch;
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
+use self::work::{Work, short};
+use super::checker::restarts::Cause;
 use super::engine::{Asked, Engine, Identity, Said, unversioned};
-use super::network::{End, Handle, connect};
+use super::faults::Effect;
+use super::link::{Condition, Link};
+use super::network::{End, Handle, connect_over};
 use super::steps::{Life, Steps};
-use crate::engine::{Connection, Dial, Dialling, Knock};
+use crate::engine::{Connection, Dial, Dialling, Knock, Knocking};
 use crate::model::Endpoint;
 use crate::tasks::Process;
 
@@ -39,9 +44,6 @@ use crate::tasks::Process;
 const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
 /// The end of the path by which somebody talks to a container.
 const ATTACH: &str = "/attach";
-
-/// The image of which switches are made.
-const SWITCHES: &str = "flotilla-switch";
 
 /// What goes wrong with one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,17 @@ pub enum Fault {
     Late(Duration),
     /// Of a removal: it begins, and is done so much later. Meanwhile another is refused.
     Long(Duration),
+}
+
+impl Fault {
+    const fn effect(self) -> Effect {
+        match self {
+            Self::Slow(..) | Self::Long(_) => Effect::SlowRequest,
+            Self::ResetBefore => Effect::ResetRequest,
+            Self::ReplyLost => Effect::LostResponse,
+            Self::Late(_) => Effect::LateRequest,
+        }
+    }
 }
 
 /// How often things go wrong: so many of a thousand requests that change something, in the order of [`Fault`]; and so
@@ -100,6 +113,8 @@ struct State {
     cut: bool,
     /// Only its second endpoint leads to it.
     is_renumbered: bool,
+    /// Managers reach it by ssh.
+    is_ssh: bool,
     /// Event streams are open, and tell nothing.
     silent: bool,
     wires: Vec<Handle>,
@@ -117,13 +132,29 @@ pub(super) struct Host {
     /// Whether the engine does nothing, though its machine takes connections.
     hung: watch::Sender<bool>,
     reachable: watch::Sender<bool>,
+    /// While set, no container exits or changes its health by itself.
+    frozen: watch::Sender<bool>,
+    /// Its link to each manager.
+    links: Vec<Arc<Link>>,
     steps: Arc<Steps>,
     world: Process,
 }
 
 impl Host {
-    pub(super) fn new(identity: Identity, dice: Dice, steps: Arc<Steps>, world: Process) -> Self {
+    pub(super) fn new(
+        identity: Identity,
+        managers: usize,
+        dice: Dice,
+        steps: Arc<Steps>,
+        world: Process,
+    ) -> Self {
+        let mut seeds = dice.clone();
+        let link = |_| {
+            let dice = Dice::new(seeds.roll());
+            Arc::new(Link::new(identity.name.clone(), dice, Arc::clone(&steps)))
+        };
         Self {
+            links: (0..managers).map(link).collect(),
             name: identity.name.clone(),
             engine: Engine::new(identity, 0, false),
             state: Mutex::new(State {
@@ -131,6 +162,7 @@ impl Host {
                 run: 0,
                 cut: false,
                 is_renumbered: false,
+                is_ssh: false,
                 silent: false,
                 wires: Vec::new(),
                 rates: Rates::default(),
@@ -139,6 +171,7 @@ impl Host {
             }),
             hung: watch::Sender::new(false),
             reachable: watch::Sender::new(true),
+            frozen: watch::Sender::new(false),
             steps,
             world,
         }
@@ -175,10 +208,42 @@ impl Host {
         self.lock().planned.push_back(Planned { what, fault });
     }
 
-    /// Returns true if a manager could reach the engine now.
+    /// Returns true if every manager could reach the engine now.
     pub(super) fn answers(&self) -> bool {
+        let is_cut = self.links.iter().any(|link| link.condition().is_cut());
         let state = self.lock();
-        state.up && !state.cut && !*self.hung.borrow()
+        state.up && !state.cut && !is_cut && !*self.hung.borrow()
+    }
+
+    /// Its link to the manager with this number.
+    pub(super) fn link(&self, manager: usize) -> &Arc<Link> {
+        &self.links[manager]
+    }
+
+    /// Ends all faults of its links.
+    pub(super) fn clear_links(&self) {
+        self.links
+            .iter()
+            .for_each(|link| link.set(Condition::Clear));
+    }
+
+    /// Postpones the exits and health checks of containers, or lets them happen again.
+    pub(super) fn freeze(&self, frozen: bool) {
+        self.frozen.send_replace(frozen);
+    }
+
+    /// The host loses power. Unlike a killed engine it closes no connection.
+    pub(super) fn power_off(&self) {
+        self.cut(true);
+        let open = std::mem::take(&mut self.lock().wires);
+        self.stop();
+        self.lock().wires = open;
+    }
+
+    /// The host boots, and its engine with it.
+    pub(super) fn boot(&self) {
+        self.start();
+        self.cut(false);
     }
 
     /// Returns true if the engine runs, whether or not it can be reached.
@@ -196,6 +261,7 @@ impl Host {
         state.wires.drain(..).for_each(|wire| wire.reset());
         drop(state);
         self.engine.restart();
+        self.note_outage(Cause::EngineStopped, true);
         self.steps.tell(format!("{}: engine ends", self.name));
     }
 
@@ -210,6 +276,9 @@ impl Host {
         if std::mem::replace(&mut self.lock().up, true) {
             return;
         }
+        // Connections from before a loss of power are unknown now.
+        self.lock().wires.drain(..).for_each(|wire| wire.reset());
+        self.note_outage(Cause::EngineStopped, false);
         self.steps.tell(format!("{}: engine starts", self.name));
         for name in self.engine.start_all() {
             self.steps
@@ -227,6 +296,7 @@ impl Host {
         state.wires.iter().for_each(|wire| wire.hold(cut));
         drop(state);
         self.reachable.send_replace(!cut);
+        self.note_outage(Cause::Unreachable, cut);
         let what = if cut { "is cut off" } else { "is reachable" };
         self.steps.tell(format!("{}: {what}", self.name));
     }
@@ -234,6 +304,7 @@ impl Host {
     /// Stops the engine's threads, or lets them go on.
     pub(super) fn hang(&self, hung: bool) {
         if *self.hung.send_replace(hung) != hung {
+            self.note_outage(Cause::EngineHung, hung);
             let what = if hung { "hangs" } else { "goes on" };
             self.steps.tell(format!("{}: engine {what}", self.name));
         }
@@ -249,35 +320,79 @@ impl Host {
 
     /// Breaks all event streams off.
     pub(super) fn break_events(&self) {
+        if self.engine.has_followers() {
+            self.steps.faults.count(Effect::BrokenEventStream);
+        }
         self.engine.drop_followers();
         self.steps
             .tell(format!("{}: event streams break", self.name));
     }
 
-    /// A connection from the manager of this life, if one comes about.
-    async fn dial(self: Arc<Self>, life: Arc<Life>) -> io::Result<End> {
-        let mut reachable = self.reachable.subscribe();
-        let reached = reachable.wait_for(|reachable| *reachable);
-        tokio::time::timeout(CONNECT_PATIENCE, reached)
-            .await
-            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-            .map_err(io::Error::other)?;
-        let (here, there, handle) = connect();
+    fn note_outage(&self, cause: Cause, is_out: bool) {
+        self.steps.faults.set_outage(&self.name, cause, is_out);
+    }
+
+    /// A connection from the manager with this number, if one comes about.
+    async fn dial(self: Arc<Self>, manager: usize) -> io::Result<End> {
+        let link = Arc::clone(self.link(manager));
+        if self.lock().is_ssh {
+            return Ok(self.dial_over_ssh(link));
+        }
+        self.reach(&link).await?;
+        let (here, there, handle) = connect_over(&link);
+        if !self.accept(there, &handle) {
+            self.steps.faults.count(Effect::RefusedConnection);
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        Ok(here)
+    }
+
+    /// Waits until the host's kernel replies to a connection attempt.
+    async fn reach(&self, link: &Link) -> io::Result<()> {
+        if self.lock().cut {
+            self.steps.faults.count(Effect::SilentHost);
+        }
+        let reached = async {
+            link.handshake().await;
+            let _ = self.reachable.subscribe().wait_for(|it| *it).await;
+        };
+        let reached = tokio::time::timeout(CONNECT_PATIENCE, reached).await;
+        reached.map_err(|_| io::ErrorKind::TimedOut.into())
+    }
+
+    /// Has the engine serve a new connection. Returns false if it does not run.
+    fn accept(self: &Arc<Self>, end: End, handle: &Handle) -> bool {
         let mut state = self.lock();
         if !state.up {
-            return Err(io::ErrorKind::ConnectionRefused.into());
+            return false;
+        }
+        if state.cut {
+            handle.hold(true);
         }
         state.wires.retain(|wire| !wire.is_gone());
         state.wires.push(handle.clone());
         let run = state.run;
         drop(state);
-        let host = Arc::clone(&self);
-        self.world.spawn(host.serve(there, handle, run));
-        Ok(here.of(&life))
+        let serving = Arc::clone(self).serve(end, handle.clone(), run);
+        self.world.spawn(serving);
+        true
+    }
+
+    /// Connects to the engine's port, or to sshd. The kernel replies, whether or not the engine hangs.
+    async fn knock(&self, manager: usize) -> Knock {
+        if self.reach(self.link(manager)).await.is_err() {
+            return Knock::Silent;
+        }
+        let state = self.lock();
+        match state.up || state.is_ssh {
+            true => Knock::Accepted,
+            false => Knock::Refused,
+        }
     }
 
     /// Connects to a published port. The kernel replies, whether or not the engine hangs.
-    pub(super) async fn knock_at_port(self: Arc<Self>, port: u16) -> Knock {
+    pub(super) async fn knock_at_port(self: Arc<Self>, manager: usize, port: u16) -> Knock {
+        self.link(manager).handshake().await;
         if self.lock().cut {
             return std::future::pending().await;
         }
@@ -334,7 +449,7 @@ impl Host {
             object: short(id),
         };
         while let Some(line) = lines.next_line().await? {
-            let _ = self.hung.subscribe().wait_for(|hung| !*hung).await;
+            self.while_hung().await;
             let (fault, _) = self.draw(&what);
             match fault {
                 Some(Fault::ResetBefore) => break,
@@ -376,27 +491,30 @@ impl Host {
             query: parts.uri.query().unwrap_or_default().to_owned(),
             body: body.to_bytes(),
         };
-        let is_of_events = unversioned(&asked.path) == "/events";
-        let (answer, answered) = oneshot::channel();
-        let host = Arc::clone(&self);
-        self.world.spawn(async move {
-            if let Some(reply) = host.perform(asked, &wire, run).await {
-                let _ = answer.send(reply);
-            }
-        });
-        match answered.await {
-            Ok(reply) => {
-                let told = |said| Told {
-                    said,
-                    host: Arc::clone(&self),
-                    is_of_events,
-                    late: None,
-                };
-                reply.map(told)
-            }
-            // Nothing comes: the connection was reset, or the engine has ended.
-            Err(_) => std::future::pending().await,
-        }
+        let path = unversioned(&asked.path);
+        let is_of_events = path == "/events";
+        // Most requests are pings. They change nothing, so they need no task that outlives the connection.
+        let reply = if path == "/_ping" {
+            self.while_hung().await;
+            self.runs_still(run).then(|| self.engine.answer(&asked))
+        } else {
+            let (answer, answered) = oneshot::channel();
+            let host = Arc::clone(&self);
+            self.world.spawn(async move {
+                let _ = answer.send(host.perform(asked, &wire, run).await);
+            });
+            answered.await.ok().flatten()
+        };
+        // Nothing comes if the connection was reset, or the engine has ended.
+        let Some(reply) = reply else {
+            return std::future::pending().await;
+        };
+        reply.map(|said| Told {
+            said,
+            host: self,
+            is_of_events,
+            late: None,
+        })
     }
 
     async fn perform(
@@ -406,10 +524,7 @@ impl Host {
         run: u64,
     ) -> Option<Response<Said>> {
         let what = Work::of(&asked, &self.engine);
-        let _ = self.hung.subscribe().wait_for(|hung| !*hung).await;
-        if let Work::Ping = what {
-            return self.runs_still(run).then(|| self.engine.answer(&asked));
-        }
+        self.while_hung().await;
         self.steps.take(format!("{} is asked to {what}", self.name));
         let (mut fault, pause) = self.draw(&what);
         if let Some(Fault::Late(_)) = fault
@@ -418,11 +533,8 @@ impl Host {
             // Late, it would remove another one that has the name by then, and nobody could tell.
             fault = Some(Fault::ReplyLost);
         }
-        if let Some(Fault::Late(_) | Fault::Slow(..)) = fault
-            && what.is_import_for_switches()
-        {
-            // An image that comes after all stays until the next network leaves the host. Nobody looks for it before.
-            fault = Some(Fault::ReplyLost);
+        if let Some(fault) = fault {
+            self.steps.faults.count(fault.effect());
         }
         let (mut before, mut after) = (pause, Duration::ZERO);
         match fault {
@@ -447,7 +559,7 @@ impl Host {
             Some(Fault::ReplyLost) => {}
         }
         tokio::time::sleep(before).await;
-        let _ = self.hung.subscribe().wait_for(|hung| !*hung).await;
+        self.while_hung().await;
         if !self.runs_still(run) {
             return None;
         }
@@ -479,7 +591,7 @@ impl Host {
         let text = format!("{}: {what} {}", self.name, status.as_u16());
         match what {
             Work::Change { .. } if status.is_success() => self.steps.tell(text.clone()),
-            Work::Change { .. } | Work::Read { .. } | Work::Ping => {}
+            Work::Change { .. } | Work::Read { .. } => {}
         }
         if let Said::Whole(body) = reply.body()
             && status.as_u16() >= 400
@@ -500,6 +612,7 @@ impl Host {
             let host = Arc::clone(self);
             self.world.spawn(async move {
                 tokio::time::sleep(after).await;
+                host.while_frozen().await;
                 host.engine.check_health(&id, started);
             });
         }
@@ -509,10 +622,22 @@ impl Host {
         let host = Arc::clone(self);
         self.world.spawn(async move {
             tokio::time::sleep(seconds).await;
+            host.while_frozen().await;
             if let Some(name) = host.engine.exit(&id, started, code) {
                 host.steps.tell(format!("{}: {name} exits", host.name));
             }
         });
+    }
+
+    async fn while_hung(&self) {
+        if *self.hung.borrow() {
+            self.steps.faults.count(Effect::HungRequest);
+            let _ = self.hung.subscribe().wait_for(|hung| !*hung).await;
+        }
+    }
+
+    async fn while_frozen(&self) {
+        let _ = self.frozen.subscribe().wait_for(|frozen| !*frozen).await;
     }
 
     fn runs_still(&self, run: u64) -> bool {
@@ -527,7 +652,6 @@ impl Host {
         let (verb, changes) = match what {
             Work::Change { verb, .. } => (verb.as_str(), true),
             Work::Read { verb, .. } => (*verb, false),
-            Work::Ping => ("ping", false),
         };
         let place = state
             .planned
@@ -585,101 +709,6 @@ impl Host {
     }
 }
 
-/// What a request asks for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Work {
-    Ping,
-    Read { verb: &'static str, text: String },
-    Change { verb: String, object: String },
-}
-
-impl Work {
-    fn of(asked: &Asked, engine: &Engine) -> Self {
-        let path = unversioned(&asked.path);
-        let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let in_query = |name: &str| {
-            let mut pairs = asked
-                .query
-                .split('&')
-                .filter_map(|pair| pair.split_once('='));
-            let value = pairs.find_map(|(key, value)| (key == name).then_some(value));
-            value.unwrap_or_default().to_owned()
-        };
-        let in_body = |name: &str| {
-            let body: Value = serde_json::from_slice(&asked.body).unwrap_or_default();
-            short(body[name].as_str().unwrap_or_default())
-        };
-        let network = |id: &str| engine.network_name(id).unwrap_or_else(|| short(id));
-        let image = || format!("{}:{}", in_query("repo"), in_query("tag"));
-        let (verb, object) = match (&asked.method, parts.as_slice()) {
-            (_, ["_ping"]) => return Self::Ping,
-            (&Method::GET, ["containers", _, "json"]) => return Self::read("inspect", asked, path),
-            (&Method::GET, ["containers", "json"]) => return Self::read("list", asked, path),
-            (&Method::GET, ["containers", _, "archive"]) => {
-                return Self::read("archive", asked, path);
-            }
-            (&Method::PUT, ["containers", id, "archive"]) => ("extract", short(id)),
-            (&Method::GET, ["images", .., "get"]) => return Self::read("save", asked, path),
-            (&Method::POST, ["containers", "create"]) => ("create", in_query("name")),
-            (&Method::POST, ["containers", id, verb]) if *verb != "wait" => (*verb, short(id)),
-            (&Method::DELETE, ["containers", id]) => ("remove", short(id)),
-            (&Method::POST, ["networks", "create"]) => ("create-network", in_body("Name")),
-            (&Method::POST, ["networks", id, verb]) => {
-                (*verb, format!("{} {}", network(id), in_body("Container")))
-            }
-            (&Method::DELETE, ["networks", id]) => ("remove-network", network(id)),
-            (&Method::POST, ["volumes", "create"]) => ("create-volume", in_body("Name")),
-            (&Method::DELETE, ["volumes", name]) => ("remove-volume", short(name)),
-            (&Method::POST, ["images", "load"]) => ("load", "an image".to_owned()),
-            // Its tag follows from the program in it.
-            (&Method::POST, ["images", "create"]) if in_query("repo") == SWITCHES => {
-                ("import", in_query("repo"))
-            }
-            (&Method::POST, ["images", "create"]) => ("import", image()),
-            (&Method::POST, ["images", id, "tag"]) => ("tag", format!("{} {}", short(id), image())),
-            (&Method::DELETE, ["images", name]) => ("remove-image", short(name)),
-            _ => return Self::read("read", asked, path),
-        };
-        Self::Change {
-            verb: verb.to_owned(),
-            object,
-        }
-    }
-
-    /// Returns true if it removes an object by its name rather than by its id.
-    fn is_by_name(&self) -> bool {
-        let by_name = ["remove-volume", "remove-image"];
-        matches!(self, Self::Change { verb, .. } if by_name.contains(&verb.as_str()))
-    }
-
-    fn is_import_for_switches(&self) -> bool {
-        matches!(self, Self::Change { verb, object } if verb == "import" && object == SWITCHES)
-    }
-
-    fn read(verb: &'static str, asked: &Asked, path: &str) -> Self {
-        let text = format!("{} {path}", asked.method);
-        Self::Read { verb, text }
-    }
-}
-
-/// Whole ids tell readers nothing that their beginnings do not.
-fn short(name: &str) -> String {
-    let digits = name.strip_prefix("sha256:").unwrap_or(name);
-    let is_id = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let shown = if is_id { &digits[..12] } else { name };
-    shown.to_owned()
-}
-
-impl fmt::Display for Work {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Ping => f.write_str("ping"),
-            Self::Read { text, .. } => f.write_str(text),
-            Self::Change { verb, object } => write!(f, "{verb} {object}"),
-        }
-    }
-}
-
 /// What an engine says; each line of a stream is a step.
 struct Told {
     said: Said,
@@ -722,8 +751,12 @@ impl Body for Told {
             };
             match telling {
                 Telling::AtOnce => break frame,
-                Telling::Late(by) => self.late = Some((Box::pin(tokio::time::sleep(by)), frame)),
+                Telling::Late(by) => {
+                    self.host.steps.faults.count(Effect::LateEvent);
+                    self.late = Some((Box::pin(tokio::time::sleep(by)), frame));
+                }
                 Telling::Never => {
+                    self.host.steps.faults.count(Effect::LostEvent);
                     let missed = format!("{}: an event is never told", self.host.name);
                     self.host.steps.note(missed);
                 }
@@ -751,20 +784,33 @@ pub(super) struct DialHost {
     pub(super) host: Option<Arc<Host>>,
     /// It uses the host's first endpoint.
     pub(super) is_first: bool,
+    /// The manager's number.
+    pub(super) manager: usize,
     pub(super) life: Arc<Life>,
 }
 
 impl Dial for DialHost {
     fn dial(&self) -> Dialling {
         let (host, life) = (self.host.clone(), Arc::clone(&self.life));
-        let is_first = self.is_first;
+        let (manager, is_first) = (self.manager, self.is_first);
         Box::pin(async move {
             let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
             if is_first && host.lock().is_renumbered {
                 tokio::time::sleep(CONNECT_PATIENCE).await;
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            Ok(Box::new(host.dial(life).await?) as Connection)
+            Ok(Box::new(host.dial(manager).await?.of(&life)) as Connection)
+        })
+    }
+
+    fn knock(&self) -> Knocking {
+        let (host, manager, is_first) = (self.host.clone(), self.manager, self.is_first);
+        Box::pin(async move {
+            match host {
+                Some(host) if is_first && host.lock().is_renumbered => std::future::pending().await,
+                Some(host) => host.knock(manager).await,
+                None => Knock::Refused,
+            }
         })
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use raft_store::sim::Dice;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
+use super::faults::{Effect, FaultLog};
 use super::steps::Life;
 use super::world::World;
 use crate::clock;
@@ -68,9 +69,10 @@ impl Ways {
     }
 
     /// The times after which a message arrives: none if it is lost.
-    fn delays(&self, from: ManagerId, to: ManagerId) -> Vec<Duration> {
+    fn delays(&self, from: ManagerId, to: ManagerId, log: &FaultLog) -> Vec<Duration> {
         let mut state = self.lock();
         if state.cut.contains(&(from, to)) {
+            log.count(Effect::PartitionedManagers);
             return Vec::new();
         }
         let faults = state.faults;
@@ -79,6 +81,9 @@ impl Ways {
             roll if roll < 2 * faults => 2,
             _ => 1,
         };
+        if copies != 1 {
+            log.count(Effect::DisturbedMessage);
+        }
         let longest = if faults > 0 { 40 } else { 3 };
         let delay = |_| Duration::from_millis(1 + state.dice.below(longest));
         (0..copies).map(delay).collect()
@@ -99,7 +104,7 @@ impl World {
                 return false;
             };
             let to = ManagerId::from_bytes(message.to.0);
-            for delay in world.ways.delays(from, to) {
+            for delay in world.ways.delays(from, to, &world.steps.faults) {
                 let (message, carrier) = (message.clone(), Arc::clone(&world));
                 world.spawn(async move {
                     tokio::time::sleep(delay).await;

@@ -11,8 +11,10 @@ mod client;
 mod disk;
 pub mod engine;
 mod exposed;
+mod faults;
 mod history;
 mod host;
+mod link;
 mod managers;
 mod network;
 mod picture;
@@ -26,6 +28,7 @@ mod watching;
 mod world;
 
 pub use exposed::Exposed;
+pub use faults::Effect;
 pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
 pub use seed::{Report, run};

@@ -1,26 +1,57 @@
-//! Connections in memory that can be held up and reset.
+//! Connections in memory that can be held up and reset. Over a disturbed [`Link`] they behave like TCP: data arrives in order,
+//! and lost data is retransmitted with exponential backoff.
 //!
 //! **Invariant**: what was written before an end was dropped can be read, unless the connection was reset; while it is
 //! held nothing arrives, and nobody learns that the other side has gone.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
 
+use super::link::{Condition, Direction, Link};
 use super::steps::Life;
+use crate::clock;
 
 /// So much is under way in one direction before a writer has to wait.
 const IN_FLIGHT_BYTES: usize = 256 << 10;
+/// The longest pause between two retransmissions. Linux gives up a closed connection when it gets there.
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
+
+/// What a segment carries.
+#[derive(Debug)]
+enum Payload {
+    Data(Bytes),
+    End,
+    Failure(io::ErrorKind),
+}
+
+/// One write on its way over a disturbed link.
+#[derive(Debug)]
+struct Segment {
+    payload: Payload,
+    /// The time of its next transmission, or of its arrival once one has succeeded.
+    due: Instant,
+    /// The pause after its next loss. `None` once a transmission has succeeded.
+    backoff: Option<Duration>,
+}
 
 /// One direction.
 #[derive(Debug, Default)]
 struct Flow {
+    /// What has arrived and was not read yet.
     bytes: BytesMut,
+    /// What has not arrived yet, the oldest first.
+    segments: VecDeque<Segment>,
+    /// The error that its reader gets.
+    failure: Option<io::ErrorKind>,
     /// Its writer has gone.
     ended: bool,
     /// Its reader has gone.
@@ -34,10 +65,76 @@ struct Wire {
     /// From the one who dialled, and to them.
     flows: [Flow; 2],
     held: bool,
-    reset: bool,
+    link: Option<Arc<Link>>,
+}
+
+impl Flow {
+    fn receive(&mut self, payload: Payload) {
+        match payload {
+            Payload::Data(bytes) => self.bytes.extend_from_slice(&bytes),
+            Payload::End => self.ended = true,
+            Payload::Failure(kind) => self.failure = Some(kind),
+        }
+    }
+
+    /// Transmits the segments that are due. Returns when the next one is.
+    fn transmit(&mut self, link: &Link, direction: Direction) -> Option<Instant> {
+        loop {
+            let last = self.segments.back()?;
+            let is_closed = matches!(last.payload, Payload::End);
+            let first = self.segments.front_mut()?;
+            if first.due > clock::instant() {
+                return Some(first.due);
+            }
+            let Some(backoff) = first.backoff else {
+                let arrived = self.segments.pop_front()?;
+                self.receive(arrived.payload);
+                continue;
+            };
+            match link.transmit(direction) {
+                Some(travel) => (first.due, first.backoff) = (first.due + travel, None),
+                None if is_closed && backoff > MAX_BACKOFF / 2 => {
+                    self.segments.clear();
+                    self.failure = Some(io::ErrorKind::TimedOut);
+                }
+                None => {
+                    first.due += backoff;
+                    first.backoff = Some(MAX_BACKOFF.min(backoff * 2));
+                }
+            }
+        }
+    }
+
+    /// The number of bytes that were written and not read yet.
+    fn in_flight(&self) -> usize {
+        let sizes = self.segments.iter().map(|segment| match &segment.payload {
+            Payload::Data(bytes) => bytes.len(),
+            Payload::End | Payload::Failure(_) => 0,
+        });
+        self.bytes.len() + sizes.sum::<usize>()
+    }
 }
 
 impl Wire {
+    fn is_clear(&self) -> bool {
+        let link = self.link.as_ref();
+        link.is_none_or(|link| link.condition() == Condition::Clear)
+    }
+
+    /// Sends something from this side.
+    fn send(&mut self, side: usize, payload: Payload) {
+        let is_direct = self.is_clear() && self.flows[side].segments.is_empty();
+        let flow = &mut self.flows[side];
+        match self.link.as_ref().filter(|_| !is_direct) {
+            None => flow.receive(payload),
+            Some(link) => flow.segments.push_back(Segment {
+                payload,
+                due: clock::instant(),
+                backoff: Some(link.retransmission_timeout()),
+            }),
+        }
+    }
+
     fn wake_all(&mut self) {
         for flow in &mut self.flows {
             flow.reader.take().into_iter().for_each(Waker::wake);
@@ -56,6 +153,8 @@ pub(super) struct End {
     side: usize,
     /// Whose end it is, if that can die.
     life: Option<Arc<Life>>,
+    /// Wakes the reader when the next segment is due.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl fmt::Debug for End {
@@ -70,11 +169,24 @@ pub(super) struct Handle(Weak<Mutex<Wire>>);
 
 /// A new connection: the end of who dialled, that of who answers, and the world's handle.
 pub(super) fn connect() -> (End, End, Handle) {
-    let wire = Arc::<Mutex<Wire>>::default();
+    ends(Wire::default())
+}
+
+/// A new connection from a manager to a host.
+pub(super) fn connect_over(link: &Arc<Link>) -> (End, End, Handle) {
+    ends(Wire {
+        link: Some(Arc::clone(link)),
+        ..Wire::default()
+    })
+}
+
+fn ends(wire: Wire) -> (End, End, Handle) {
+    let wire = Arc::new(Mutex::new(wire));
     let end = |side| End {
         wire: Arc::clone(&wire),
         side,
         life: None,
+        timer: None,
     };
     (end(0), end(1), Handle(Arc::downgrade(&wire)))
 }
@@ -99,9 +211,16 @@ impl Handle {
 
     /// Breaks the connection off: both ends fail, and what was under way is lost.
     pub(super) fn reset(&self) {
+        self.fail(io::ErrorKind::ConnectionReset);
+    }
+
+    /// Fails the accepting end with this error, and the other one as soon as the link lets it know.
+    pub(super) fn fail(&self, kind: io::ErrorKind) {
         if let Some(wire) = self.0.upgrade() {
             let mut wire = lock(&wire);
-            wire.reset = true;
+            wire.flows[0].failure = Some(kind);
+            wire.flows[1].segments.clear();
+            wire.send(1, Payload::Failure(kind));
             wire.wake_all();
         }
     }
@@ -125,14 +244,23 @@ impl AsyncRead for End {
         if self.is_dead() {
             return Poll::Pending;
         }
-        let mut wire = lock(&self.wire);
-        let Wire { flows, held, reset } = &mut *wire;
-        if *reset {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        let this = self.get_mut();
+        let mut wire = lock(&this.wire);
+        let Wire { flows, held, link } = &mut *wire;
+        let flow = &mut flows[1 - this.side];
+        let direction = [Direction::ToManager, Direction::ToHost][this.side];
+        let next = link.as_ref().and_then(|it| flow.transmit(it, direction));
+        if let Some(kind) = flow.failure {
+            return Poll::Ready(Err(kind.into()));
         }
-        let flow = &mut flows[1 - self.side];
         if *held || (flow.bytes.is_empty() && !flow.ended) {
             flow.reader = Some(cx.waker().clone());
+            this.timer = next.map(|due| Box::pin(tokio::time::sleep_until(due.into())));
+            if let Some(timer) = &mut this.timer
+                && timer.as_mut().poll(cx).is_ready()
+            {
+                cx.waker().wake_by_ref();
+            }
             return Poll::Pending;
         }
         let taken = flow.bytes.len().min(into.remaining());
@@ -153,22 +281,22 @@ impl AsyncWrite for End {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let mut wire = lock(&self.wire);
-        let Wire { flows, held, reset } = &mut *wire;
-        if *reset {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        if let Some(kind) = wire.flows[1 - self.side].failure {
+            return Poll::Ready(Err(kind.into()));
         }
-        let flow = &mut flows[self.side];
-        if flow.unread && !*held {
+        if wire.flows[self.side].unread && !wire.held && wire.is_clear() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        let room = IN_FLIGHT_BYTES.saturating_sub(flow.bytes.len());
+        let flow = &mut wire.flows[self.side];
+        let room = IN_FLIGHT_BYTES.saturating_sub(flow.in_flight());
         if room == 0 {
             flow.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
         let taken = bytes.len().min(room);
-        flow.bytes.extend_from_slice(&bytes[..taken]);
         flow.reader.take().into_iter().for_each(Waker::wake);
+        let data = Bytes::copy_from_slice(&bytes[..taken]);
+        wire.send(self.side, Payload::Data(data));
         Poll::Ready(Ok(taken))
     }
 
@@ -178,8 +306,8 @@ impl AsyncWrite for End {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut wire = lock(&self.wire);
+        wire.send(self.side, Payload::End);
         let flow = &mut wire.flows[self.side];
-        flow.ended = true;
         flow.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(()))
     }
@@ -188,7 +316,7 @@ impl AsyncWrite for End {
 impl Drop for End {
     fn drop(&mut self) {
         let mut wire = lock(&self.wire);
-        wire.flows[self.side].ended = true;
+        wire.send(self.side, Payload::End);
         wire.flows[1 - self.side].unread = true;
         wire.wake_all();
     }

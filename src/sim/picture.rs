@@ -9,7 +9,7 @@ use std::sync::Arc;
 use api_compat::labels;
 
 use super::checker::{
-    self, Contents, Existing, Operation, Outcome, Placed, crossing, networks, volumes,
+    self, Action, Contents, Existing, Operation, Outcome, Placed, crossing, networks, volumes,
 };
 use super::engine::{Engine, Joined, Made, Network, Phase};
 use super::watching;
@@ -31,13 +31,23 @@ impl World {
         wrong.extend(networks::check(&history, &known, &placements, &contents));
         wrong.extend(crossing::check(&contents));
         wrong.extend(volumes::check(&history, &known_volumes(&seen), &contents));
-        // A name means what a node has that is up, if all that have the right image are down.
-        if !self.was_down() {
-            wrong.extend(checker::images::check(&history, &contents));
-        }
+        wrong.extend(checker::images::check(
+            &self.before_loss(history),
+            &contents,
+        ));
+        wrong.extend(self.needless_restarts());
         wrong.extend(watching::unfinished(&seen));
         wrong.extend(self.lost_data(&seen));
         wrong
+    }
+
+    /// The history without the creates that ended after a node was first down. If all nodes with the right image are down, a
+    /// tag resolves to the image that the other nodes have.
+    fn before_loss(&self, mut history: Vec<Operation>) -> Vec<Operation> {
+        let first_down = self.first_down().unwrap_or(u64::MAX);
+        history
+            .retain(|one| one.ended <= first_down || !matches!(one.action, Action::Create { .. }));
+        history
     }
 
     /// The volumes that were left behind for their users, and are gone.

@@ -4,7 +4,7 @@
 //!
 //! | command | |
 //! | --- | --- |
-//! | `engines 2`, `cpus 4` | in the first block: so many engines, each with so many CPUs |
+//! | `engines 2`, `cpus 4`, `managers 3` | in the first block: so many engines, each with so many CPUs, and so many managers |
 //! | `create web`, with `sleep=2`, `cpus=1`, `gpus=2` (of the 4 of each engine), `net=front`, `vol=data`, `port=8080` (or `any`), `image=it:1`, `rm`, `restart` (its policy is `unless-stopped`), `exclusive` (it must not run twice) and `leaves-data` (if its node is lost) | as a client |
 //! | `start`, `stop`, `inspect`, `remove`, `remove -f`, `rename web site` | as a client |
 //! | `network-create front`, `network-rm`, `connect front web`, `disconnect front web`, `disconnect -f` | as a client |
@@ -27,6 +27,10 @@
 //! | `stop-engine n1`, `start-engine`, `hang`, `go-on`, `cut`, `heal`, `break-events`, `hide-events` (their stream stays open), `tell-events` | what happens to a host |
 //! | `shut-down-engine n1` | an engine stops its containers, which exit with 0, and ends |
 //! | `renumber n1` | a host is no longer reached at `tcp://n1:2375`, only at `tcp://n1-new:2375` |
+//! | `network cut`, `network drops-requests`, `network drops-responses`, `network loss 15%`, `network latency 300ms`, `network works`; host names may follow | what happens between all managers and these hosts, or all hosts |
+//! | `over-ssh n1` | new connections to a host behave like those of an ssh endpoint |
+//! | `power-off n1`, `blackout`, `boot n1`, `boot managers` | a host loses power, or all hosts and managers do; they come up again |
+//! | `protect-work` | `check` fails if a container that runs now is restarted although its host has not failed |
 //! | `kill`, `power-off` | the manager dies, and is away for 2 s |
 //! | `kill-at n1: create`, `power-off-at …` | it dies at the next step with these words |
 //! | `write data text`, `data data` | a container that runs writes to a volume; what the engines have of it |
@@ -37,6 +41,7 @@
 //! **Invariant**: the same script gives the same text.
 
 mod services;
+mod site;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -78,14 +83,20 @@ pub async fn play(script: &str) -> Result<String, String> {
         })
     };
     let _clock = clock::simulate(beginning(), 1);
+    let managers = usize::try_from(setting("managers ", 1)?).unwrap_or(1);
     let world = World::new(Shape {
         seed: 1,
         engines: setting("engines ", 1)?,
         cpus: setting("cpus ", 4)?,
-        managers: 1,
+        managers: managers.max(1),
     });
     world.set_downtime(AWAY);
     world.spawn(Arc::clone(&world).supervise());
+    if managers > 1 {
+        let joining = Arc::clone(&world).keep_managers();
+        let joined = tokio::time::timeout(SETTLING, joining).await;
+        joined.map_err(|_| "the managers do not join")?;
+    }
     let stage = Stage {
         client: Client {
             name: "client".to_owned(),
@@ -232,6 +243,10 @@ impl Stage {
             ["power-off"] => self.die(Crash::PowerLoss).await,
             ["kill-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::Kill),
             ["power-off-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::PowerLoss),
+            ["network", words @ ..] => site::network(world, words)?,
+            ["blackout"] => world.black_out(),
+            ["boot", names @ ..] => site::boot(world, names)?,
+            ["protect-work"] => drop(world.protect_work()),
             ["disk-full"] => world.fill_disk(true),
             ["disk-room"] => world.fill_disk(false),
             ["new-term"] => world.begin_term().await,
@@ -304,6 +319,8 @@ impl Stage {
                     "shut-down-engine" => host.shut_down(),
                     "renumber" => host.renumber(),
                     "start-engine" => host.start(),
+                    "power-off" => host.power_off(),
+                    "over-ssh" => host.use_ssh(),
                     "hang" => host.hang(true),
                     "go-on" => host.hang(false),
                     "cut" => host.cut(true),
@@ -431,6 +448,7 @@ impl Stage {
         let world = &self.client.world;
         heal(world);
         serving(world).await;
+        world.set_calm(true);
         tokio::time::sleep(SETTLING).await;
         let mut wrong = world.wrong();
         if world.seen().swarm().is_some() {

@@ -2,6 +2,9 @@
 //!
 //! **Invariant**: everything is drawn from the seed; in the end all faults are over, and nothing may be stuck.
 
+mod steady;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +12,11 @@ use futures_util::future::{join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::Dice;
 
+use self::steady::{LATENCY, Steady};
 use super::client::{Answer, Client, Wanted};
+use super::faults::Effect;
 use super::host::Rates;
+use super::link::Condition;
 use super::steps::Crash;
 use super::user::{IMAGES, NAMES, NETWORKS, PORTS, User, VOLUMES};
 use super::world::{Shape, World};
@@ -22,6 +28,8 @@ const SETTLING: Duration = Duration::from_secs(200);
 const TIDYING: Duration = Duration::from_secs(15);
 /// No step of a task takes longer if nothing fails.
 const MOMENT: Duration = Duration::from_millis(500);
+/// Tasks that cannot exit have all been started by then, or wait for a restart delay.
+const RESTING: Duration = Duration::from_secs(30);
 /// A manager that starts serves by then.
 const STARTING: Duration = Duration::from_secs(60);
 
@@ -38,6 +46,8 @@ pub struct Report {
     pub crashes: u64,
     /// Why the log was refused, if a bit of it was flipped.
     pub refused: Option<String>,
+    /// How often each kind of fault took effect.
+    pub effects: BTreeMap<Effect, u64>,
 }
 
 /// When every world begins.
@@ -50,7 +60,8 @@ pub async fn run(seed: u64, managers: usize) -> Report {
     let _clock = clock::simulate(beginning(), seed);
     let mut dice = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let crosses_hosts = seed % 8 == 5;
-    let engines = 1 + dice.below(3);
+    let is_steady = seed % 8 == 7;
+    let engines = 1 + dice.below(3) + u64::from(is_steady);
     let world = World::new(Shape {
         seed,
         engines: engines.max(1 + u64::from(crosses_hosts)),
@@ -63,17 +74,24 @@ pub async fn run(seed: u64, managers: usize) -> Report {
     }
     let play = Play {
         world: Arc::clone(&world),
-        has_services: seed % 8 == 1,
+        has_services: seed % 8 == 1 || is_steady,
         has_rivals: seed % 4 == 2,
-        crosses_hosts,
+        crosses_hosts: crosses_hosts || seed % 32 == 15,
+        is_steady,
+        has_bad_network: seed % 5 == 3,
         keep_replaced: [None, Some("20s"), Some("0s")]
             [usize::try_from(seed % 3).unwrap_or_default()],
     };
+    let mut network = Dice::new(!seed);
+    if is_steady || play.has_bad_network {
+        let over_ssh = world.hosts.iter().filter(|_| network.below(3) == 0);
+        over_ssh.for_each(|host| host.use_ssh());
+    }
     world.spawn(Arc::clone(&world).supervise());
     if managers > 1 {
         world.spawn(Arc::clone(&world).keep_managers());
     }
-    play.perform(&mut dice).await;
+    play.perform(&mut dice, &mut network).await;
     world.end().await;
     Report {
         trace: world.steps.trace(),
@@ -81,6 +99,7 @@ pub async fn run(seed: u64, managers: usize) -> Report {
         steps: world.steps.taken(),
         crashes: world.crashes(),
         refused: world.refused(),
+        effects: world.steps.faults.effects(),
     }
 }
 
@@ -93,9 +112,11 @@ pub(super) fn heal(world: &World) {
         host.set_rates(Rates::default());
         host.start();
         host.cut(false);
+        host.clear_links();
         host.hang(false);
         host.silence_events(false);
     }
+    (0..world.managers()).for_each(|number| world.boot_manager(number));
 }
 
 /// Waits until a manager serves, or none ever will for a good reason. False if it takes too long.
@@ -124,18 +145,46 @@ struct Play {
     has_rivals: bool,
     /// In one world of eight networks cross hosts, and most containers are in some.
     crosses_hosts: bool,
+    /// In one world of eight the workload is [steady], and must not be restarted.
+    is_steady: bool,
+    /// In every fifth of the other worlds, the links between managers and hosts fail too.
+    has_bad_network: bool,
     /// The time for which replaced containers are kept, unless it is the default.
     keep_replaced: Option<&'static str>,
 }
 
 impl Play {
-    async fn perform(&self, dice: &mut Dice) {
+    async fn perform(&self, dice: &mut Dice, network: &mut Dice) {
         if self.crosses_hosts {
             self.cross_hosts().await;
         }
         if let Some(time) = self.keep_replaced {
             self.keep_replaced_for(time).await;
         }
+        if self.is_steady {
+            let steady = Steady {
+                client: self.client("operator"),
+                dice: Dice::new(dice.roll()),
+                has_overlay: self.crosses_hosts,
+            };
+            steady.perform().await;
+        } else {
+            join(self.churn(dice), self.network_faults(network)).await;
+        }
+        heal(&self.world);
+        if !self.settle().await {
+            return;
+        }
+        self.judge().await;
+        self.world.release_work();
+        self.remove_services().await;
+        self.try_all_names().await;
+        tokio::time::sleep(TIDYING).await;
+        self.judge().await;
+    }
+
+    /// Clients change everything while anything may fail.
+    async fn churn(&self, dice: &mut Dice) {
         let rates = rates(dice);
         self.world
             .hosts
@@ -175,15 +224,32 @@ impl Play {
             self.replacement(&mut members),
         )
         .await;
-        heal(&self.world);
-        if !self.settle().await {
+    }
+
+    /// The links of one manager or of all, to one host or to all, are cut, lose packets or are slow.
+    async fn network_faults(&self, dice: &mut Dice) {
+        if !self.has_bad_network {
             return;
         }
-        self.judge().await;
-        self.remove_services().await;
-        self.try_all_names().await;
-        tokio::time::sleep(TIDYING).await;
-        self.judge().await;
+        fn one_or_all<T: Clone>(all: &[T], dice: &mut Dice) -> Vec<T> {
+            let at = usize::try_from(dice.below(2 * all.len() as u64)).unwrap_or_default();
+            all.get(at..=at).unwrap_or(all).to_vec()
+        }
+        for _ in 0..=dice.below(3) {
+            tokio::time::sleep(millis(dice, 6000)).await;
+            let condition = match dice.below(6) {
+                0 => Condition::Cut,
+                1 => Condition::DropsRequests,
+                2 => Condition::DropsResponses,
+                3 => Condition::Slow(LATENCY),
+                _ => Condition::Lossy(5 + dice.below(26)),
+            };
+            let managers = one_or_all(&self.world.all_managers(), dice);
+            let hosts = one_or_all(&self.world.hosts, dice);
+            self.world.set_links(&managers, &hosts, condition);
+            tokio::time::sleep(millis(dice, 20_000)).await;
+            self.world.set_links(&managers, &hosts, Condition::Clear);
+        }
     }
 
     /// Three clients, each at another manager if there are several, want more memory than their node has.
@@ -304,7 +370,11 @@ impl Play {
             let number = dice.below(self.world.hosts.len() as u64);
             let node = &self.world.hosts[usize::try_from(number).unwrap_or_default()].name;
             for availability in ["drain", "active"] {
-                let answer = client.set_availability(node, availability).await.in_words();
+                let answer = client.set_availability(node, availability).await;
+                if availability == "drain" && answer.is(200) {
+                    self.world.steps.faults.count(Effect::DrainedNode);
+                }
+                let answer = answer.in_words();
                 let what = format!("operator: {node} is to be {availability}: {answer}");
                 self.world.steps.tell(what);
                 tokio::time::sleep(millis(dice, 20_000)).await;
@@ -345,7 +415,7 @@ impl Play {
             tokio::time::sleep(millis(dice, 4000)).await;
             match dice.below(5) {
                 0..2 => self.world.begin_term().await,
-                2..4 => self.world.lose_notes(),
+                2..4 => self.world.lose_notes().await,
                 _ => {
                     self.world
                         .steps
@@ -432,33 +502,57 @@ impl Play {
         if self.world.refused().is_some() {
             return false;
         }
-        self.world.calm();
+        self.world.set_calm(true);
         let operator = self.client("operator");
         for host in &self.world.hosts {
-            let active = operator.set_availability(&host.name, "active").await;
-            if !active.is(200) && !active.is(204) {
-                let words = active.in_words();
-                self.world
-                    .steps
-                    .note(format!("{} stays: {words}", host.name));
+            // The managers may still be electing a leader.
+            let activating = async {
+                while !operator
+                    .set_availability(&host.name, "active")
+                    .await
+                    .is(200)
+                {
+                    tokio::time::sleep(MOMENT).await;
+                }
+            };
+            if tokio::time::timeout(STARTING, activating).await.is_err() {
+                let what = format!("{} cannot be made active", host.name);
+                self.world.steps.break_off(what);
             }
         }
         tokio::time::sleep(SETTLING).await;
         true
     }
 
-    /// What is wrong now and a little later: tasks that end again and again are always under way.
+    /// Reports everything that is wrong now.
     async fn judge(&self) {
-        let first = self.wrong().await;
-        if first.is_empty() {
-            return;
+        let wrong = match self.has_services {
+            true => self.wrong_at_rest().await,
+            false => self.wrong().await,
+        };
+        for wrong in wrong {
+            self.world.steps.break_off(wrong);
         }
-        if self.has_services {
-            tokio::time::sleep(MOMENT).await;
-        }
-        let again = self.wrong().await;
-        let wrong = first.into_iter().filter(|wrong| again.contains(wrong));
-        wrong.for_each(|wrong| self.world.steps.break_off(wrong));
+    }
+
+    /// Tasks that exit again and again always have a step in progress. So their exits are postponed, and the world is checked
+    /// once nothing has changed for a moment.
+    async fn wrong_at_rest(&self) -> Vec<String> {
+        let world = &self.world;
+        world.hosts.iter().for_each(|host| host.freeze(true));
+        let at_rest = async {
+            loop {
+                let revision = world.revision();
+                tokio::time::sleep(MOMENT).await;
+                let wrong = self.wrong().await;
+                if world.revision() == revision {
+                    return wrong;
+                }
+            }
+        };
+        let wrong = tokio::time::timeout(RESTING, at_rest).await;
+        world.hosts.iter().for_each(|host| host.freeze(false));
+        wrong.unwrap_or_else(|_| vec!["the cluster keeps changing without a cause".to_owned()])
     }
 
     async fn wrong(&self) -> Vec<String> {
@@ -499,7 +593,11 @@ impl Play {
                 .steps
                 .break_off(format!("{what} is stuck: {words}"));
         };
-        for (id, name) in client.list().await.unwrap_or_default() {
+        let Some(listed) = client.list().await else {
+            let what = "containers cannot be listed";
+            return self.world.steps.break_off(what.to_owned());
+        };
+        for (id, name) in listed {
             let removed = client.remove(&id, &id, true).await;
             if !removed.is(204) {
                 stuck(&name, &removed);

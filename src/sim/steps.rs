@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use tokio::sync::Notify;
 
+use super::faults::FaultLog;
 use crate::clock;
 
 /// How a manager ends before its time.
@@ -76,6 +77,7 @@ struct Plan {
 /// All that has happened, and when a manager is to die.
 #[derive(Debug)]
 pub(super) struct Steps {
+    pub(super) faults: FaultLog,
     state: Mutex<State>,
     began: Instant,
 }
@@ -96,6 +98,7 @@ struct State {
 impl Steps {
     pub(super) fn new() -> Self {
         Self {
+            faults: FaultLog::default(),
             state: Mutex::default(),
             began: clock::instant(),
         }
@@ -162,6 +165,16 @@ impl Steps {
             when,
             crash,
         });
+    }
+
+    /// Ends a manager's life now, if it has one.
+    pub(super) fn crash_now(&self, crash: Crash, manager: usize) {
+        let mut state = self.lock();
+        let life = state.lives.get(&manager).cloned();
+        if let Some(life) = life.filter(|life| !life.is_over()) {
+            life.end();
+            state.died.insert(manager, crash);
+        }
     }
 
     /// Has the first manager die at the next step with these words.

@@ -2,9 +2,11 @@
 //!
 //! **Invariant**: whatever must always hold is looked at after every change of the state and of an engine.
 
+mod reach;
+mod site;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,11 +15,14 @@ use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
 };
 
+use self::reach::Reach;
 use super::checker;
+use super::checker::restarts::Instance;
 use super::disk::OpenFile;
 use super::engine::Identity;
+use super::faults::Effect;
 use super::history::History;
-use super::host::{DialHost, Host};
+use super::host::Host;
 use super::managers::Ways;
 use super::network::{End, connect};
 use super::picture;
@@ -27,8 +32,7 @@ use super::watching;
 use crate::balance::{EntryPoint, Scope};
 use crate::clock;
 use crate::control::{self, Leader, Manager, Member};
-use crate::engine::{Connection, Dial, Dials, Fleet, Knock, Knocking};
-use crate::model::Endpoint;
+use crate::engine::{Connection, Fleet};
 use crate::model::{ClusterId, ManagerId, ServiceId, Task};
 use crate::proxy::{self, Proxy};
 use crate::scheduler::PullTo;
@@ -84,6 +88,8 @@ struct MachineState {
     /// Whether a bit of it was flipped: it may be refused.
     flipped: bool,
     disk_is_full: bool,
+    /// It has lost power and was not booted yet.
+    is_off: bool,
     /// Its manager does not come back from its next end: a new one joins in its place.
     is_given_up: bool,
     /// It has had another manager before.
@@ -102,8 +108,10 @@ struct State {
     meant: BTreeSet<VolumeKey>,
     /// The volumes of engines that were removed, as clients were told.
     removed: BTreeSet<VolumeKey>,
-    /// Set once a node was down.
-    was_down: bool,
+    /// The position in the history at which a node was first down.
+    first_down: Option<u64>,
+    /// The containers that must not be restarted unless their hosts fail.
+    protected: Vec<Instance>,
     /// An operator said of a machine that runs that it is off.
     was_misled: bool,
     /// The last task of each service that was created while the service was not exclusive.
@@ -114,7 +122,7 @@ struct State {
     downtime: Duration,
     refused: Option<String>,
     crashes: u64,
-    /// Set once no manager fails any more.
+    /// Set while no manager fails.
     is_calm: bool,
 }
 
@@ -155,6 +163,7 @@ impl World {
             let dice = Dice::new(shape.seed.wrapping_mul(31).wrapping_add(number + 1));
             Arc::new(Host::new(
                 identity,
+                shape.managers,
                 dice,
                 Arc::clone(&steps),
                 process.clone(),
@@ -212,7 +221,7 @@ impl World {
         let machine = &self.machines[number];
         while self.lock().refused.is_none() {
             // With a full disk no manager starts: it says so, and somebody makes room.
-            while lock(&machine.state).disk_is_full {
+            while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             let (life, process) = (Arc::<Life>::default(), Process::new());
@@ -237,6 +246,10 @@ impl World {
                 continue;
             };
             self.lock().crashes += 1;
+            self.steps.faults.count(match crash {
+                Crash::Kill => Effect::KilledManager,
+                Crash::PowerLoss => Effect::ManagerPowerLoss,
+            });
             let name = self.name_of(number);
             self.steps.tell(format!("{name} {}", crash.as_str()));
             if crash == Crash::PowerLoss {
@@ -254,6 +267,7 @@ impl World {
         state.life = Arc::clone(life);
         if std::mem::take(&mut state.is_given_up) {
             (state.file, state.is_reused) = (None, true);
+            self.steps.faults.count(Effect::ReplacedManager);
             *lock(&machine.member) = ManagerId::from_bytes(clock::random_bytes());
             self.steps
                 .tell(format!("{} is a new one", self.name_of(number)));
@@ -385,6 +399,7 @@ impl World {
         let tasks = Tasks::new();
         let dials = Arc::new(Reach {
             hosts: self.hosts.clone(),
+            manager: number,
             life: Arc::clone(life),
         });
         let fleet = Fleet::new(dials, tasks.clone());
@@ -517,9 +532,9 @@ impl World {
         }
     }
 
-    /// From now on no manager fails, so their logs may hear less often that time passes.
-    pub(super) fn calm(&self) {
-        self.lock().is_calm = true;
+    /// While no manager fails (`is_calm`), their logs may tick less often.
+    pub(super) fn set_calm(&self, is_calm: bool) {
+        self.lock().is_calm = is_calm;
     }
 
     /// Looks at the state as it is now, and tells what became of it.
@@ -536,11 +551,13 @@ impl World {
         };
         self.note_volumes(&before, now);
         self.lineage.note(now);
-        let is_down = now.nodes().any(|node| node.is_down());
-        self.lock().was_down |= is_down;
-        let not_exclusive = picture::services::not_exclusive(now);
+        if now.nodes().any(|node| node.is_down()) {
+            let position = self.history.position();
+            self.lock().first_down.get_or_insert(position);
+        }
+        let not_exclusive = picture::services::not_exclusive(&before, now);
         self.lock().last_not_exclusive.extend(not_exclusive);
-        let overlapping = picture::services::overlapping(now);
+        let overlapping = picture::services::overlapping(&before, now);
         self.lock().last_overlapping.extend(overlapping);
         for line in watching::changes(&before, now) {
             self.steps.tell(format!("state: {line}"));
@@ -589,9 +606,9 @@ impl World {
         (meant.contains(volume), removed.contains(volume))
     }
 
-    /// Returns true if a node was ever down.
-    pub(super) fn was_down(&self) -> bool {
-        self.lock().was_down
+    /// The position in the history at which a node was first down.
+    pub(super) fn first_down(&self) -> Option<u64> {
+        self.lock().first_down
     }
 
     /// The number of the last task that the service created while it was not exclusive, or 0.
@@ -670,6 +687,7 @@ impl World {
         let door = self.at_the_door(|door| (Arc::clone(&door.manager), door.process.clone()));
         if let Some((manager, process)) = door {
             self.steps.tell("a new term begins".to_owned());
+            self.steps.faults.count(Effect::NewTerm);
             process.enter(async { manager.begin_term() }).await;
         }
     }
@@ -683,9 +701,18 @@ impl World {
         }
     }
 
-    /// What the manager was told of changes and has not looked at yet is lost.
-    pub(super) fn lose_notes(&self) {
-        self.at_the_door(|door| drop(door.fleet.inventory.changes().take_keys()));
+    /// The leader's next change notification is lost, if one comes soon. Its reconciler takes each at once, so there is hardly
+    /// ever one waiting.
+    pub(super) async fn lose_notes(&self) {
+        let Some(fleet) = self.at_the_door(|door| Arc::clone(&door.fleet)) else {
+            return;
+        };
+        let changes = fleet.inventory.changes();
+        let next = tokio::time::timeout(Duration::from_secs(2), changes.wait());
+        if next.await.is_ok() && !changes.take_keys().is_empty() {
+            self.steps.note("a change notification is lost");
+            self.steps.faults.count(Effect::LostNotification);
+        }
     }
 
     /// Whether a manager serves, and one leads.
@@ -750,6 +777,11 @@ impl Machine {
         *lock(&self.member)
     }
 
+    fn can_start(&self) -> bool {
+        let state = lock(&self.state);
+        !state.disk_is_full && !state.is_off
+    }
+
     fn serves(&self) -> bool {
         let state = lock(&self.state);
         state.door.as_ref().is_some_and(|door| !door.life.is_over())
@@ -779,30 +811,4 @@ enum Unlivable {
     Refused(String),
     /// Something that should not fail did.
     Failed(String),
-}
-
-/// How one life of a manager reaches the hosts.
-#[derive(Debug)]
-struct Reach {
-    hosts: Vec<Arc<Host>>,
-    life: Arc<Life>,
-}
-
-impl Dials for Reach {
-    fn knock_at_port(&self, endpoint: &Endpoint, _: Option<IpAddr>, port: u16) -> Knocking {
-        match self.hosts.iter().find(|host| host.endpoint() == *endpoint) {
-            Some(host) => Box::pin(Arc::clone(host).knock_at_port(port)),
-            None => Box::pin(std::future::ready(Knock::Refused)),
-        }
-    }
-
-    fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
-        let mut hosts = self.hosts.iter();
-        let host = hosts.find(|host| [host.endpoint(), host.second_endpoint()].contains(endpoint));
-        Arc::new(DialHost {
-            host: host.cloned(),
-            is_first: host.is_some_and(|host| host.endpoint() == *endpoint),
-            life: Arc::clone(&self.life),
-        })
-    }
 }

@@ -623,6 +623,7 @@ impl State {
     }
 
     pub(super) fn container_event(&mut self, id: &str, action: &str, more: &[(&str, &str)]) {
+        self.record(id, action);
         let Some(made) = self.containers.get(id) else {
             return;
         };

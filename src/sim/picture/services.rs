@@ -110,8 +110,11 @@ impl World {
 }
 
 /// The services whose tasks may overlap now, each with the number of tasks that it has made.
-pub(in crate::sim) fn overlapping(now: &Cluster) -> impl Iterator<Item = (ServiceId, u64)> {
-    let overlapping = now.services().filter(|service| !take_turns(service));
+pub(in crate::sim) fn overlapping<'a>(
+    before: &'a Cluster,
+    now: &'a Cluster,
+) -> impl Iterator<Item = (ServiceId, u64)> {
+    let overlapping = changed(before, now).filter(|service| !take_turns(service));
     overlapping.map(|service| (service.id, service.tasks_made))
 }
 
@@ -127,8 +130,19 @@ fn take_turns(service: &Arc<Service>) -> bool {
 }
 
 /// The services that are not exclusive now, each with the number of tasks that it has created.
-pub(in crate::sim) fn not_exclusive(now: &Cluster) -> impl Iterator<Item = (ServiceId, u64)> {
-    let services = now.services();
+pub(in crate::sim) fn not_exclusive<'a>(
+    before: &'a Cluster,
+    now: &'a Cluster,
+) -> impl Iterator<Item = (ServiceId, u64)> {
+    let services = changed(before, now);
     let shared = services.filter(|service| !service.spec.read().is_ok_and(|it| it.is_exclusive()));
     shared.map(|service| (service.id, service.tasks_made))
+}
+
+/// The services that differ from `before`. Parsing the specs of all others after each commit would be expensive.
+fn changed<'a>(before: &'a Cluster, now: &'a Cluster) -> impl Iterator<Item = &'a Arc<Service>> {
+    now.services().filter(move |service| {
+        let known = before.service(service.id);
+        known.is_none_or(|known| !Arc::ptr_eq(known, service))
+    })
 }

@@ -1,0 +1,50 @@
+//! The commands of scenarios about the network between managers and hosts, and about power.
+//!
+//! **Invariant**: a command without host names applies to all hosts.
+
+use std::sync::Arc;
+
+use super::duration;
+use crate::sim::host::Host;
+use crate::sim::link::Condition;
+use crate::sim::world::World;
+
+/// Performs `network CONDITION [HOST …]`.
+pub(super) fn network(world: &World, words: &[&str]) -> Result<(), String> {
+    let (condition, names) = match words {
+        ["cut", names @ ..] => (Condition::Cut, names),
+        ["drops-requests", names @ ..] => (Condition::DropsRequests, names),
+        ["drops-responses", names @ ..] => (Condition::DropsResponses, names),
+        ["works", names @ ..] => (Condition::Clear, names),
+        ["latency", time, names @ ..] => (Condition::Slow(duration(time)?), names),
+        ["loss", share, names @ ..] => {
+            let percent = share.trim_end_matches('%').parse();
+            let percent = percent.map_err(|_| format!("invalid percentage: {share}"))?;
+            (Condition::Lossy(percent), names)
+        }
+        _ => return Err(format!("no such command: network {}", words.join(" "))),
+    };
+    world.set_links(&world.all_managers(), &hosts(world, names)?, condition);
+    Ok(())
+}
+
+/// Performs `boot managers` and `boot [HOST …]`.
+pub(super) fn boot(world: &World, names: &[&str]) -> Result<(), String> {
+    if names == ["managers"] {
+        (0..world.managers()).for_each(|number| world.boot_manager(number));
+    } else {
+        hosts(world, names)?.iter().for_each(|host| host.boot());
+    }
+    Ok(())
+}
+
+fn hosts(world: &World, names: &[&str]) -> Result<Vec<Arc<Host>>, String> {
+    if names.is_empty() {
+        return Ok(world.hosts.clone());
+    }
+    let find = |name: &&str| {
+        let host = world.host(name).cloned();
+        host.ok_or_else(|| format!("no such host: {name}"))
+    };
+    names.iter().map(find).collect()
+}
