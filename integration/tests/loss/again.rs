@@ -1,5 +1,5 @@
 //! Hosts that fail again and again, in all ways that come to mind, while work on them moves back and forth. After each fault
-//! everything runs once, what has data on a host has stayed there, and nothing else is left anywhere.
+//! everything runs once, what has data on a host has stayed there, and only stopped, replaced containers are left.
 //!
 //! `ROUNDS` is the number of times that each fault happens (default 1).
 
@@ -13,7 +13,7 @@ use integration::lab::{Host, Lab};
 use integration::managers::Managers;
 use integration::wait;
 
-use super::{MOVED, SETTLED, ended, running};
+use super::{MOVED, SETTLED, ended, is_retired, not_kept, running};
 
 /// The containers that may run anywhere. Those of the first two share a network.
 const MOVABLE: [&str; 6] = ["web", "api", "w1", "w2", "w3", "w4"];
@@ -140,13 +140,18 @@ pub(super) fn leader_dies(lab: &Lab) -> Result<()> {
     wait::until_true("all replacements", 2 * MOVED, || Ok(replaced()? == COUNT))?;
     lost.resume()?;
     managers.revive(leader)?;
-    wait::until_true("the old containers to go", 2 * MOVED, || {
-        Ok(running(lost, "app")? == 0)
-    })?;
+    wait::until_true(
+        "the old containers to be stopped and renamed",
+        2 * MOVED,
+        || Ok(not_kept(lost)?.is_empty()),
+    )?;
     managers.until_settled()?;
     let (_, engines) = managers.until_agreed()?;
     let all = engines.iter().flat_map(|engine| &engine.containers);
-    let names: Vec<_> = all.map(|it| &it.name).collect();
+    let names: Vec<_> = all
+        .filter(|it| !is_retired(it))
+        .map(|it| &it.name)
+        .collect();
     let distinct: BTreeSet<_> = names.iter().collect();
     ensure!(names.len() == COUNT && distinct.len() == COUNT, "{names:?}");
     managers.clear(0)
@@ -256,13 +261,14 @@ impl Work<'_, '_> {
         })
     }
 
-    /// Waits until the engines have each container once, and no others, and all run.
+    /// Waits until the engines have each container once, and all run. Any other is a stopped one that was replaced.
     fn is_whole(&self, home: &Host) -> Result<()> {
         self.managers.until_settled()?;
         let wanted: BTreeSet<_> = MOVABLE.iter().chain([&DB]).copied().collect();
         wait::until_true("everything to run once", SETTLED, || {
             let (_, engines) = self.managers.until_agreed()?;
             let all = engines.iter().flat_map(|engine| &engine.containers);
+            let all = all.filter(|it| !is_retired(it));
             let names: Vec<_> = all.clone().map(|it| it.name.as_str()).collect();
             let once = names.len() == wanted.len() && wanted == names.iter().copied().collect();
             ensure!(once, "the engines have {names:?}");

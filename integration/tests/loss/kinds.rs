@@ -5,7 +5,7 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use super::{MOVED, WHO, answers, only_on, runs_elsewhere, undrain_all};
+use super::{MOVED, WHO, answers, not_kept, only_on, runs_elsewhere, undrain_all};
 
 const SLEEPS: &str = "busybox sleep 6000";
 
@@ -46,9 +46,11 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     pool.says("exec labelled ls /cache", "")?;
     host.power_on()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the old containers to go", MOVED, || {
-        Ok(host.docker(&["ps", "-aq"])?.is_empty())
-    })?;
+    wait::until_true(
+        "the old containers to be stopped and renamed",
+        MOVED,
+        || Ok(not_kept(host)?.is_empty()),
+    )?;
     let old = host.folder().join("data/volumes/cache/_data/old");
     ensure!(old.exists(), "the old data is gone");
     Ok(())

@@ -6,6 +6,7 @@ mod evidence;
 mod kinds;
 mod outages;
 mod planned;
+mod replaced;
 mod told;
 mod volumes;
 
@@ -15,6 +16,7 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use flotilla::sim::checker::Existing;
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
 use integration::http;
@@ -41,6 +43,14 @@ fn cases() -> Vec<Case> {
             power_loss,
         ),
         case("history_logs_and_metrics_tell_of_a_loss", told::told),
+        case(
+            "a_replaced_container_keeps_its_logs_and_files",
+            replaced::kept,
+        ),
+        case(
+            "a_move_is_cancelled_if_the_host_returns_first",
+            replaced::cancelled,
+        ),
         case("a_compose_project_moves_as_a_whole", project),
         case("a_drained_node_keeps_only_what_has_data_there", drained),
         case("a_restarting_engine_is_no_lost_host", restarted_engine),
@@ -121,6 +131,26 @@ fn running(host: &Host, name: &str) -> Result<usize> {
         .count())
 }
 
+/// Waits until a host has stopped and renamed the container with this id, which was replaced.
+fn is_kept(host: &Host, id: &str, name: &str) -> Result<()> {
+    wait::until_true("the old container to be stopped and kept", SETTLED, || {
+        let seen = host.docker(&["inspect", "-f", "{{.Name}} {{.State.Status}}", id])?;
+        Ok(seen.trim() == format!("/{name}.superseded exited"))
+    })
+}
+
+/// The names of an engine's containers, without the stopped ones that it keeps after their replacement.
+fn not_kept(host: &Host) -> Result<Vec<String>> {
+    let engine = integration::contents::of(host)?;
+    let current = engine.containers.into_iter().filter(|one| !is_retired(one));
+    Ok(current.map(|one| one.name).collect())
+}
+
+/// Returns true if a container was replaced, and is stopped and kept.
+fn is_retired(container: &Existing) -> bool {
+    container.name.contains(".superseded") && !container.is_up
+}
+
 /// Drains all other hosts, so that new containers go to this one without a constraint.
 fn only_on(lab: &Lab, pool: &Pool, host: &Host) -> Result<()> {
     for other in lab.hosts().iter().filter(|one| one.name() != host.name()) {
@@ -198,12 +228,7 @@ fn power_loss(lab: &Lab) -> Result<()> {
         "{warnings}"
     );
     host.power_on()?;
-    wait::until_true("the old container to be removed", SETTLED, || {
-        Ok(host
-            .docker(&["ps", "-aq", "--no-trunc"])?
-            .lines()
-            .all(|id| id != old))
-    })?;
+    is_kept(host, &old, "web")?;
     pool.wait_until_ready(3)?;
     pool.says("ps --filter name=web --format {{.Names}}", "web")?;
     pool.comes_to_say("ps --filter name=db --format {{.Names}}", "db", SETTLED)?;
@@ -328,12 +353,7 @@ fn restarted_engine(lab: &Lab) -> Result<()> {
     host.kill_engine()?;
     runs_elsewhere(&pool, "web", host)?;
     host.start_engine()?;
-    wait::until_true("the old container to be removed", SETTLED, || {
-        Ok(host
-            .docker(&["ps", "-aq", "--no-trunc"])?
-            .lines()
-            .all(|id| id != old))
-    })
+    is_kept(host, &old, "web")
 }
 
 fn changed_since(lab: &Lab) -> Result<()> {

@@ -14,7 +14,8 @@ use integration::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
-    MOVED, WHO, answers, ended, free_port, only_on, page, running, runs_elsewhere, undrain_all,
+    MOVED, WHO, answers, ended, free_port, not_kept, only_on, page, running, runs_elsewhere,
+    undrain_all,
 };
 
 /// The pause between two requests of a steady client.
@@ -146,8 +147,8 @@ pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
     run_on(&pool, host, "web")?;
     pool.flotilla(&format!("node rm {node}"))?.ok()?;
     pool.says("inspect -f {{.State.Running}} web", "true")?;
-    let left = host.docker(&["ps", "-aq"])?;
-    ensure!(left.is_empty(), "{left} stays");
+    let left = not_kept(host)?;
+    ensure!(left.is_empty(), "{left:?} stays");
     pool.wait_until_ready(2)
 }
 

@@ -214,7 +214,7 @@ pub(super) fn no_decision(
     let node = &found.host.name;
     ApiError::not_found(match &found.superseded {
         Some(superseded) => format!(
-            "{container} is superseded: while node {node} was out, another container took the place of {0}, or {0} was removed. \
+            "{container} is superseded: another container took the place of {0} of node {node}, or {0} was removed while that node was out. \
              It takes no part in anything. Once there is no other {0}, `docker rename {container} {0}` has it used again",
             superseded.name
         ),
