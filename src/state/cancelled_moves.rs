@@ -48,11 +48,10 @@ impl Cluster {
         group: RequestId,
         group_size: usize,
     ) -> Option<Original> {
-        let is_disconnect = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request, .. } if *request == placement.request);
         if placement.container.is_none()
             || placement.renaming.is_some()
             || placement.if_lost.exclusive.is_some()
-            || self.deferred_on(placement.node).any(is_disconnect)
+            || !self.disconnects_of(placement).is_empty()
         {
             return None;
         }

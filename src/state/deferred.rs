@@ -151,15 +151,20 @@ impl Cluster {
         }
     }
 
-    /// Deletes the deferred disconnects of a container that is gone.
-    pub(super) fn forget_disconnects(&mut self, placement: &Placement) {
+    /// The deferred disconnects of a container.
+    pub(super) fn disconnects_of(&self, placement: &Placement) -> Vec<(NodeId, DeferredJob)> {
         let network = NetworkId::from_bytes([0; 32]);
         let request = placement.request;
         let first = (placement.node, DeferredJob::Disconnect { request, network });
         let jobs = self.deferred.range(first..);
         let is_its = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request: of, .. } if *of == request);
         let jobs = jobs.take_while(|(node, job)| *node == placement.node && is_its(job));
-        for job in jobs.cloned().collect::<Vec<_>>() {
+        jobs.cloned().collect()
+    }
+
+    /// Deletes the deferred disconnects of a container that is gone.
+    pub(super) fn forget_disconnects(&mut self, placement: &Placement) {
+        for job in self.disconnects_of(placement) {
             self.deferred.remove(&job);
         }
     }
