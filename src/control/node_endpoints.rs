@@ -47,12 +47,8 @@ impl Manager {
         drop(joining);
         if let Some(host) = self.fleet.host(&id) {
             self.share_files_for(&host, &mut BTreeMap::new()).await;
-            let listed = async {
-                host.until_synced().await;
-                self.until_ready(id).await;
-            };
-            let _ = tokio::time::timeout(FIRST_LISTS, listed).await;
         }
+        let _ = tokio::time::timeout(FIRST_LISTS, self.until_ready(id)).await;
         Ok(())
     }
 }

@@ -128,7 +128,8 @@ impl Manager {
         let is_ready = |view: &View<'_>| {
             let known = view.cluster.node(node);
             let superseded = view.inventory.superseded_on(&node);
-            known.is_none_or(|node| node.is_ready())
+            let is_counted = view.inventory.node(node).is_some_and(|it| it.usage_known);
+            known.is_none_or(|node| node.is_ready() && is_counted)
                 && superseded.iter().all(|one| one.state != RunState::Running)
         };
         while !self.view(is_ready) {

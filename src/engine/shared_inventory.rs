@@ -115,8 +115,9 @@ impl SharedInventory {
         let shows_again = shows(&node) && !shows(&observed.load());
         observed.store(Arc::clone(&node));
         let id = node.info.id;
-        // A node that was removed stays out.
-        if inventory.node(id).is_some() {
+        // A probe may end after its host has left the fleet, or was replaced by one with another address.
+        let current = inventory.node(id);
+        if current.is_some_and(|current| Arc::ptr_eq(&current.info, &node.info)) {
             inventory.put_node(node);
         }
         drop(inventory);
