@@ -95,6 +95,7 @@ fn cases() -> Vec<Case> {
         case("a_manager_with_a_damaged_log_is_replaced", damaged_log),
         case("a_clock_that_jumps_does_no_harm", clock_jumps),
         case("all_have_the_same_node_timeout", node_timeout),
+        case("all_follow_a_new_endpoint", new_endpoint),
         case("a_port_that_is_taken_at_one_is_not_chosen", taken_port),
         case(
             "a_migration_survives_a_kill_at_each_step",
@@ -400,6 +401,31 @@ fn node_timeout(lab: &Lab) -> Result<()> {
     });
     host.resume()?;
     outcome?;
+    managers.until_settled()
+}
+
+fn new_endpoint(lab: &Lab) -> Result<()> {
+    let managers = Managers::start(lab, MANAGERS)?;
+    let (name, old) = (lab.host(0).name(), lab.host(0).tcp());
+    let run =
+        format!("run -d --name web --restart always -e constraint:node=={name} busybox sleep 600");
+    managers.run(0, &run)?.ok()?;
+    let inspect = "inspect -f '{{.Node.Addr}} {{.Id}} {{.State.StartedAt}}' web";
+    let before = managers.run(0, inspect)?.ok()?;
+    let by_name = |text: &str| text.replace(lab.host(0).address(), &lab.host(0).dns_name());
+    let follower = (managers.leader()? + 1) % MANAGERS;
+    let update = format!("node update {name} --endpoint {}", by_name(&old));
+    managers.flotilla(follower, &update)?.ok()?;
+    for index in ALL {
+        wait::until_true("a manager to use the new endpoint", SETTLED, || {
+            let now = managers.run(index, inspect)?.ok()?;
+            ensure!(
+                now != before && now == by_name(&before),
+                "manager {index}: {now}"
+            );
+            Ok(true)
+        })?;
+    }
     managers.until_settled()
 }
 

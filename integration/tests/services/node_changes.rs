@@ -55,12 +55,23 @@ pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
         }
         until_states(pool, "done", &["Complete"])
     };
+    // The cluster restarts the exclusive one, and has to do as the engine does with the other.
+    let plain = format!(
+        "run -d --restart on-failure -e constraint:node=={}",
+        host.name()
+    );
+    pool.ok(&format!("{plain} --name plain {GRACEFUL}"))?;
+    pool.ok(&format!(
+        "{plain} --name only -l com.flotilla.exclusive=true {GRACEFUL}"
+    ))?;
     all_are(&pool, &["Running"])?;
 
     host.stop_engine()?;
     host.start_engine()?;
     all_are(&pool, &["Running", "Shutdown"])?;
     says_why(&pool, "web", "was restarted")?;
+    let ends = "inspect -f '{{.State.Status}} {{.State.ExitCode}}' plain only";
+    pool.says(ends, "exited 0\nexited 0")?;
 
     pool.manager.stop()?;
     host.stop_engine()?;
