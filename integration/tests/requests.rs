@@ -6,10 +6,11 @@
 )]
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::counter::Counter;
+use integration::counter::{Counter, Moment};
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
@@ -30,17 +31,11 @@ fn main() -> ExitCode {
 
 fn cases() -> Vec<Case> {
     vec![
-        case("create_and_start_cost_four_requests", |lab| {
-            exact_once(lab, create_and_start)
-        }),
-        case("a_volume_that_is_there_costs_nothing_more", |lab| {
-            exact_once(lab, volume_there)
-        }),
+        case("create_and_start_cost_four_requests", create_and_start),
+        case("a_volume_that_is_there_costs_nothing_more", volume_there),
         case("lists_and_look_ups_cost_nothing", lists),
         case("what_one_engine_knows_is_asked_of_it_once", one_each),
-        case("a_change_costs_itself_and_one_read", |lab| {
-            exact_once(lab, changes)
-        }),
+        case("a_change_costs_itself_and_one_read", changes),
         case("a_refused_name_costs_one_look", refused_name),
         case(
             "a_container_made_elsewhere_costs_its_reads_only",
@@ -50,23 +45,9 @@ fn cases() -> Vec<Case> {
         case("an_open_page_costs_the_stats_of_what_it_shows", open_pages),
         case("an_idle_pool_is_silent_but_for_probes", idle),
         case("the_cli_runs_a_container_in_few_requests", cli_run),
-        case("a_change_of_an_image_costs_itself_and_one_read", |lab| {
-            exact_once(lab, images)
-        }),
+        case("a_change_of_an_image_costs_itself_and_one_read", images),
         case("containerds_store_lists_its_images_once", listed_once),
     ]
-}
-
-/// Runs a test of exact counts up to three times. A busy engine sends an event late, and that costs one read more. But
-/// nothing makes a request cheaper than it is, so one exact round is proof.
-fn exact_once(lab: &Lab, test: fn(&Lab) -> Result<()>) -> Result<()> {
-    for _ in 0..2 {
-        if test(lab).is_ok() {
-            return Ok(());
-        }
-        lab.recover()?;
-    }
-    test(lab)
 }
 
 /// A cluster of the lab's engine with a recording proxy between them. The requests of the start are over.
@@ -75,10 +56,20 @@ fn counted(lab: &Lab) -> Result<(Pool, Counter)> {
 }
 
 fn counted_on(host: &Host) -> Result<(Pool, Counter)> {
-    let counter = Counter::before(&host.tcp())?;
+    let counter = Counter::watched(&host.tcp(), Arc::new(events_first))?;
     let pool = Pool::of(&[counter.endpoint()], &[])?;
     settled(&counter)?;
     Ok((pool, counter))
+}
+
+/// Holds back the response to a change, so that the change's events arrive first. An engine sends them first, but on another
+/// connection, and one that arrives late rightly costs another read.
+fn events_first(moment: Moment, request: &str) -> bool {
+    let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
+    if moment == Moment::Answered && !is_read {
+        std::thread::sleep(QUIET / 2);
+    }
+    true
 }
 
 /// All requests until no more arrive.

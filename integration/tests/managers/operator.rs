@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use flotilla::api::{self, State};
 use integration::client::Docker;
 use integration::flotilla::Flotilla;
@@ -78,20 +78,19 @@ fn elections(managers: &Managers<'_>) -> usize {
     logs.matches("this manager leads").count() - logs.matches("this manager leads no more").count()
 }
 
-/// Runs a check during which no manager may be elected. A busy machine has elections of its own, but not each time.
+/// Runs a check during which no manager may be elected.
 fn with_one_leader(
     managers: &mut Managers<'_>,
     check: impl Fn(&mut Managers<'_>, usize) -> Result<()>,
 ) -> Result<()> {
-    for _ in 0..4 {
-        managers.until_settled()?;
-        let (before, leader) = (elections(managers), managers.leader()?);
-        let outcome = check(managers, leader);
-        if elections(managers) == before {
-            return outcome;
-        }
-    }
-    bail!("the leader was disturbed each time")
+    managers.until_settled()?;
+    let (before, leader) = (elections(managers), managers.leader()?);
+    let outcome = check(managers, leader);
+    ensure!(
+        elections(managers) == before,
+        "a leader was elected during the check, which returned {outcome:?}"
+    );
+    outcome
 }
 
 /// A tag means what a follower has just built, also on nodes that have the image of before.
