@@ -201,8 +201,11 @@ impl<'lab> Cluster<'lab> {
         })
     }
 
-    /// Waits until `docker info` and `flotilla node ls` report at every manager that rescheduling is paused.
+    /// Waits until `docker info` and `flotilla node ls` report at every manager that rescheduling is paused. The last host
+    /// must be among the unreachable ones.
     pub fn wait_until_paused(&self) -> Result<()> {
+        // This is much cheaper to poll than the two programs.
+        self.wait_until_down(self.lab.host(HOSTS - 1))?;
         for pool in &self.pools {
             wait::until_true(&format!("`{PAUSED}`"), SETTLED, || {
                 let nodes = pool.flotilla("node ls")?.ok()?;

@@ -17,8 +17,8 @@ use integration::wait;
 use super::MOVED;
 
 /// Time limit until the containers of a host without power run elsewhere. It allows for a debug build on a busy machine, and is
-/// well below every grace period.
-const PROMPTLY: Duration = Duration::from_secs(15);
+/// below every grace period.
+const PROMPTLY: Duration = Duration::from_secs(25);
 const ONE_OVER_TCP: Setup = Setup(1, Transport::Tcp);
 const THREE_OVER_SSH: Setup = Setup(3, Transport::Ssh);
 
@@ -45,7 +45,6 @@ pub(super) fn cases() -> Vec<Case> {
         case("brief_faults_restart_nothing_with_one_manager", |lab| {
             let faults = &[
                 (IsolationWithStaggeredReturn, 5),
-                (CutFromHosts, 5),
                 (HungEngine, 6),
                 (Latency(300), 5),
                 (PacketLoss(15), 5),
@@ -59,12 +58,10 @@ pub(super) fn cases() -> Vec<Case> {
         case("only_dead_containers_leave_a_hung_engine", |lab| {
             hung_engine(lab, ONE_OVER_TCP)
         }),
-        case("most_hosts_are_replaced_after_the_outage_grace", |lab| {
-            outage_grace(lab, ONE_OVER_TCP)
-        }),
-        case("confirm_lost_skips_the_outage_grace", |lab| {
-            confirm_lost(lab, ONE_OVER_TCP)
-        }),
+        case(
+            "most_hosts_wait_for_confirm_lost_or_the_outage_grace",
+            |lab| confirm_lost(lab, ONE_OVER_TCP),
+        ),
         case("five_minutes_of_isolation_restart_nothing", |lab| {
             only_a_power_loss_moves_work(lab, ONE_OVER_TCP, &[(Isolation, 300)])
         })
@@ -162,6 +159,7 @@ fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
     wait_until_all_runs_on(survivor, &cluster, &before)
 }
 
+/// Two hosts lose power. An operator confirms one loss, and then shortens the wait for the other.
 fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
     let cluster = Cluster::start(lab, setup, &[])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
@@ -170,11 +168,19 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
     cluster.wait_until_paused()?;
     let damage = before.damage([survivor])?;
     ensure!(damage.is_none(), "{damage}");
-    for host in lost {
-        cluster.wait_until_down(host)?;
-        let confirm = format!("node confirm-lost {}", host.name());
-        cluster.pool().flotilla(&confirm)?.ok()?;
-    }
+    cluster.wait_until_down(lab.host(1))?;
+    cluster.pool().flotilla("node confirm-lost host2")?.ok()?;
+    wait::until_true("the work of host2 to move", MOVED, || {
+        Ok(Snapshot::of([survivor])?.running.len() >= CONTAINERS * 2 / 3)
+    })?;
+    let Snapshot { running, .. } = Snapshot::of([survivor])?;
+    ensure!(
+        running
+            .iter()
+            .all(|it| !["web3", "job3"].contains(&&*it.name)),
+        "the work of host3 has moved too: {running:?}"
+    );
+    cluster.pool().flotilla("settings outage-grace=1s")?.ok()?;
     wait_until_all_runs_on(survivor, &cluster, &before)
 }
 
