@@ -113,6 +113,7 @@ pub(super) fn replaced(scene: &Scene<'_>, next: &mut Next) {
     }
     let mut waiting = 0;
     let mut outdated = Vec::new();
+    let mut serving = ServingSlots::of(scene);
     for (slot, tasks) in &scene.slots {
         if failover::is_pending(tasks) {
             let update = scene.service.update.as_ref();
@@ -120,7 +121,7 @@ pub(super) fn replaced(scene: &Scene<'_>, next: &mut Next) {
             waiting += usize::from(has_standby && update.is_some_and(|it| it.state.is_under_way()));
             continue;
         }
-        retire_former(scene, tasks, next);
+        retire_former(scene, tasks, &mut serving, next);
         match need(scene, tasks, next) {
             Need::Nothing => {}
             Need::Patience => waiting += 1,
@@ -150,15 +151,61 @@ pub(super) fn replaced(scene: &Scene<'_>, next: &mut Next) {
     some.for_each(|(slot, tasks)| replace(scene, slot, tasks, next));
 }
 
+/// Keeps moves from stopping all replicas together. Unlike updates they are not paced, so that a drain ends soon.
+struct ServingSlots {
+    /// The number of slots with a running task.
+    serving: usize,
+    /// True if a slot without one is about to get one.
+    is_recovering: bool,
+}
+
+impl ServingSlots {
+    fn of(scene: &Scene<'_>) -> Self {
+        let is_starting = |seen: &Seen<'_>| {
+            let is_first = seen.task.attempts.all == 0;
+            seen.is_live() && is_first && matches!(seen.sight, Sight::Made | Sight::Starting)
+        };
+        let slots = || scene.slots.values();
+        let mut idle = slots().filter(|tasks| !tasks.iter().any(serves));
+        Self {
+            serving: slots().filter(|tasks| tasks.iter().any(serves)).count(),
+            is_recovering: idle.any(|tasks| tasks.iter().any(is_starting)),
+        }
+    }
+
+    /// Returns true if one more slot may go out of service, and counts it. The last one waits until another one is back.
+    const fn interrupt_one(&mut self) -> bool {
+        if self.serving <= 1 && self.is_recovering {
+            return false;
+        }
+        self.serving = self.serving.saturating_sub(1);
+        self.is_recovering = true;
+        true
+    }
+}
+
+fn serves(seen: &Seen<'_>) -> bool {
+    seen.is_live() && seen.sight == Sight::Running
+}
+
 /// Has those tasks of a slot stop whose successor runs, or waits for nothing but their end.
-fn retire_former(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) {
+fn retire_former(
+    scene: &Scene<'_>,
+    tasks: &[Seen<'_>],
+    serving: &mut ServingSlots,
+    next: &mut Next,
+) {
     let newest = (0..tasks.len()).rev().find(|at| {
         let seen = &tasks[*at];
         seen.is_live()
             && (seen.sight == Sight::Running || is_next(scene, seen, &tasks[..*at], next))
     });
-    let former = tasks.iter().take(newest.unwrap_or_default());
-    let former = former.filter(|seen| seen.is_live());
+    let (former, successors) = tasks.split_at(newest.unwrap_or_default());
+    let is_interrupted = former.iter().any(serves) && !successors.iter().any(serves);
+    if is_interrupted && is_moved(scene, former) && !serving.interrupt_one() {
+        return;
+    }
+    let former = former.iter().filter(|seen| seen.is_live());
     former.for_each(|seen| next.want(seen.task.id, TaskState::Shutdown));
 }
 
