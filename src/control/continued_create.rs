@@ -7,9 +7,11 @@
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, StatusCode};
+use raft_store::ProposeError;
 
 use super::create::Created;
-use super::{Error, Manager};
+use super::log::COMMIT_TIMEOUT;
+use super::{Error, Leader, Manager};
 use crate::clock;
 use crate::engine::EngineReply;
 use crate::model::{ContainerId, Placement, Realm, RequestId};
@@ -34,6 +36,18 @@ fn is_attempt_of(request: RequestId, id: RequestId) -> bool {
 }
 
 impl Manager {
+    /// Waits until the state shows all that is in this leader's log. After a full disk that may include the reservation of an
+    /// earlier attempt, which would hold the name of a create that was refused meanwhile.
+    pub(super) async fn until_log_is_applied(&self) -> Result<(), Error> {
+        let last = self.store.status().borrow().last;
+        let applied = self.store.at_least(last, clock::deadline(COMMIT_TIMEOUT));
+        tokio::select! {
+            biased;
+            applied = applied => applied.map(drop).map_err(|_| Error::Commit(ProposeError::Unknown)),
+            () = self.until_not_led_by(Leader::Me) => Err(Error::Commit(ProposeError::NotLeader { hint: None })),
+        }
+    }
+
     /// The container that an earlier leader has created for this request, or the number of the next attempt.
     pub(super) async fn continued(&self, order: &CreateOrder<'_>) -> Result<Created, u8> {
         if !order.is_repeated {

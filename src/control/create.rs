@@ -80,6 +80,9 @@ impl Manager {
     /// Creates a container on the best node. When this returns, the manager's inventory shows the container.
     pub async fn create(self: &Arc<Self>, order: CreateOrder<'_>) -> Result<Created, Error> {
         self.until_a_node_is_counted().await;
+        if order.is_repeated {
+            self.until_log_is_applied().await?;
+        }
         let mut attempt = match self.continued(&order).await {
             Ok(created) => return Ok(created),
             Err(next) => next,
