@@ -121,17 +121,13 @@ impl View<'_> {
         self.inventory.find(reference).sole(reference)
     }
 
-    /// The container that had this id before its node was lost. Names come first: `cafe` may be one. So does a superseded container
-    /// that still has the id.
+    /// The container that had this id before its node was lost. Names come first: `cafe` may be one. A superseded container that
+    /// still has the id does not, because the stored create spec of a sidecar names the container that it needs by that id.
     pub fn moved(&self, reference: &str) -> Option<&Arc<Placement>> {
         let name = reference.trim_start_matches('/');
         let is_name = self.cluster.placement_named(Realm::DEFAULT, name).is_some()
             || !self.inventory.named(name).is_empty();
-        let is_kept = || match self.inventory.find(name) {
-            Found::One(container) => container.superseded.is_some(),
-            Found::None | Found::SameName(_) | Found::SamePrefix => false,
-        };
-        (!is_name && !is_kept()).then(|| self.cluster.placement_that_had(name))?
+        (!is_name).then(|| self.cluster.placement_that_had(name))?
     }
 
     /// The name or id that the engine of `node` knows for a container, where it does not know the client's own reference:

@@ -350,10 +350,16 @@ fn restarted_engine(lab: &Lab) -> Result<()> {
         pool.inspect("web")?["Id"] == old.as_str(),
         "it was replaced"
     );
+    // Without a published port nothing shows that a container still runs.
+    let there = format!("-e constraint:node==~{}", host.name());
+    let worker = pool.ok(&format!(
+        "run -d --name worker --restart always --stop-timeout 0 {there} busybox sleep 600"
+    ))?;
+    ensure!(pool.node_of("worker")? == host.name(), "it is elsewhere");
     host.kill_engine()?;
-    runs_elsewhere(&pool, "web", host)?;
+    runs_elsewhere(&pool, "worker", host)?;
     host.start_engine()?;
-    is_kept(host, &old, "web")
+    is_kept(host, &worker, "worker")
 }
 
 fn changed_since(lab: &Lab) -> Result<()> {
