@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Manager;
 use super::new_node::Member;
 use super::nodes::START_PATIENCE;
-use crate::model::{Endpoint, Node, NodeId};
+use crate::model::{ContainerId, Endpoint, Node, NodeId};
 use crate::state::{Cause, Cluster, Tombstone};
 use crate::tasks::Stopping;
 
@@ -46,7 +46,13 @@ impl Manager {
             now.unconfirmed_replacement(stone.request).is_none()
                 || !self.view(|view| view.is_in_sight(stone.node))
         });
-        for container in hidden.filter_map(|stone| stone.container) {
+        // A container that its engine has just renamed stays listed too: no later event would bring it back.
+        let is_kept = |id: &ContainerId| {
+            let seen = self.fleet.inventory.get(id);
+            seen.is_some_and(|seen| self.view(|view| view.kept(&seen).is_some()))
+        };
+        let hidden = hidden.filter_map(|stone| stone.container);
+        for container in hidden.filter(|id| !is_kept(id)) {
             self.hide_lost(container);
         }
         for placement in now.placements_changed_since(before) {
