@@ -55,7 +55,9 @@ impl Manager {
                 let _busy = task.map(|placement| term.busy_with(placement.request));
                 self.start_made_anew(term, host, *id).await
             }
-            Job::Restart { container, run } => self.restart(term, host, *container, *run).await,
+            Job::Restart { container, run } => {
+                Box::pin(self.restart(term, host, *container, *run)).await
+            }
             Job::RemoveOrphan(id) => self.remove_for_good(host, *id, false).await,
             Job::RevertRename(id) => self.revert_rename(host, *id).await,
             Job::NameSuperseded(id) => self.name_superseded(host, *id).await,
