@@ -103,7 +103,7 @@ impl Manager {
         }
     }
 
-    fn update_outage(&self) {
+    pub(super) fn update_outage(&self) {
         let (cluster, is_alone) = (self.cluster(), self.is_alone());
         let own = cluster.node_of_manager(self.id()).map(|node| node.id);
         let hosts = self.fleet.hosts();
@@ -119,7 +119,9 @@ impl Manager {
                 is_local: is_own && is_alone,
                 was_reached,
                 // Had any other manager been running, it would have marked the node down.
-                is_missing_since_boot: !was_reached && !is_alone && !cluster.is_down(id),
+                is_missing_since_boot: !was_reached
+                    && ((!is_alone && !cluster.is_down(id))
+                        || self.was_missing_after_cold_boot(id)),
             }
         });
     }

@@ -15,6 +15,7 @@ mod attempts;
 mod autoscale;
 mod being_moved;
 mod certificates;
+mod cold_boot;
 mod confirmed_loss;
 mod connections;
 mod containers;
@@ -85,6 +86,7 @@ mod volumes;
 mod waiting;
 mod work_queue;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -94,7 +96,7 @@ use raft_store::{ProposeError, Store, watch};
 use crate::clock;
 use crate::engine::Fleet;
 use crate::history::History;
-use crate::model::{Caller, ClusterId, ManagerId, Policy, Protocol, RequestId};
+use crate::model::{Caller, ClusterId, ManagerId, NodeId, Policy, Protocol, RequestId};
 use crate::scheduler::{Random, Scheduler};
 use crate::seal::Seal;
 use crate::state::{self, Change, Cluster, Command};
@@ -173,6 +175,8 @@ pub struct Manager {
     leads: OnceLock<connections::Leads>,
     /// The clients of autoscaled services.
     clients: autoscale::Clients,
+    /// See [`Manager::was_missing_after_cold_boot`].
+    missing_after_cold_boot: OnceLock<BTreeSet<NodeId>>,
     /// Held while nodes are added, changed or removed.
     joining: tokio::sync::Mutex<()>,
     tasks: Tasks,
@@ -222,6 +226,7 @@ impl Manager {
             listening: OnceLock::new(),
             leads: OnceLock::new(),
             clients: autoscale::Clients::default(),
+            missing_after_cold_boot: OnceLock::new(),
             joining: tokio::sync::Mutex::default(),
             tasks,
             began: clock::instant(),

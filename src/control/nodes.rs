@@ -71,6 +71,11 @@ impl Manager {
                 None => self.join(contact.member, met).await,
             }
         }
+        if self.is_alone() {
+            let detecting = Arc::clone(self).detect_cold_boot(self.cluster());
+            self.tasks
+                .spawn(tracing::info_span!("cold boot"), detecting);
+        }
         let before = self.term();
         let (leading, following) = (Arc::clone(self), Arc::clone(self));
         let span = tracing::info_span!("leadership");
