@@ -480,6 +480,7 @@ fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
     };
     world.apply(Command::JobDone { node: node(1), job });
     world.apply(Command::MarkNodeReady { node: node(1) });
+    world.apply(Command::TrustNode { node: node(1) });
     world.settle(key);
     world.lists(1, "web.superseded", "exited", &[]);
     for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "LookAgain")] {
