@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use flotilla::api::{self, AskToken, JoinToken, Manager, ManagerRole, Node, State};
+use flotilla::inventory::superseded;
 use flotilla::sim::checker::{Contents, Placed};
 use serde_json::Value;
 
@@ -274,7 +275,10 @@ impl<'lab> Managers<'lab> {
         let all = all.as_array().context("no list of containers")?;
         let listed = all.iter().map(|item| {
             let node = text(&item["Labels"]["com.flotilla.node"]);
-            (text(&item["Id"]), name(item), node)
+            let (id, name) = (text(&item["Id"]), name(item));
+            // A kept container is listed under an alias of its engine's id.
+            let own = superseded::name_before(&name).and_then(|_| superseded::alias_of_prefix(&id));
+            (own.unwrap_or(id), name, node)
         });
         Ok(listed.collect())
     }

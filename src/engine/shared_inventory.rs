@@ -101,7 +101,8 @@ impl SharedInventory {
             Standing::AsLabelled => Some(container),
             Standing::Removed => None,
             // The container was parsed before, so this cannot fail.
-            Standing::Superseded => container.superseded().ok(),
+            Standing::Superseded => container.superseded(false).ok(),
+            Standing::Kept => container.superseded(true).ok(),
         }
     }
 

@@ -278,6 +278,8 @@ pub struct Superseded {
     pub is_of_project: bool,
     /// True if it was created for a task of a service.
     pub is_task: bool,
+    /// True if clients see it under its [alias](superseded::alias).
+    pub has_alias: bool,
 }
 
 /// A port at the managers that leads to a container.
@@ -494,7 +496,7 @@ impl Container {
 
     /// Marks the container as superseded: the cluster created it, but it no longer belongs to the cluster. Clients see it
     /// under a name that says so and without its labels, so that nobody finds it who looks for a project or for routes.
-    pub fn superseded(mut self) -> Result<Self, BadItem> {
+    pub fn superseded(mut self, has_alias: bool) -> Result<Self, BadItem> {
         let Some(request) = self.request.take() else {
             return Ok(self);
         };
@@ -502,6 +504,7 @@ impl Container {
         let had = superseded::name_before(&known_as);
         let superseded = Superseded {
             request,
+            has_alias,
             is_renamed: had.is_some(),
             is_task: self.is_task(),
             is_of_project: self.labels.contains(&label_hash(labels::GROUP, None)),
@@ -635,7 +638,21 @@ impl Container {
 
     /// Appends its list item for a client of `version`, with this `state` and `status`.
     pub fn render(&self, out: &mut Vec<u8>, version: ApiVersion, state: &str, status: &str) {
-        self.item.render(out, version, state, status);
+        self.with_shown_id(out, |out| self.item.render(out, version, state, status));
+    }
+
+    /// The id under which clients see it, if that is not its engine's.
+    pub fn alias(&self) -> Option<ContainerId> {
+        let has_alias = self.superseded.as_ref()?.has_alias;
+        has_alias.then(|| superseded::alias(self.id))
+    }
+
+    fn with_shown_id(&self, out: &mut Vec<u8>, render: impl FnOnce(&mut Vec<u8>)) {
+        let start = out.len();
+        render(out);
+        if self.alias().is_some() {
+            superseded::show_alias(&mut out[start..], self.id);
+        }
     }
 
     /// Like [`Self::render`], but with the id of its image in place of the name.
@@ -646,7 +663,9 @@ impl Container {
         state: &str,
         status: &str,
     ) {
-        self.item.render_with_image_id(out, version, state, status);
+        self.with_shown_id(out, |out| {
+            self.item.render_with_image_id(out, version, state, status)
+        });
     }
 
     /// Returns true if it mounts the volume of this name, by its own create or from another container.

@@ -238,6 +238,14 @@ impl Inventory {
         self.containers.values()
     }
 
+    /// Finds a superseded container by its [alias](superseded::alias) or a prefix of that.
+    pub fn find_by_alias(&self, reference: &str) -> Option<Arc<Container>> {
+        match self.with_prefix(&superseded::alias_of_prefix(reference)?) {
+            Found::One(container) => container.superseded.is_some().then_some(container),
+            Found::None | Found::SameName(_) | Found::SamePrefix => None,
+        }
+    }
+
     /// Finds a container by full id, name, `/name`, `node/name` or id prefix, in this order. If there is no such node,
     /// `node/name` may also be a name from another container's link.
     pub fn find(&self, reference: &str) -> Found {

@@ -1,5 +1,7 @@
 //! The names of superseded containers. Engines keep these names, so the containers are recognised after any restart of
-//! the manager.
+//! the manager. Also the ids under which clients see those that were kept after a reschedule.
+
+use crate::model::ContainerId;
 
 /// Ending of a superseded container's name.
 const ENDING: &str = ".superseded";
@@ -23,9 +25,39 @@ pub fn name_before(name: &str) -> Option<&str> {
     name.get(..length).filter(|before| !before.is_empty())
 }
 
+/// Converts between a kept container's id on its engine and its alias, in both directions. Clients that hold the engine's id mean
+/// the replacement, so lists must show the kept container under another one.
+pub fn alias(id: ContainerId) -> ContainerId {
+    ContainerId::from_bytes(id.as_bytes().map(|byte| !byte))
+}
+
+/// Like [`alias`], for a prefix of an id. `None` if the text is none.
+pub fn alias_of_prefix(prefix: &str) -> Option<String> {
+    let digits = prefix.chars();
+    let inverted = digits.map(|digit| char::from_digit(15 - digit.to_digit(16)?, 16));
+    inverted.collect()
+}
+
+/// Replaces a container's id with its alias in a list item, where the id is the first field.
+pub(super) fn show_alias(item: &mut [u8], id: ContainerId) {
+    let (own, shown) = (id.to_string(), alias(id).to_string());
+    if let Some(at) = memchr::memmem::find(item, own.as_bytes()) {
+        item[at..at + own.len()].copy_from_slice(shown.as_bytes());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_of_an_alias_leads_back_to_the_id() {
+        let id = ContainerId::from_bytes([0x0a; 32]);
+        assert_eq!(alias(alias(id)), id);
+        let shown = alias(id).to_string();
+        assert_eq!(alias_of_prefix(&shown[..3]).as_deref(), Some("0a0"));
+        assert_eq!(alias_of_prefix("web"), None);
+    }
 
     #[test]
     fn a_name_says_what_it_was() {

@@ -472,9 +472,14 @@ impl Proxy {
         };
         let found = found.sole(reference);
         let found = found.map_err(|ambiguous| ApiError::bad_parameter(ambiguous.to_string()))?;
+        // The engine's id of a kept container refers to its replacement.
+        let is_former_id =
+            |it: &Arc<Container>| it.alias().is_some() && it.id.to_string().starts_with(reference);
+        let found = found.filter(|it| !is_former_id(it));
+        let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
         let made_anew = || self.manager.made_anew(reference);
         let has_new_id = || self.fleet.inventory.get(&made_anew()?.container?);
-        let Some(container) = found.or_else(has_new_id) else {
+        let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
             if let Some((host, placement)) = self.manager.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
                 if placement.container.is_some() {

@@ -376,7 +376,7 @@ fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Acti
         return vec![Action::Commit(supersede), Action::ShowAgain(held)];
     }
     match view.standing(container) {
-        Standing::Superseded | Standing::Removed => vec![Action::ShowAgain(id)],
+        Standing::Superseded | Standing::Kept | Standing::Removed => vec![Action::ShowAgain(id)],
         // The container comes from an image that was committed from one of the cluster's containers.
         Standing::AsLabelled => vec![Action::MarkUnmanaged(id)],
     }

@@ -25,8 +25,6 @@ pub(super) struct Lineage(Mutex<Known>);
 struct Known {
     /// The id by which each container was known first.
     first_ids: BTreeMap<String, String>,
-    /// The id of the container that has taken the place of each earlier one.
-    latest_ids: BTreeMap<String, String>,
     /// The containers that were ever stopped and kept.
     kept: BTreeSet<String>,
     /// The containers that a user may have started or renamed while they were kept.
@@ -43,9 +41,6 @@ impl Lineage {
             let first = ids.iter().find_map(|id| known.first_ids.get(id));
             let first = first.or(ids.first()).cloned().unwrap_or_default();
             for id in ids {
-                if let Some(latest) = placement.container {
-                    known.latest_ids.insert(id.clone(), latest.to_string());
-                }
                 known.first_ids.insert(id, first.clone());
             }
         }
@@ -80,38 +75,16 @@ impl World {
         }
     }
 
-    /// The id for a user who means the container that works. The id of a kept container means that one. `None` if the replacement
-    /// does not exist.
-    pub(super) fn working_id(&self, id: &str) -> Option<String> {
-        let seen = self.seen();
-        let known = self.lineage.lock();
-        let is_kept = |id: &str| known.kept.contains(id) || record_of(&seen, id).is_some();
-        match is_kept(id) {
-            true => known.latest_ids.get(id).filter(|id| !is_kept(id)).cloned(),
-            false => Some(id.to_owned()),
-        }
-    }
-
-    /// Returns true if a request may have reached a kept container. `takes_over` is true for a start or a rename.
+    /// Returns true if a request names a kept container. `takes_over` is true for a start or a rename.
     pub(super) fn reaches_kept(&self, request: &str, takes_over: bool) -> bool {
         let seen = self.seen();
         let renamed = self.hosts.iter().flat_map(|host| host.engine.containers());
         let renamed = renamed.filter(|made| self.is_kept(made, &seen));
-        let named = renamed.filter(|made| {
-            request.contains(&made.id) || request.contains(&format!("/{}/", made.name))
-        });
-        let mut ids: Vec<_> = named.map(|made| made.id).collect();
-        let mut known = self.lineage.lock();
-        ids.extend(
-            known
-                .kept
-                .iter()
-                .filter(|id| request.contains(*id))
-                .cloned(),
-        );
+        let named = renamed.filter(|made| request.contains(&format!("/{}/", made.name)));
+        let ids: Vec<_> = named.map(|made| made.id).collect();
         let is_any = !ids.is_empty();
         if takes_over {
-            known.taken_over.extend(ids);
+            self.lineage.lock().taken_over.extend(ids);
         }
         is_any
     }

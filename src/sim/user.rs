@@ -267,14 +267,14 @@ impl User {
         if self.dice.below(3) > 0 && !self.mine.is_empty() {
             let number = self.dice.below(self.mine.len() as u64);
             let id = self.mine.get(usize::try_from(number).ok()?)?;
-            return self.client.world.working_id(id);
+            return Some(id.clone());
         }
         let mut listed = self.client.list().await?;
         // The cluster removes those of services by itself, and the history would not know.
         listed.retain(|(_, name)| !name.contains('.'));
         let number = self.dice.below(listed.len().max(1) as u64);
         let (id, _) = listed.get(usize::try_from(number).ok()?)?;
-        self.client.world.working_id(id)
+        Some(id.clone())
     }
 
     fn name(&mut self) -> String {

@@ -24,12 +24,18 @@ pub enum Standing {
     Removed,
     /// The container was replaced or removed while its node was down.
     Superseded,
+    /// The container is superseded, and kept for a while after it was rescheduled. Its id refers to its replacement.
+    Kept,
 }
 
 impl View<'_> {
     /// Classifies a container with labels of the cluster.
     pub fn standing(&self, container: &Container) -> Standing {
-        standing(container, self.cluster, &|id| self.made_at(id))
+        let standing = standing(container, self.cluster, &|id| self.made_at(id));
+        let record = |request| self.cluster.replaced(container.host.id, request);
+        let is_kept =
+            standing == Standing::Superseded && container.request.and_then(record).is_some();
+        if is_kept { Standing::Kept } else { standing }
     }
 
     /// Returns true if another container now has this one's name or a volume that it mounts.

@@ -23,6 +23,7 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     shop.ok("up -d")?;
     let host = host_of(lab, &pool, web)?;
     let note = pool.ok(&format!("exec {web} cat /note"))?;
+    let old = pool.ok(&format!("inspect -f {{{{.Id}}}} {web}"))?;
     host.cut()?;
     runs_elsewhere(&pool, web, host)?;
     host.heal()?;
@@ -30,6 +31,24 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     pool.comes_to_say(all, &format!("{kept} exited"), MOVED)?;
     pool.wait_until_ready(3)?;
     shop.is_up_to_date()?;
+
+    // A program that holds the old id reaches the replacement. The kept container is listed under another id.
+    let alias = pool.ok("ps -aq --filter label=com.flotilla.superseded")?;
+    for (id, name) in [(&old, web), (&alias, kept)] {
+        pool.says(
+            &format!("inspect -f {{{{.Name}}}} {id}"),
+            &format!("/{name}"),
+        )?;
+        pool.says(
+            &format!("ps -a --filter id={id} --format {{{{.Names}}}}"),
+            name,
+        )?;
+    }
+    let inspected = pool.ok(&format!("inspect -f {{{{.Id}}}} {kept}"))?;
+    ensure!(
+        inspected.starts_with(&alias),
+        "{inspected} is listed as {alias}"
+    );
 
     // An engine starts containers with the policy `always` before it answers, even stopped ones.
     host.stop_engine()?;

@@ -3,6 +3,7 @@
 
 use api_compat::error::ApiError;
 use api_compat::inspect::{self, Node, ShownAs};
+use api_compat::json_edit::Edit;
 use api_compat::json_view::Malformed;
 use api_compat::network_members::with_aliases;
 use api_compat::restart_policy;
@@ -76,6 +77,11 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let aliases = cluster.connected_aliases(container.id);
     if !aliases.is_empty() {
         body = with_aliases(&body, &aliases).map_err(unreadable)?;
+    }
+    if let Some(alias) = container.alias() {
+        let mut edit = Edit::new(&body).map_err(unreadable)?;
+        edit.set(&["Id"], &format!("\"{alias}\""));
+        body = edit.finish();
     }
     let length = body.len();
     let mut edited = reply::passed_on(answer);

@@ -22,6 +22,7 @@ use super::status::Moment;
 use crate::clock;
 use crate::engine::{EngineCall, Host};
 use crate::inventory::Container;
+use crate::inventory::superseded;
 use crate::inventory::tag_name;
 use crate::model::{ContainerId, NodeId};
 use crate::view::Image;
@@ -204,7 +205,8 @@ fn by_id(proxy: &Proxy, query: &ListQuery) -> Option<Vec<Arc<Container>>> {
     }
     let mut found: Vec<_> = ids
         .iter()
-        .filter_map(|id| proxy.fleet.inventory.get(id))
+        .flat_map(|id| [*id, superseded::alias(*id)])
+        .filter_map(|id| proxy.fleet.inventory.get(&id))
         .collect();
     found.sort_by_key(|container| (std::cmp::Reverse(container.created_nanos), container.id));
     found.dedup_by_key(|container| container.id);
@@ -218,7 +220,7 @@ fn resolve(proxy: &Proxy, query: &ListQuery) -> Result<Resolved, ApiError> {
             return Ok(None);
         };
         let (_, container) = proxy.container(reference)?;
-        let id = container.id.to_string();
+        let id = container.alias().unwrap_or(container.id).to_string();
         Ok::<_, ApiError>(Some(Order::of(container.created_nanos, &id).into_owned()))
     };
     let mut images = BTreeSet::new();
