@@ -61,9 +61,12 @@ pub fn instant() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
+/// The longest timeout. Settings may name times that would overflow an [`Instant`].
+const NEVER: Duration = Duration::from_hours(24 * 365 * 100);
+
 /// The instant that is `timeout` from now.
 pub fn deadline(timeout: Duration) -> Instant {
-    instant() + timeout
+    instant() + timeout.min(NEVER)
 }
 
 /// Returns `N` random bytes, for ids and keys.

@@ -117,6 +117,7 @@ impl Manager {
                 last_seen: health.last_seen,
                 // Of several managers, one that leads reaches others.
                 is_local: is_own && is_alone,
+                is_silent: node.evidence.host == HostStatus::Silent,
                 was_reached,
                 // Had any other manager been running, it would have marked the node down.
                 is_missing_since_boot: !was_reached
@@ -129,11 +130,12 @@ impl Manager {
     /// Keeps the host's status up to date. `last_reply` is the last time at which the host replied to a check.
     async fn track_host(&self, host: &Host, last_reply: &mut Option<Instant>) -> Infallible {
         let is_silent = || host.observed().evidence.host == HostStatus::Silent;
-        let is_doubtful = || {
-            let inventory = self.fleet.inventory.read();
-            inventory.outage.is_suspected() && !inventory.outage.contains(host.info.id)
-        };
+        let is_doubtful = || self.is_doubtful(host.info.id);
         loop {
+            // A silent host that has replied again may belong to the outage now.
+            if !is_silent() && is_doubtful() {
+                self.update_outage();
+            }
             while !is_silent() && is_doubtful() {
                 tokio::time::sleep(ATTEMPT_INTERVAL).await;
             }
@@ -164,6 +166,12 @@ impl Manager {
             }
             tokio::time::sleep(HOST_INTERVAL).await;
         }
+    }
+
+    /// Returns true if a failed check of the node proves nothing, because an outage may be beginning.
+    fn is_doubtful(&self, node: NodeId) -> bool {
+        let inventory = self.fleet.inventory.read();
+        inventory.outage.is_suspected() && !inventory.outage.contains(node)
     }
 
     /// Returns true if a node that is marked down answers another manager again, though not this one, which leads.
@@ -243,7 +251,7 @@ impl Manager {
                 .collect();
             let results = stream::iter(checks).buffer_unordered(CONTAINERS_AT_ONCE);
             let serving: BTreeSet<_> = results.filter_map(std::future::ready).collect().await;
-            if is_due() {
+            if is_due() && !self.is_doubtful(host.info.id) {
                 host.show_evidence(|evidence| evidence.serving = Some(serving));
             }
             tokio::time::sleep(CONTAINER_INTERVAL).await;

@@ -36,6 +36,8 @@ pub struct Contact {
     pub last_seen: Timestamp,
     /// True if reaching it proves nothing about the network: it is the machine of the only manager.
     pub is_local: bool,
+    /// True if its host is known to be silent.
+    pub is_silent: bool,
     /// True if it has answered since this manager started.
     pub was_reached: bool,
     /// True if it was up when the managers stopped, and none of them has reached it since.
@@ -88,7 +90,9 @@ impl Outage {
         let joins_all = is_widespread(contacts, is_down, is_recent);
         for one in contacts.iter().filter(|one| is_down(one)) {
             let is_relapse = next.returned.contains(&one.node) && next.is_settling(now);
-            if (joins_all && is_recent(one)) || one.is_missing_since_boot || is_relapse {
+            // The outage also cuts off the checks of a host whose engine stopped answering earlier.
+            let is_affected = is_recent(one) || !one.is_silent;
+            if (joins_all && is_affected) || one.is_missing_since_boot || is_relapse {
                 next.members.entry(one.node).or_insert(Member {
                     joined: now,
                     since: now,
@@ -110,6 +114,10 @@ impl Outage {
         } else {
             Extent::Minority
         };
+        // The wait does not run while there is nowhere to go.
+        if self.is_total() && !next.is_total() {
+            next.restart_waits(now);
+        }
         next
     }
 
@@ -128,10 +136,14 @@ impl Outage {
         if self.members.is_empty() {
             *self = Self::default();
         } else if has_new_return {
-            self.last_return = Some(now);
-            for member in self.members.values_mut() {
-                member.since = now;
-            }
+            self.restart_waits(now);
+        }
+    }
+
+    fn restart_waits(&mut self, now: Timestamp) {
+        self.last_return = Some(now);
+        for member in self.members.values_mut() {
+            member.since = now;
         }
     }
 
@@ -219,7 +231,8 @@ mod tests {
     }
 
     /// Plays steps like `+-?@7`: at second 7 the first node answers, the second is down and the third suspect. `L` is the
-    /// manager's own machine, `b` a node that is down since the manager started, `B` one that no manager has reached since.
+    /// manager's own machine, `b` a node that is down since the manager started, `B` one that no manager has reached since,
+    /// `h` one whose engine hangs.
     fn play(script: &str) -> (Outage, usize) {
         let (mut outage, mut last_seen) = (Outage::default(), BTreeMap::new());
         for step in script.split(' ') {
@@ -238,6 +251,7 @@ mod tests {
                     liveness,
                     last_seen: silent_since.unwrap_or(now),
                     is_local: state == 'L',
+                    is_silent: state != 'h',
                     was_reached: !matches!(state, 'b' | 'B'),
                     is_missing_since_boot: state == 'B',
                 }
@@ -289,6 +303,12 @@ mod tests {
     fn nothing_is_given_up_while_no_node_answers() {
         check("---@0", 5000, &[600, 600, 600]);
         check("---@0 +--@5000", 5000, &[0, 600, 610]);
+        check("---@0 +--@5 ---@10 +--@5000", 5000, &[0, 600, 610]);
+    }
+
+    #[test]
+    fn a_running_host_whose_engine_failed_earlier_is_part_of_the_outage() {
+        check("+++h@0 +--h@100", 100, &[0, 600, 610, 620]);
     }
 
     #[test]

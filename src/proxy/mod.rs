@@ -473,8 +473,13 @@ impl Proxy {
         let found = found.sole(reference);
         let found = found.map_err(|ambiguous| ApiError::bad_parameter(ambiguous.to_string()))?;
         // The engine's id of a kept container refers to its replacement.
-        let is_former_id =
-            |it: &Arc<Container>| it.alias().is_some() && it.id.to_string().starts_with(reference);
+        let is_former_id = |it: &Arc<Container>| {
+            it.alias().is_some()
+                && it
+                    .id
+                    .to_string()
+                    .starts_with(reference.trim_start_matches('/'))
+        };
         let found = found.filter(|it| !is_former_id(it));
         let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
         let made_anew = || self.manager.made_anew(reference);
