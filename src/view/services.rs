@@ -162,6 +162,7 @@ impl View<'_> {
     pub fn node_with_leftover(&self, task: &Task) -> Option<NodeId> {
         let stone = self.cluster.tombstone(task.request?)?;
         let may_run = stone.cause == Cause::RemovalDeferred
+            && task.exit_code.is_none()
             && task.desired > TaskState::Ready
             && !self.cluster.node(stone.node)?.confirmed_lost;
         may_run.then_some(stone.node)

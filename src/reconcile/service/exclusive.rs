@@ -19,7 +19,10 @@ pub(super) fn unconfirmed<'a>(
             && match seen.sight {
                 Sight::Made | Sight::Starting | Sight::Running | Sight::Unhealthy => true,
                 Sight::Unseen => seen.holds_resources || may_start,
-                Sight::Gone => view.node_with_leftover(seen.task).is_some(),
+                Sight::Gone => {
+                    last_run.is_none_or(|last| *at >= last)
+                        && view.node_with_leftover(seen.task).is_some()
+                }
                 Sight::Unplaced | Sight::Unmade | Sight::Ended(_) | Sight::Lost => false,
             }
     });

@@ -78,7 +78,8 @@ pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
         let task = seen.task;
         let pending = incoming.entry(home).or_default();
         if is_binpack || !can_move(scene, task) || !spread.is_improved_by(node, home) {
-            settled.push(TaskStep::Settle { task: task.id });
+            let is_final = task.home() == Some(home);
+            settled.extend(is_final.then_some(TaskStep::Settle { task: task.id }));
         } else if permits > 0 && has_capacity(scene, home, spread.count_on(home), *pending) {
             permits -= 1;
             *pending += 1;
@@ -110,7 +111,15 @@ fn displaced_tasks<'a>(scene: &Scene<'a>, next: &mut Next) -> Vec<Displaced<'a>>
     let slots = scene.slots.values();
     let displaced = slots.filter_map(|tasks| {
         let seen = *tasks.iter().rfind(|seen| seen.is_live())?;
-        let (node, home) = (seen.task.node?, seen.task.home()?);
+        let (node, TaskMove::Displaced { from, home }) = (seen.task.node?, seen.task.moved?) else {
+            return None;
+        };
+        // A slot that has lost two nodes may return to the later one while the first is away.
+        let home = if accepts_tasks(scene, home) {
+            home
+        } else {
+            from
+        };
         let is_due = accepts_tasks(scene, home) && is_stable(scene, home, next) && is_steady(tasks);
         (is_due && scene.is_current(seen.task)).then_some(Displaced { seen, node, home })
     });
