@@ -197,6 +197,13 @@ impl Wire {
         Ok(self.ahead.drain(..at + wanted.len()).collect())
     }
 
+    /// Reads one frame of a container's multiplexed output, and returns its payload.
+    pub fn frame(&mut self) -> Result<Vec<u8>> {
+        let header = self.exactly(8)?;
+        let length = u32::from_be_bytes(header[4..].try_into()?);
+        self.exactly(usize::try_from(length)?)
+    }
+
     /// Reads to the end of the connection.
     pub fn rest(&mut self) -> Result<Vec<u8>> {
         while self.more()? {}

@@ -261,14 +261,14 @@ impl<'lab> Joined<'lab> {
         let head = wire.head()?;
         ensure!(head.status == 101, "attach: {}", head.status);
         wire.send(format!("{}\n", serde_json::to_string(order)?).as_bytes())?;
+        let mut output = Vec::new();
         loop {
-            // A frame has a header of eight bytes, and a line of JSON.
-            let line = wire.until(b"\n")?;
-            let begin = line
-                .iter()
-                .position(|byte| *byte == b'{')
-                .unwrap_or_default();
-            let report: Report = serde_json::from_slice(&line[begin..])
+            let Some(end) = output.iter().position(|byte| *byte == b'\n') else {
+                output.extend(wire.frame()?);
+                continue;
+            };
+            let line: Vec<u8> = output.drain(..=end).collect();
+            let report: Report = serde_json::from_slice(&line)
                 .with_context(|| format!("it says {}", String::from_utf8_lossy(&line)))?;
             if is_last(&report) {
                 return Ok(());
