@@ -2,6 +2,7 @@
 //!
 //! On a node with containers that the cluster starts again, the manager removes the others one by one (`pruning.rs`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
@@ -22,6 +23,7 @@ use super::pruning::{Stopped, needs_care};
 use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Error, Host};
 use crate::inventory::Container;
+use crate::model::NodeId;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -53,10 +55,11 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let (hosts, call) = prunes::asked(proxy, path, &query, &wanted, exchange.version);
     let cluster = proxy.manager.cluster();
     let switches = switches_on(proxy, &hosts);
+    // A switch that is being replaced may exist on its engine, not yet started, before the inventory has it.
+    let replacing = nodes_without_their_switch(proxy);
     let has_stopped_switch = |node| {
-        switches
-            .iter()
-            .any(|it| it.host.id == node && !it.state.is_up())
+        let is_stopped = |it: &Arc<Container>| it.host.id == node && !it.state.is_up();
+        replacing.contains(&node) || switches.iter().any(is_stopped)
     };
     let (careful, plain): (Vec<_>, Vec<_>) = hosts
         .into_iter()
@@ -87,6 +90,18 @@ pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let mut reply = ok_json(&total)?;
     missing.report(&proxy.fleet.ring, "container prune", &mut reply);
     Ok(reply)
+}
+
+/// The nodes that have containers of an overlay network and no switch for it.
+fn nodes_without_their_switch(proxy: &Proxy) -> BTreeSet<NodeId> {
+    proxy.manager.view(|view| {
+        let overlays = view.cluster.networks().filter(|it| it.crosses_hosts());
+        let without = overlays.flat_map(|network| {
+            let nodes = view.cluster.network_nodes(network.id);
+            nodes.filter(|node| view.inventory.switches.of(*node, network.id).is_none())
+        });
+        without.collect()
+    })
 }
 
 fn switches_on(proxy: &Proxy, hosts: &[Arc<Host>]) -> Vec<Arc<Container>> {
