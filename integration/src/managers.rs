@@ -335,7 +335,9 @@ impl<'lab> Managers<'lab> {
 
     /// Removes all containers at one manager. Fails if anything stays reserved in the eyes of any.
     pub fn clear(&self, index: usize) -> Result<()> {
-        let ids: Vec<String> = self.listed(index)?.into_iter().map(|(id, ..)| id).collect();
+        // The ids as clients see them: the engine's id of a kept container refers to its replacement.
+        let listed = self.run(index, "ps -aq --no-trunc")?.ok()?;
+        let ids: Vec<&str> = listed.split_whitespace().collect();
         if !ids.is_empty() {
             self.run(index, &format!("rm -f {}", ids.join(" ")))?.ok()?;
         }
