@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -58,7 +59,13 @@ pub enum Error {
 }
 
 /// Runs a manager until a signal stops it or its store fails.
-pub async fn run(config: Config) -> Result<(), Error> {
+///
+/// The future is boxed, because an `async fn` and all that it awaits would be compiled again in the crate that polls it.
+pub fn run(config: Config) -> LocalBoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_manager(config))
+}
+
+async fn run_manager(config: Config) -> Result<(), Error> {
     crate::descriptors::raise_limit();
     let folder = Folder::lock(&config.data)?;
     let mut listeners = Vec::new();

@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla::sim;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A run of at least this many seeds must contain every kind of fault.
 const ALL_FAULTS_WITHIN: u64 = 200;
 

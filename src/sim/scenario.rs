@@ -47,6 +47,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
@@ -72,7 +73,11 @@ const AWAY: Duration = Duration::from_secs(2);
 const SETTLING: Duration = Duration::from_secs(150);
 
 /// Plays a script. Returns it with what happened, or why it makes no sense. Needs what [`run`](super::run) needs.
-pub async fn play(script: &str) -> Result<String, String> {
+pub fn play(script: &str) -> LocalBoxFuture<'_, Result<String, String>> {
+    Box::pin(play_script(script))
+}
+
+async fn play_script(script: &str) -> Result<String, String> {
     let mut blocks = script.split("\n\n").map(commands);
     let first = blocks.next().unwrap_or_default();
     let setting = |name: &str, default: u64| {
@@ -118,7 +123,11 @@ pub async fn play(script: &str) -> Result<String, String> {
 }
 
 /// What happens to one create if the manager dies at each of its steps in turn, a line each for those that end alike.
-pub async fn create_cut_short(crash: Crash) -> String {
+pub fn create_cut_short(crash: Crash) -> LocalBoxFuture<'static, String> {
+    Box::pin(crash_at_each_step(crash))
+}
+
+async fn crash_at_each_step(crash: Crash) -> String {
     let mut lines: Vec<(u64, String, u64, String, String)> = Vec::new();
     for step in 1.. {
         let _clock = clock::simulate(beginning(), 1);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, join4, join5};
+use futures_util::future::{LocalBoxFuture, join, join_all, join4, join5};
 use jiff::Timestamp;
 use raft_store::sim::Dice;
 
@@ -56,7 +56,12 @@ pub(super) fn beginning() -> Timestamp {
 }
 
 /// Runs the world of one seed. Needs a runtime of one thread with a paused clock.
-pub async fn run(seed: u64, managers: usize) -> Report {
+pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
+    // Boxed, so that the product is not compiled again in the test program.
+    Box::pin(run_seed(seed, managers))
+}
+
+async fn run_seed(seed: u64, managers: usize) -> Report {
     let _clock = clock::simulate(beginning(), seed);
     let mut dice = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let crosses_hosts = seed % 8 == 5;
