@@ -43,7 +43,8 @@ const UPDATES: &[Step] = &[
     Tasks("web"),
     Do("service update -d --no-resolve-image --constraint-add node.platform.os==linux web"),
     Tasks("web"),
-    Do("service update -d --no-resolve-image --env-add NEW=1 web"),
+    // The CLI shuffles the variables when it adds one, so this replaces the only one.
+    Do("service update -d --no-resolve-image --env-add SLOT=new-{{.Task.Slot}} web"),
     Tasks("web"),
     Exec("web", "env | sort"),
     Inspect("web"),
