@@ -9,10 +9,10 @@ use std::net::Ipv4Addr;
 
 use api_compat::labels;
 use flotilla_switch::configuration::VARIABLE;
-use flotilla_switch::{Configuration, Mode, Resolution, resolv_conf};
+use flotilla_switch::{Configuration, Resolution, resolv_conf};
 use serde_json::{Value, json};
 
-/// The engine's network that a switch has to join before it starts if it is in [`Mode::Nat`], or its own network is internal.
+/// The engine's network that a switch has to join before it starts if its own network is internal.
 /// Through it, it reaches other hosts, and the name servers of its own.
 pub const UPLINK: &str = "bridge";
 
@@ -32,9 +32,6 @@ pub struct Switch<'a> {
     pub id: &'a str,
     /// The cluster's id.
     pub cluster: &'a str,
-    /// The node's address, on which [`Mode::Nat`] publishes the port. Published ports pass by many firewalls, so it should be
-    /// no more than the one that peers use.
-    pub address: Ipv4Addr,
     /// The first configuration.
     pub configuration: &'a Configuration,
 }
@@ -44,15 +41,6 @@ impl Switch<'_> {
     pub fn body(&self) -> Value {
         let address = self.configuration.block.switch();
         let mac = hardware_address(address);
-        let port = format!("{}/udp", self.configuration.device.port);
-        let (exposed, published) = match self.configuration.device.mode {
-            Mode::Host => (json!({}), json!({})),
-            Mode::Nat => {
-                let host_port = self.configuration.device.port.to_string();
-                let binding = json!([{"HostIp": self.address.to_string(), "HostPort": host_port}]);
-                (json!({&port: {}}), json!({&port: binding}))
-            }
-        };
         json!({
             "Image": self.image,
             "Env": [format!("{VARIABLE}={}", self.first_configuration())],
@@ -62,10 +50,8 @@ impl Switch<'_> {
             // Managers attach to it, one after the other.
             "OpenStdin": true,
             "StdinOnce": false,
-            "ExposedPorts": exposed,
             "HostConfig": {
                 "NetworkMode": self.network,
-                "PortBindings": published,
                 "RestartPolicy": {"Name": "always"},
                 // Engines with user namespaces would keep it out of the host's network otherwise.
                 "UsernsMode": "host",
@@ -136,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    fn configuration(mode: Mode) -> Configuration {
+    fn configuration() -> Configuration {
         Configuration {
             format: 1,
             revision: 7,
@@ -146,7 +132,7 @@ mod tests {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode,
+                mode: flotilla_switch::Mode::Host,
             },
             peers: vec![],
             former: vec![],
@@ -167,7 +153,6 @@ mod tests {
             network: "ov",
             id: "ID",
             cluster: "CLUSTER",
-            address: Ipv4Addr::new(192, 0, 2, 1),
             configuration,
         };
         switch.body()
@@ -175,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_switch_has_its_address_and_few_rights() {
-        let body = body(&configuration(Mode::Host));
+        let body = body(&configuration());
         for (path, expected) in [
             (
                 "/NetworkingConfig/EndpointsConfig/ov/IPAMConfig/IPv4Address",
@@ -192,19 +177,10 @@ mod tests {
                 json!(["NET_ADMIN", "NET_BIND_SERVICE", "DAC_OVERRIDE"]),
             ),
             ("/HostConfig/RestartPolicy/Name", json!("always")),
-            ("/HostConfig/PortBindings", json!({})),
             ("/Labels/com.flotilla.switch", json!("ID")),
         ] {
             assert_eq!(body.pointer(path), Some(&expected), "{path}");
         }
-    }
-
-    #[test]
-    fn the_port_is_published_on_one_address_if_the_host_is_closed() {
-        let body = body(&configuration(Mode::Nat));
-        let published = json!({"4793/udp": [{"HostIp": "192.0.2.1", "HostPort": "4793"}]});
-        assert_eq!(body["HostConfig"]["PortBindings"], published);
-        assert_eq!(body["ExposedPorts"], json!({"4793/udp": {}}));
     }
 
     #[test]
@@ -217,7 +193,7 @@ mod tests {
             };
             let configuration = Configuration {
                 members: (0..members).map(member).collect(),
-                ..configuration(Mode::Host)
+                ..configuration()
             };
             let body = body(&configuration);
             let variable = body["Env"][0].as_str().expect("a variable");

@@ -88,7 +88,7 @@ impl Configuration {
     }
 }
 
-/// The VXLAN device. Equal on all nodes of a network, but for the mode.
+/// The VXLAN device. Equal on all nodes of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
     /// The network's number on the wire, below 2²⁴. Frames of other numbers are not received.
@@ -97,7 +97,7 @@ pub struct Device {
     pub port: u16,
     /// The largest packet of a container, in bytes: 50 less than the hosts can send to each other.
     pub mtu: u32,
-    /// Where the UDP socket is.
+    /// Where the UDP socket is. Switches of earlier releases require this field.
     pub mode: Mode,
 }
 
@@ -105,10 +105,8 @@ pub struct Device {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// On the host. Fast. Engines with user namespaces refuse it.
+    /// In the host's network namespace.
     Host,
-    /// In the container, which publishes the port.
-    Nat,
 }
 
 /// Another node of the network.
@@ -196,7 +194,7 @@ pub enum Report {
 pub enum Trouble {
     /// Something else on the host uses this number on the wire. The switch goes on trying until it is given another one.
     VniInUse(u32),
-    /// The engine keeps containers out of the host's network: [`Mode::Nat`] is needed.
+    /// The engine keeps containers out of the host's network.
     HostIsClosed,
     /// The last line was no valid order, and had no effect.
     BadOrder,

@@ -14,7 +14,7 @@ use crate::netlink::traffic::Table;
 use crate::netlink::{Socket, forwarding, neighbour, route};
 use crate::services::Services;
 use crate::sides::{Side, sides};
-use crate::{Configuration, Device, Mode, Subnet, Trouble, rules};
+use crate::{Configuration, Device, Subnet, Trouble, rules};
 
 /// The name of the VXLAN device, in the container.
 const DEVICE: &str = "overlay0";
@@ -189,9 +189,7 @@ impl Made {
 }
 
 fn problem(error: &io::Error, device: &Device) -> Problem {
-    let Device {
-        vni, port, mode, ..
-    } = device;
+    let Device { vni, port, .. } = device;
     let (trouble, message) = match Errno::from_io_error(error) {
         Some(Errno::EXIST) => (
             Trouble::VniInUse(*vni),
@@ -201,7 +199,7 @@ fn problem(error: &io::Error, device: &Device) -> Problem {
             Trouble::Other,
             format!("something else on this host uses UDP port {port}"),
         ),
-        Some(Errno::PERM) if *mode == Mode::Host => (
+        Some(Errno::PERM) => (
             Trouble::HostIsClosed,
             "the engine keeps containers out of its host's network (user namespaces)".to_owned(),
         ),
@@ -213,22 +211,22 @@ fn problem(error: &io::Error, device: &Device) -> Problem {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Mode;
 
     #[test]
     fn errors_say_what_can_be_done() {
-        let check = |errno: Errno, mode, expected| {
+        let check = |errno: Errno, expected| {
             let device = Device {
                 vni: 99,
                 port: 4793,
                 mtu: 1450,
-                mode,
+                mode: Mode::Host,
             };
             assert_eq!(problem(&errno.into(), &device).trouble, expected, "{errno}");
         };
-        check(Errno::EXIST, Mode::Host, Trouble::VniInUse(99));
-        check(Errno::ADDRINUSE, Mode::Nat, Trouble::Other);
-        check(Errno::PERM, Mode::Host, Trouble::HostIsClosed);
-        check(Errno::PERM, Mode::Nat, Trouble::Other);
-        check(Errno::NODEV, Mode::Host, Trouble::Other);
+        check(Errno::EXIST, Trouble::VniInUse(99));
+        check(Errno::ADDRINUSE, Trouble::Other);
+        check(Errno::PERM, Trouble::HostIsClosed);
+        check(Errno::NODEV, Trouble::Other);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use flotilla::overlay::protocol::configuration::{FORMAT, Path};
 use flotilla::overlay::protocol::{Configuration, Device, Member, Mode, Order, Peer, Report};
-use flotilla::overlay::{Division, Switch, SwitchImage, UPLINK, bridge};
+use flotilla::overlay::{Division, Switch, SwitchImage, bridge};
 use integration::http;
 use integration::lab::{EngineVersion, Host, Lab};
 use integration::wait;
@@ -33,7 +33,6 @@ pub(crate) struct Kind {
     pub(crate) subnet: &'static str,
     pub(crate) vni: u32,
     pub(crate) port: u16,
-    pub(crate) mode: Mode,
     pub(crate) internal: bool,
 }
 
@@ -43,7 +42,6 @@ impl Kind {
         subnet: "10.99.0.0/16",
         vni: 99,
         port: 4793,
-        mode: Mode::Host,
         internal: false,
     };
 }
@@ -74,7 +72,7 @@ impl<'lab> Joined<'lab> {
                 vni: kind.vni,
                 port: kind.port,
                 mtu: 1450,
-                mode: kind.mode,
+                mode: Mode::Host,
             },
             peers: peers.iter().filter(|peer| *peer != own).cloned().collect(),
             former: vec![],
@@ -119,14 +117,10 @@ impl<'lab> Joined<'lab> {
             network: &self.name,
             id: &self.name,
             cluster: "test",
-            address: host.address().parse()?,
             configuration,
         };
         let path = format!("/containers/create?name={}", self.switch());
         post(host, &path, switch.body().to_string().as_bytes())?;
-        if configuration.device.mode == Mode::Nat {
-            host.docker(&["network", "connect", UPLINK, &self.switch()])?;
-        }
         host.docker(&["start", &self.switch()])?;
         self.wait_until_connected(host)
     }

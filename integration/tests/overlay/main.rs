@@ -21,7 +21,6 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flotilla::overlay::protocol::Mode;
 use flotilla::overlay::protocol::configuration::Condition;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
@@ -52,10 +51,6 @@ fn cases() -> Vec<Case> {
         case("containers_of_all_hosts_reach_each_other", all_reach_all),
         case("names_mean_containers_of_all_hosts", names),
         case("an_internal_network_crosses_hosts_too", internal),
-        case(
-            "engines_that_close_their_host_publish_a_port",
-            by_published_port,
-        ),
         case("one_broadcast_is_heard_once", no_storm),
         case("networks_do_not_hear_each_other", separate),
         case("a_killed_switch_is_back_at_once", killed),
@@ -201,33 +196,6 @@ fn internal(lab: &Lab) -> Result<()> {
         let ping = format!("ping -c 1 -W 1 {outside}; true");
         let said = within(host, &container, &ping)?;
         ensure!(!said.contains(" 1 packets received"), "{said}");
-    }
-    Ok(())
-}
-
-fn by_published_port(lab: &Lab) -> Result<()> {
-    // Hosts remember for some minutes how a port was translated, so this mode has ports of its own.
-    for (internal, port) in [(false, 4801), (true, 4802)] {
-        let kind = Kind {
-            mode: Mode::Nat,
-            internal,
-            port,
-            ..Kind::USUAL
-        };
-        let joined = Joined::over(lab, kind)?;
-        let addresses = one_each(lab, &joined)?;
-        for (index, host) in lab.hosts().iter().enumerate() {
-            let next = (index + 1) % addresses.len();
-            let container = format!("c{}", index + 1);
-            let page = format!("c{}", next + 1);
-            reaches(host, &container, &addresses[next].to_string(), &page)?;
-            within(
-                host,
-                &container,
-                &format!("ping -c 1 -W 2 -s 1400 {}", addresses[next]),
-            )?;
-        }
-        lab.recover()?;
     }
     Ok(())
 }

@@ -217,8 +217,6 @@ impl Manager {
             network: &network.name,
             id: &network.id.to_string(),
             cluster: &self.settings.cluster.to_string(),
-            // Only a published port needs it.
-            address: std::net::Ipv4Addr::UNSPECIFIED,
             configuration: &configuration,
         };
         let body = Bytes::from(switch.body().to_string());

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use super::Socket;
 use super::message::{Content, array, attribute};
 use super::socket::{CREATE, EXCLUSIVE};
+use crate::Device;
 use crate::rules::Mac;
-use crate::{Device, Mode};
 
 const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
@@ -91,7 +91,7 @@ pub fn make_vxlan(
     leg: &Leg,
     mac: Mac,
 ) -> io::Result<u32> {
-    if device.mode == Mode::Host && leg.host.is_none() {
+    if leg.host.is_none() {
         let message = "the switch's interface has no other end on the host";
         return Err(io::Error::other(message));
     }
@@ -137,7 +137,7 @@ fn vxlan(name: &str, device: &Device, leg: &Leg, mac: Mac) -> Content {
         .with(VXLAN_PORT, &device.port.to_be_bytes())
         .with(VXLAN_SOURCE_PORTS, &sources.concat())
         .with(VXLAN_LEARNING, &[1])
-        // With checksums, TCP does not pass the address translation of NAT mode. Inner packets have their own.
+        // Inner packets have their own checksums.
         .with(VXLAN_UDP_CHECKSUM, &[0]);
     let info = Content::default()
         .with(INFO_KIND, b"vxlan")
@@ -147,9 +147,9 @@ fn vxlan(name: &str, device: &Device, leg: &Leg, mac: Mac) -> Content {
         .with(HARDWARE_ADDRESS, &mac)
         .with_u32(MTU, device.mtu)
         .with_all(INFO, &info);
-    match (device.mode, leg.host) {
-        (Mode::Host, Some(host)) => content.with(OTHER_NAMESPACE, &host.to_ne_bytes()),
-        (Mode::Host | Mode::Nat, _) => content,
+    match leg.host {
+        Some(host) => content.with(OTHER_NAMESPACE, &host.to_ne_bytes()),
+        None => content,
     }
 }
 
@@ -166,22 +166,22 @@ fn zero_ended(name: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Mode;
 
     #[test]
-    fn the_device_has_its_socket_where_the_mode_says() {
-        let device = |mode| Device {
+    fn the_device_has_its_socket_on_the_host() {
+        let device = Device {
             vni: 99,
             port: 4793,
             mtu: 1450,
-            mode,
+            mode: Mode::Host,
         };
         let leg = Leg {
             index: 7,
             mac: [2, 0x42, 10, 99, 1, 254],
             host: Some(3),
         };
-        let host = vxlan("vx", &device(Mode::Host), &leg, leg.mac);
-        let nat = vxlan("vx", &device(Mode::Nat), &leg, leg.mac);
+        let host = vxlan("vx", &device, &leg, leg.mac);
         let value = |content: &Content, kind| {
             attribute(content.bytes(), LINK_STRUCTURE, kind).map(<[u8]>::to_vec)
         };
@@ -189,9 +189,8 @@ mod tests {
             value(&host, OTHER_NAMESPACE),
             Some(3i32.to_ne_bytes().to_vec())
         );
-        assert_eq!(value(&nat, OTHER_NAMESPACE), None);
-        assert_eq!(value(&nat, HARDWARE_ADDRESS), Some(leg.mac.to_vec()));
-        let info = value(&nat, INFO).expect("the kind of device");
+        assert_eq!(value(&host, HARDWARE_ADDRESS), Some(leg.mac.to_vec()));
+        let info = value(&host, INFO).expect("the kind of device");
         assert_eq!(attribute(&info, 0, INFO_KIND), Some(&b"vxlan"[..]));
         let data = attribute(&info, 0, INFO_DATA).expect("its settings");
         let ports = [0x12, 0xb9, 0x12, 0xba];
