@@ -7,6 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -38,6 +39,19 @@ impl Counter {
     /// Listens in front of `tcp://address:port` until this program ends.
     pub fn before(engine: &str) -> Result<Self> {
         Self::watched(engine, Arc::new(|_, _| true))
+    }
+
+    /// Like [`Self::before`], but holds back the response to a change, so that the change's events arrive first. An engine sends
+    /// them first, but on another connection, and one that arrives late rightly costs another read.
+    pub fn events_first(engine: &str) -> Result<Self> {
+        let hold = |moment, request: &str| {
+            let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
+            if moment == Moment::Answered && !is_read {
+                thread::sleep(Duration::from_millis(150));
+            }
+            true
+        };
+        Self::watched(engine, Arc::new(hold))
     }
 
     /// Like [`Self::before`], and calls the watcher for each request on its way.

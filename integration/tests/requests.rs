@@ -6,11 +6,10 @@
 )]
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::counter::{Counter, Moment};
+use integration::counter::Counter;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
@@ -56,20 +55,10 @@ fn counted(lab: &Lab) -> Result<(Pool, Counter)> {
 }
 
 fn counted_on(host: &Host) -> Result<(Pool, Counter)> {
-    let counter = Counter::watched(&host.tcp(), Arc::new(events_first))?;
+    let counter = Counter::events_first(&host.tcp())?;
     let pool = Pool::of(&[counter.endpoint()], &[])?;
     settled(&counter)?;
     Ok((pool, counter))
-}
-
-/// Holds back the response to a change, so that the change's events arrive first. An engine sends them first, but on another
-/// connection, and one that arrives late rightly costs another read.
-fn events_first(moment: Moment, request: &str) -> bool {
-    let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
-    if moment == Moment::Answered && !is_read {
-        std::thread::sleep(QUIET / 2);
-    }
-    true
 }
 
 /// All requests until no more arrive.

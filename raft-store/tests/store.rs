@@ -194,11 +194,13 @@ async fn a_full_queue_makes_callers_wait_no_longer_than_their_deadline() {
 #[tokio::test]
 async fn a_deadline_during_the_write_leaves_the_outcome_unknown() {
     let (disk, writes, let_go) = gate();
-    let store = open(disk);
+    // The store's clock lags, so it accepts the command however late its thread runs.
+    let options = Options::new(|| now() - Duration::from_secs(20));
+    let store = Store::open(MemberId([7; 16]), Journal::default(), disk, options).expect("opens");
     let brief = now() + Duration::from_millis(20);
     let proposed = propose(&store, "slow", brief).await.expect("joins");
     assert_eq!(proposed, Err(ProposeError::Unknown));
-    assert_eq!(writes.load(Ordering::SeqCst), 1);
+    until(|| writes.load(Ordering::SeqCst) == 1).await;
     let late = store.at_least(2, now() + Duration::from_millis(5)).await;
     assert_eq!(late.expect_err("late"), WaitError::Late { index: 2 });
     let_go.send(Ok(())).expect("alive");

@@ -239,6 +239,17 @@ fn what_waits_says_why_and_what_would_help() {
 }
 
 #[test]
+fn a_down_node_shows_why_nothing_is_rescheduled() {
+    shop().view(|view| {
+        let node = view.cluster.node(id(2)).unwrap();
+        let trouble = Trouble::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
+        let page = pool::page(view, &Search::default(), &[trouble], None, &|_| None);
+        let html = page.html("test", Role::Look, "");
+        assert!(html.contains("; rescheduling is paused"), "{html}");
+    });
+}
+
+#[test]
 fn a_service_shows_how_far_it_is() {
     with_service().view(|view| {
         let api = view.cluster.service_named("api").unwrap();

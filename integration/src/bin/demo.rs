@@ -19,6 +19,7 @@ use integration::http;
 use integration::install;
 use integration::lab::{Lab, Spec};
 use integration::managers::Managers;
+use integration::pool::Pool;
 use integration::wait;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -93,7 +94,7 @@ fn run(arguments: &Arguments) -> Result<()> {
 
 fn with_one_manager(lab: &Lab, until_told: impl FnOnce(), once: bool) -> Result<()> {
     println!("Starting a manager that pools them …");
-    let mut flotilla = Flotilla::start(&lab.endpoints(), &[])?;
+    let mut flotilla = Pool::over(lab)?.manager;
     tour(lab, &flotilla)?;
     if !once {
         stay(&flotilla.tcp())?;

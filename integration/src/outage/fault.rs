@@ -79,7 +79,10 @@ impl Cluster<'_> {
             }
             Fault::IsolationWithStaggeredReturn => {
                 let cut = |&host: &Ipv4Addr| lab.block(&Traffic::between(&managers, &[host]));
+                // All hosts fall silent at the same moment.
+                let together = lab.block(&Traffic::between(&managers, &hosts))?;
                 let cuts = hosts.iter().map(cut).collect::<Result<Vec<_>>>()?;
+                together.end()?;
                 let mut cuts = cuts.into_iter();
                 hold(cuts.next().context("no hosts")?, duration, paused)?;
                 cuts.try_for_each(|cut| hold(cut, RETURN_INTERVAL, nothing))

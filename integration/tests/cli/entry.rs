@@ -113,7 +113,9 @@ fn both(lab: &Lab) -> Result<()> {
     comes_to_refuse(port)?;
     // A port published on one address of the node is not opened at the manager.
     pool.ok(&format!("run -d --name=own -p 127.0.0.1:{port}:80 {WHO}"))?;
-    pool.ok("exec own wget -q -O - 127.0.0.1:80")?;
+    wait::until("its server", SOON, || {
+        pool.ok("exec own wget -q -O - 127.0.0.1:80").map(Some)
+    })?;
     comes_to_refuse(port)
 }
 
@@ -187,10 +189,15 @@ fn long(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=echo --stop-signal=KILL -p 80 busybox nc -ll -p 80 -e cat")?;
     let port = number(&pool, "echo")?;
+    wait::until("the first echo", SOON, || {
+        let mut stream = TcpStream::connect((MANAGER, port))?;
+        stream.set_read_timeout(Some(SOON))?;
+        stream.write_all(b"?")?;
+        Ok(Some(stream.read_exact(&mut [0])?))
+    })?;
     let sent = noise(BYTES);
     for round in 0..3 {
-        let connect = || TcpStream::connect((MANAGER, port)).ok();
-        let stream = wait::until("a listener", SOON, || Ok(connect()))?;
+        let stream = TcpStream::connect((MANAGER, port))?;
         stream.set_read_timeout(Some(SOON))?;
         let mut back = Vec::with_capacity(BYTES);
         std::thread::scope(|scope| {
@@ -385,10 +392,15 @@ fn range(lab: &Lab) -> Result<()> {
 }
 
 fn three(lab: &Lab, port: u16) -> Result<Pool> {
-    let pool = Pool::over(lab)?;
+    let pool = Pool::of(
+        &lab.endpoints(),
+        &["--log=info,flotilla::balance::tcp=debug"],
+    )?;
+    // The container outlives its server.
+    let server = "sh -c 'hostname >/tmp/index.html; httpd -p 80 -h /tmp; exec sleep 600'";
     for name in ["web-a", "web-b", "web-c"] {
         pool.ok(&format!(
-            "run -d --name={name} --hostname={name} --label com.flotilla.entry=web --stop-signal=KILL -p {port}:80 {WHO}"
+            "run -d --name={name} --hostname={name} --label com.flotilla.entry=web --stop-signal=KILL -p {port}:80 busybox {server}"
         ))?;
     }
     let all = ["web-a", "web-b", "web-c"].map(|name| pool.node_of(name));
@@ -414,10 +426,9 @@ fn dead(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     let pool = three(lab, port)?;
     // The server is dead but the container still runs. Only a failing connection can show that.
-    pool.ok("exec web-b sh -c 'kill -STOP 1; kill -9 $(pidof httpd)'")
-        .ok();
+    pool.ok("exec web-b killall -KILL httpd")?;
     let counts = answers(port, 30)?;
-    ensure!(counts.values().sum::<usize>() == 30, "{counts:?}");
+    ensure!(counts.keys().eq(["web-a", "web-c"]), "{counts:?}");
     // The manager learns of an end no earlier than its clients, and still no new connection may fail.
     let ended = std::thread::scope(|scope| {
         let killed = scope.spawn(|| pool.ok("kill web-a"));
@@ -456,18 +467,25 @@ fn cut(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     let pool = three(lab, port)?;
     let host = lab.host(1);
+    let (logged, begun) = (pool.manager.log().len(), Instant::now());
     host.cut()?;
     // Before the loss is noticed, connections skip the container on that node. Afterwards it is left out.
-    let mut slow = 0;
     for _ in 0..24 {
-        let begun = Instant::now();
+        let asked = Instant::now();
         ask(MANAGER, port)?;
-        let took = begun.elapsed();
+        let took = asked.elapsed();
         ensure!(took < Duration::from_secs(3), "{took:?}");
-        slow += usize::from(took > Duration::from_millis(200));
     }
-    // If each had to find out for itself, every third would be slow. A busy machine may slow down one or two.
-    ensure!(slow <= 3, "{slow} connections paid for one lost node");
+    // A backend that failed is ejected for five seconds, so only one connection in that time waits for it.
+    let log = pool.manager.log();
+    let attempts = log[logged..]
+        .lines()
+        .filter(|line| line.contains("skipped") && line.contains("node=host2"));
+    let attempts = u64::try_from(attempts.count())?;
+    ensure!(
+        attempts <= 1 + begun.elapsed().as_secs() / 5,
+        "{attempts} connections waited for one lost node"
+    );
     pool.wait_until_ready(2)?;
     let counts = answers(port, 10)?;
     ensure!(counts.len() == 2, "{counts:?}");
@@ -597,7 +615,8 @@ services:
     comes_to_answer(MANAGER, port, "web")?;
     let shown = project.ok("port any 80")?;
     let (_, number) = shown.rsplit_once(':').context("no port")?;
-    ensure!(ask(MANAGER, number.parse()?).is_ok(), "{shown}");
+    let number = number.parse()?;
+    wait::until(&shown, SOON, || ask(MANAGER, number).map(Some))?;
     project.is_up_to_date()?;
     // Recreated, it keeps the port, and there is no warning about its predecessor.
     let anew = project.run("up -d --force-recreate web")?;

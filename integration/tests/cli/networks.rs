@@ -731,7 +731,7 @@ fn costs(lab: &Lab) -> Result<()> {
     let counters: Vec<_> = lab
         .hosts()
         .iter()
-        .map(|host| Counter::before(&host.tcp()))
+        .map(|host| Counter::events_first(&host.tcp()))
         .collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
     let pool = Pool::of(&engines, &[])?;

@@ -99,8 +99,9 @@ fn by_command(lab: &Lab) -> Result<()> {
     contains(&line, "1 (1 running) 0.5 / ")?;
     contains(&line, "64MiB / ")?;
     // A container runs there, so some memory is in use.
-    let used = &node_used(&pool, "third")?;
-    ensure!(used.as_u64().is_some_and(|bytes| bytes > 0), "{used}");
+    wait::until_true("a sample of the memory in use", SOON, || {
+        Ok(node_used(&pool, "third")?.as_u64() > Some(0))
+    })?;
     contains(&line, "rack=7,zone=b")?;
     let updated =
         pool.flotilla("node update third --label-add zone=c --label-rm rack --address 192.0.2.7")?;

@@ -583,11 +583,11 @@ const PROJECT: &str = r#"
 services:
   db:
     image: busybox
-    command: sh -c 'date +%s%N >>/data/starts; sleep 600'
+    command: sh -c 'date +%s%N >>/data/starts; touch /ready; sleep 600'
     stop_signal: SIGKILL
     network_mode: bridge
     volumes: [ "data:/data" ]
-    healthcheck: { test: test -s /data/starts, interval: 300ms, retries: 60 }
+    healthcheck: { test: test -e /ready, interval: 300ms, retries: 60 }
   web:
     image: busybox
     command: sleep 600

@@ -7,6 +7,9 @@ use integration::wire::{self, Answer};
 use crate::compare::{Asked, Verdict};
 use crate::first_host;
 
+/// The most attempts to get two responses of the engine between which at most one container has aged.
+const SAMPLES: usize = 20;
+
 /// The API versions at which answers changed; `None` is the newest.
 const VERSIONS: &[Option<(u32, u32)>] = &[
     None,
@@ -358,9 +361,23 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         let target = encode(&asked.target());
         let ask =
             |endpoint: &str| -> Result<Answer> { wire::ask(endpoint, &asked.method, &target, b"") };
-        let before = ask(&engine)?;
-        let ours = ask(&pool.manager.tcp())?;
-        let after = ask(&engine)?;
+        let sample = || anyhow::Ok([ask(&engine)?, ask(&pool.manager.tcp())?, ask(&engine)?]);
+        // Each container's age ticks at its own moment. The engine's responses are a reference only if at most one did.
+        let mut answers = sample()?;
+        for _ in 0..SAMPLES {
+            let [before, _, after] = &answers;
+            if ages(before)
+                .iter()
+                .zip(ages(after))
+                .filter(|(one, other)| *one != other)
+                .count()
+                <= 1
+            {
+                break;
+            }
+            answers = sample()?;
+        }
+        let [before, ours, after] = answers;
         verdict.judge(&asked, &ours, &[before, after]);
     }
     direct(host.client(), "rmi some:1").ok();
@@ -403,4 +420,13 @@ pub(crate) fn encode(path: &str) -> String {
         other => other.to_string(),
     });
     letters.collect()
+}
+
+/// The `Status` of each container in a response, such as "Up 3 seconds".
+fn ages(answer: &Answer) -> Vec<String> {
+    let text = answer.text();
+    let rests = text.split(r#""Status":""#).skip(1);
+    rests
+        .filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()))
+        .collect()
 }

@@ -29,7 +29,9 @@ fn peers(lab: &Lab) -> Result<()> {
     pool.ok("network create -d overlay shared")?;
     run(&pool, "witness", lab.host(0), "--network shared")?;
     run(&pool, "worker", host, "--network shared")?;
-    pool.ok("exec witness ping -c 1 -w 10 worker")?;
+    wait::until("the switches to know both containers", SETTLED, || {
+        pool.ok("exec witness ping -c 1 -W 2 worker").map(Some)
+    })?;
     let cut = lab.block(&Traffic::between(&[machine.ip()], &[host.ip()]))?;
     stays_until_the_power_is_lost(lab, &pool, host, || {
         pool.ok("exec witness ping -c 1 -w 10 worker").map(drop)

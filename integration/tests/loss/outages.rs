@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Case, case};
-use integration::lab::{Host, Lab};
+use integration::lab::{Host, Lab, Traffic};
 use integration::outage::Fault::{
     CutFromHosts, CutToHosts, HungEngine, Isolation, IsolationWithStaggeredReturn, Latency,
     LeaderIsolation, PacketLoss,
@@ -143,13 +143,24 @@ fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     Ok(())
 }
 
+/// Cuts the power of several hosts, so that they fall silent at the same moment.
+fn power_off_together(lab: &Lab, hosts: &[Host]) -> Result<()> {
+    let traffic: Vec<_> = hosts
+        .iter()
+        .flat_map(|host| Traffic::of(host.ip()))
+        .collect();
+    let cut = lab.block(&traffic)?;
+    hosts.iter().try_for_each(Host::power_off)?;
+    cut.end()
+}
+
 fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
     const GRACE: Duration = Duration::from_secs(12);
     let cluster = Cluster::start(lab, setup, &[&format!("--outage-grace={GRACE:?}")])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
     let before = Snapshot::of([survivor])?;
     let begun = Instant::now();
-    lost.iter().try_for_each(Host::power_off)?;
+    power_off_together(lab, lost)?;
     cluster.wait_until_paused()?;
     wait::until_true("the first replacement", GRACE + MOVED, || {
         Ok(!before.damage([survivor])?.created.is_empty())
@@ -164,7 +175,7 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
     let cluster = Cluster::start(lab, setup, &[])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
     let before = Snapshot::of([survivor])?;
-    lost.iter().try_for_each(Host::power_off)?;
+    power_off_together(lab, lost)?;
     cluster.wait_until_paused()?;
     let damage = before.damage([survivor])?;
     ensure!(damage.is_none(), "{damage}");

@@ -115,8 +115,12 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
                 ("secret", "added password"),
                 ("service", "agent nightly web"),
             ] {
-                let names = docker.run(&[kind, "ls", "--format", "{{.Name}}"])?.ok()?;
-                ensure!(names.lines().eq(expected.split(' ')), "{kind}s: {names}");
+                // Only the manager that took the request shows its result at once.
+                wait::until_true("each manager to list the same", SETTLED, || {
+                    let names = docker.run(&[kind, "ls", "--format", "{{.Name}}"])?.ok()?;
+                    ensure!(names.lines().eq(expected.split(' ')), "{kind}s: {names}");
+                    Ok(true)
+                })?;
             }
         }
         Ok(())

@@ -551,6 +551,6 @@ fn one_has_the_files(lab: &Lab) -> Result<()> {
     first.stop()?;
     let restore = ["restore", &backup, "--data", &data.display().to_string()];
     flotilla(&first, &restore)?;
-    let restored = Flotilla::start_on(&data, &[])?;
-    works(&restored, "restored").map(drop)
+    let restored = Pool::behind(Flotilla::start_on(&data, &[])?, 1)?;
+    works(&restored.manager, "restored").map(drop)
 }

@@ -251,7 +251,16 @@ async fn events(docker: &Docker) -> Result<()> {
         ("type", vec!["container"]),
         ("event", vec!["create", "start", "die", "destroy"]),
     ]);
-    let options = EventsOptionsBuilder::new().filters(&filters).build();
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "real engines go by the real clock"
+    )]
+    let now = jiff::Timestamp::now();
+    let since = format!("{}.{:09}", now.as_second(), now.subsec_nanosecond());
+    let options = EventsOptionsBuilder::new()
+        .filters(&filters)
+        .since(&since)
+        .build();
     let mut told = Box::pin(docker.events(Some(options)));
     // The request is sent only when the stream is read.
     let read = async {
@@ -263,7 +272,6 @@ async fn events(docker: &Docker) -> Result<()> {
         Ok::<_, anyhow::Error>(actions)
     };
     let work = async {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         let id = start(docker, body(&["true"])).await?;
         exit_code(docker, &id).await?;
         remove(docker, &id).await

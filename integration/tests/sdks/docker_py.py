@@ -275,18 +275,23 @@ def stats_are_told_once_and_again(client: docker.DockerClient) -> None:
 def wait_waits_for_what_is_asked(client: docker.DockerClient) -> None:
     it = client.containers.create(IMAGE, ["sh", "-c", "exit 9"], labels=MARK)
     results = {}
+    registered = threading.Barrier(3)
 
     def waiter(condition: str) -> None:
-        own = docker.from_env()
-        results[condition] = own.containers.get(it.id).wait(condition=condition, timeout=SOON)
-        own.close()
+        api = docker.from_env().api
+        url = f"{api.base_url}/v{api.api_version}/containers/{it.id}/wait"
+        response = api.post(url, params={"condition": condition}, stream=True, timeout=SOON)
+        # The headers arrive once the wait is registered.
+        registered.wait(SOON)
+        results[condition] = response.json()
+        api.close()
 
     threads = [threading.Thread(target=waiter, args=(condition,)) for condition in ("next-exit", "removed")]
     for thread in threads:
         thread.start()
-    time.sleep(0.3)
+    registered.wait(SOON)
     it.start()
-    equal(it.wait(timeout=SOON)["StatusCode"], 9)
+    equal(it.wait(condition="not-running", timeout=SOON)["StatusCode"], 9)
     threads[0].join(SOON)
     equal(results["next-exit"]["StatusCode"], 9)
     assert threads[1].is_alive(), "it is not removed yet"
@@ -303,7 +308,9 @@ def health_is_checked(client: docker.DockerClient) -> None:
     equal(it.health, "starting")
     it.exec_run("touch /healthy")
     until("health", lambda: client.containers.get(it.id).health == "healthy")
-    equal([one.id for one in client.containers.list(filters=MINE | {"health": "healthy"})], [it.id])
+    # Lists follow the engine's event, a moment after inspect.
+    healthy = MINE | {"health": "healthy"}
+    until("health in the list", lambda: [one.id for one in client.containers.list(filters=healthy)] == [it.id])
     it.remove(force=True)
 
 

@@ -111,6 +111,7 @@ const checks = {
     const inspected = await docker.getContainer("js-other").inspect();
     assert.deepEqual([inspected.Id, inspected.HostConfig.Memory], [it.id, 128 << 20]);
     await it.restart({ t: 5 });
+    await until("output after the restart", async () => String(await it.logs({ stdout: true })).split("up\n").length === 3);
     await it.stop({ t: 5 });
     assert.equal((await it.wait()).StatusCode, 7);
     assert.equal((await it.inspect()).State.ExitCode, 7);

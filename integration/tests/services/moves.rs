@@ -14,7 +14,7 @@ use crate::{SETTLED, container_of, create, nodes_of, runs, says_why, swarm, upda
 const SPREAD_AGAIN: Duration = Duration::from_secs(120);
 
 /// Waits until one task of the service is to run, and runs on this node.
-fn runs_on(pool: &Pool, service: &str, node: &str) -> Result<()> {
+pub(crate) fn runs_on(pool: &Pool, service: &str, node: &str) -> Result<()> {
     wait::until_true(&format!("{service} to run on {node}"), SETTLED, || {
         Ok(nodes_of(pool, service)? == [node]
             && pool.node_of(&container_of(pool, service)?)? == node)

@@ -67,21 +67,23 @@ impl<'a> Shop<'a> {
         &self,
         release: &str,
         managers: [&Host; 2],
-        fault: impl FnOnce() -> Result<()>,
+        fault: impl FnOnce() -> Result<Instant>,
     ) -> Result<()> {
         let clients = Clients::come(managers.map(address).into(), PACE);
         let deployed = self.deploy(release)?;
         wait::until_true("a client to meet the new release", SETTLED, || {
             Ok(ask(&address(managers[0]), PACE.patience)?.starts_with(release))
         })?;
-        let failed = Instant::now();
-        fault()?;
+        let failed = fault()?;
         ended(deployed)?;
         let lost = clients.lost_by(failed, release)?;
         println!("release {release}: {lost} clients were cut off");
-        let state = self.ok("service inspect -f {{.UpdateStatus.State}} shop_web")?;
-        ensure!(state == "completed", "the update is {state}");
-        Ok(())
+        // The CLI monitors the tasks by its own clock, and may return just before the cluster records the end.
+        wait::until_true("the update to complete", SETTLED, || {
+            let state = self.ok("service inspect -f {{.UpdateStatus.State}} shop_web")?;
+            ensure!(state == "completed", "the update is {state}");
+            Ok(true)
+        })
     }
 
     /// What a person does with it.
@@ -131,13 +133,18 @@ pub(crate) fn outlives_faults(lab: &Lab) -> Result<()> {
     let before = shop.ok(addresses)?;
 
     shop.update("two", [host(other), host(leader)], || {
+        host(lost).cut()?;
+        let failed = Instant::now();
         host(lost).power_off()?;
-        managers.kill(lost)
+        managers.kill(lost).map(|()| failed)
     })?;
     host(lost).power_on()?;
     managers.start_all()?;
     managers.until_settled()?;
-    shop.update("three", [host(other), host(lost)], || managers.kill(leader))?;
+    shop.update("three", [host(other), host(lost)], || {
+        let failed = Instant::now();
+        managers.kill(leader).map(|()| failed)
+    })?;
 
     wait::until_true("all of it to be as before", SETTLED, || {
         shop.is_useful().map(|()| true)

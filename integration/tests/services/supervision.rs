@@ -9,8 +9,9 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
+use crate::moves::runs_on;
 use crate::reached::free_port;
-use crate::{SETTLED, container_of, create, nodes_of, runs, says_why, swarm, update};
+use crate::{SETTLED, container_of, create, runs, says_why, swarm, update};
 
 /// Longer than open connections have without the label.
 const BEYOND_THE_DEFAULT: Duration = Duration::from_secs(12);
@@ -77,8 +78,8 @@ pub(crate) fn constraints(lab: &Lab) -> Result<()> {
         Ok(lab.host(0).docker(&["ps", "-q"])?.is_empty())
     })?;
     for service in ["one", "all"] {
+        runs_on(&pool, service, second)?;
         runs(&pool, service, "1/1")?;
-        ensure!(nodes_of(&pool, service)? == [second]);
     }
     Ok(())
 }
