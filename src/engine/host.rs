@@ -552,16 +552,8 @@ impl Host {
 
     /// Reads one of the short lists again, and returns once it is up to date.
     pub async fn reread(&self, kind: ListKind) {
-        let (done, shown) = oneshot::channel();
-        // The watcher is gone only when the manager stops. Then nobody needs the list.
-        if self
-            .commands
-            .send(Command::Reread { kind, done })
-            .await
-            .is_ok()
-        {
-            let _ = shown.await;
-        }
+        let place = self.commands.clone().reserve_owned().await.ok();
+        end(place, |done| Command::Reread { kind, done }).await;
     }
 
     /// Sends the command that begins a change, and reserves a place in the queue for the one that ends it. Without that
@@ -584,15 +576,21 @@ pub fn another_engine(tag: &NodeInfo, known: &str, found: &str) -> String {
     )
 }
 
-/// A place in a watcher's queue. It is missing if the watcher is gone, which happens only when the manager stops.
+/// A place in a watcher's queue. It is missing if the watcher is gone: the manager stops, or the node has left or has
+/// a new endpoint.
 type Place = mpsc::OwnedPermit<Command>;
 
 /// Sends the command that ends a change, and waits until the lists show it.
 async fn end(place: Option<Place>, ending: impl FnOnce(oneshot::Sender<()>) -> Command) {
     if let Some(place) = place {
         let (done, shown) = oneshot::channel();
-        place.send(ending(done));
-        let _ = shown.await;
+        let queue = place.send(ending(done));
+        // A command for a watcher that has ended meanwhile stays in the queue, and is never dropped.
+        tokio::select! {
+            biased;
+            _ = shown => {}
+            () = queue.closed() => {}
+        }
     }
 }
 
