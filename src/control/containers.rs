@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use super::log::Proposal;
+use raft_store::ProposeError;
+
+use super::log::{COMMIT_TIMEOUT, Proposal};
 use super::term::Busy;
 use super::under_way::Mark;
 use super::{Error, Manager, room};
+use crate::clock;
 use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
@@ -148,7 +151,7 @@ impl Manager {
         self.generic_anew(container, request).await?;
         match self.claim_again(request, caller).await {
             // The exit of another container may be observed and not committed yet. It could make room.
-            Err(Error::Refused(_) | Error::Conflict(_)) if self.flush_observations().await => {
+            Err(Error::Refused(_) | Error::Conflict(_)) if self.flush_observations().await? => {
                 self.claim_again(request, caller).await
             }
             claimed => claimed,
@@ -331,6 +334,20 @@ impl Manager {
         Ok(())
     }
 
+    /// Waits until the placement of a removed container has ended, so that its name and resources are free. Call it if the
+    /// manager that removed the container may have failed to commit that. Reconciliation commits it then.
+    pub async fn wait_until_released(&self, request: RequestId) -> Result<(), Error> {
+        let mut applied = self.store.watch();
+        let deadline = clock::deadline(COMMIT_TIMEOUT);
+        while self.cluster().placement(request).is_some() {
+            let changed = tokio::time::timeout_at(deadline.into(), applied.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return Err(Error::Commit(ProposeError::Unknown));
+            }
+        }
+        Ok(())
+    }
+
     /// Removes what is left on a drained node of a container that a client has removed. If that fails, clients see it no more, and
     /// its deferred job goes on.
     async fn remove_former(&self, id: ContainerId) {
@@ -424,7 +441,7 @@ impl Manager {
     }
 
     /// The request that a container was made for. `None` if it only carries copies of another one's labels.
-    fn promised_for(&self, container: &Container) -> Option<RequestId> {
+    pub fn promised_for(&self, container: &Container) -> Option<RequestId> {
         let request = container.request?;
         let bound = self.cluster().placement(request).and_then(|p| p.container);
         bound

@@ -192,7 +192,7 @@ impl Manager {
                 // The exit of another container may be observed and not committed yet. It could make room.
                 Err(Error::Unplaceable(why)) if !was_refused => {
                     was_refused = true;
-                    if !self.flush_observations().await {
+                    if !self.flush_observations().await? {
                         return Err(self.refuse(name, why));
                     }
                 }

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_store::Status;
+use raft_store::{ProposeError, Status};
 
-use super::Manager;
 use super::log::COMMIT_TIMEOUT;
 use super::term::Term;
+use super::{Error, Leader, Manager};
 use crate::clock;
 use crate::state::Command;
 use crate::tasks::Stopping;
@@ -100,6 +100,21 @@ impl Manager {
         match self.store.read_index(deadline).await {
             Ok(index) => self.store.at_least(index, deadline).await.is_ok(),
             Err(_) => false,
+        }
+    }
+
+    /// Fails unless a quorum confirms that this manager's state is current. A leader that is partitioned from the others
+    /// may learn only later that they have elected another one.
+    pub(super) async fn confirm_leadership(&self) -> Result<(), Error> {
+        if self.is_alone() {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            true = self.has_caught_up() => Ok(()),
+            _ = tokio::time::timeout(COMMIT_TIMEOUT, self.until_not_led_by(Leader::Me)) => {
+                Err(Error::Commit(ProposeError::NotLeader { hint: None }))
+            }
         }
     }
 

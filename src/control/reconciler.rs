@@ -239,12 +239,13 @@ impl Manager {
     }
 
     /// Waits until the commands that follow from all observations so far are committed. Returns false if the state
-    /// has not changed.
-    pub(super) async fn flush_observations(&self) -> bool {
+    /// has not changed. Fails if this manager no longer leads, because a new leader may have freed resources.
+    pub(super) async fn flush_observations(&self) -> Result<bool, Error> {
         let before: Arc<Cluster> = self.cluster();
         let drained = self.term().queue.drained();
         let _ = tokio::time::timeout(SETTLE_PATIENCE, drained).await;
-        !Arc::ptr_eq(&before, &self.cluster())
+        self.confirm_leadership().await?;
+        Ok(!Arc::ptr_eq(&before, &self.cluster()))
     }
 }
 

@@ -16,7 +16,7 @@ use super::reply::{self, Outcome};
 use super::verdict::{Refused, lost_status};
 use super::{Proxy, images, networks, services, volumes};
 use crate::engine::full;
-use crate::model::ContainerId;
+use crate::model::{ContainerId, RequestId};
 
 /// The time in which this manager observes that a container is gone.
 const UNTIL_GONE: Duration = Duration::from_secs(1);
@@ -26,6 +26,8 @@ const UNTIL_GONE: Duration = Duration::from_secs(1);
 pub(super) struct Before {
     was_due: bool,
     container: Option<ContainerId>,
+    /// The placement of that container, if it has one.
+    request: Option<RequestId>,
     rollback: Option<services::Rollback>,
     /// The names and ids that go with an image.
     removed: Option<Vec<images::Record>>,
@@ -67,6 +69,7 @@ impl Before {
             return false;
         };
         self.container = Some(container.id);
+        self.request = proxy.manager.promised_for(&container);
         match operation {
             Operation::ContainerPause => !container.state.is_paused(),
             Operation::ContainerUnpause => container.state.is_paused(),
@@ -98,6 +101,11 @@ impl Before {
         };
         match (lost_status(operation, refused), operation) {
             (None, _) => outcome,
+            (Some(status), Operation::ContainerRemove) if let Some(request) = self.request => {
+                let released = proxy.manager.wait_until_released(request).await;
+                released.map_err(reply::from_manager)?;
+                Ok(reply::status(status))
+            }
             (Some(_), Operation::ImageRemove) => reply::ok_json(&self.removed),
             (Some(status), Operation::ServiceUpdate) => {
                 Ok(reply::json(status, r#"{"Warnings":[]}"#))

@@ -162,13 +162,15 @@ impl World {
         self.spawn(Arc::clone(self).keep_managers());
     }
 
-    /// Returns true if each manager knows that all of them vote, and nobody else.
+    /// Returns true if each manager knows that all of them are members, and nobody else. All vote, except one of an even number.
     pub(super) fn is_complete(&self) -> bool {
         let all = self.members();
         let knows = |store: &Store<Cluster>| {
             let status = store.status().borrow().clone();
-            let votes = |peer: &Peer| peer.role == Role::Voter;
-            !status.changing && status.members.keys().eq(&all) && status.members.values().all(votes)
+            let is_learner = |peer: &&Peer| peer.role != Role::Voter;
+            let learners = status.members.values().filter(is_learner).count();
+            let is_even = all.len().is_multiple_of(2);
+            !status.changing && status.members.keys().eq(&all) && learners <= usize::from(is_even)
         };
         self.stores().filter(knows).count() == all.len()
     }

@@ -35,6 +35,7 @@
 //! | `kill-at n1: create`, `power-off-at …` | it dies at the next step with these words |
 //! | `write data text`, `data data` | a container that runs writes to a volume; what the engines have of it |
 //! | `disk-full`, `disk-room` | the disk of the log takes no writes, or takes them again |
+//! | `partition-first-manager` | the first manager, which the client asks if there are three, exchanges no messages with the others |
 //! | `new-term` | the manager loses what it has for its term of leadership |
 //! | `check` | all faults end, time passes, and the checker looks at everything |
 //!
@@ -258,6 +259,7 @@ impl Stage {
             ["protect-work"] => drop(world.protect_work()),
             ["disk-full"] => world.fill_disk(true),
             ["disk-room"] => world.fill_disk(false),
+            ["partition-first-manager"] => site::partition_first_manager(world),
             ["new-term"] => world.begin_term().await,
             ["check"] => self.check().await,
             ["node-rm", node] => {

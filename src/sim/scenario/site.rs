@@ -38,6 +38,15 @@ pub(super) fn boot(world: &World, names: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// Performs `partition-first-manager`.
+pub(super) fn partition_first_manager(world: &World) {
+    let first = world.member(0);
+    for other in (1..world.managers()).map(|number| world.member(number)) {
+        world.ways.cut(first, other);
+        world.ways.cut(other, first);
+    }
+}
+
 fn hosts(world: &World, names: &[&str]) -> Result<Vec<Arc<Host>>, String> {
     if names.is_empty() {
         return Ok(world.hosts.clone());
