@@ -3,6 +3,7 @@
 //! **Invariant**: a volume is removed only if its engine reports it as new, empty and unused, and the state still considers it
 //! a stray while no create can mount it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::query_parameters::RemoveVolumeOptions;
@@ -11,7 +12,7 @@ use super::{Error, Manager};
 use crate::engine::{self, EngineCall, Host, ListKind};
 use crate::model::{Caller, Realm, Residence};
 use crate::reconcile::{StrayVerdict, stray_verdict};
-use crate::state::Command;
+use crate::state::{Cluster, Command};
 
 /// Time limit for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -80,11 +81,17 @@ impl Manager {
         name: &str,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let (node, cluster) = (host.info.id, self.cluster());
-        let record = cluster.volume(Realm::DEFAULT, name);
-        let is_reserved =
-            record.is_some_and(|it| it.residence == Residence::On { node, made: false });
-        if !is_reserved && !cluster.is_stray_volume(node, name) {
+        let (node, term) = (host.info.id, self.term());
+        let is_at_risk = |cluster: Arc<Cluster>| {
+            let record = cluster.volume(Realm::DEFAULT, name);
+            record.is_some_and(|it| it.residence == Residence::On { node, made: false })
+                || cluster.is_stray_volume(node, name)
+        };
+        // A reservation that is not applied yet may have been decided before the node listed the volume.
+        if !is_at_risk(term.log.expected())
+            && !term.log.is_in_doubt()
+            && !is_at_risk(self.cluster())
+        {
             return Ok(());
         }
         match host.volumes().spec(name) {
