@@ -24,6 +24,7 @@ impl Manager {
             }
             self.hide_removed(&seen, &now);
             self.show_restored(&seen, &now);
+            self.reclassify(&seen, &now);
             seen = now;
             tokio::select! {
                 biased;
@@ -84,6 +85,26 @@ impl Manager {
                 }
                 fleet.announce_restored(&id);
             });
+        }
+    }
+
+    /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept container
+    /// would stay listed under its engine's id, which refers to its replacement.
+    fn reclassify(&self, before: &Cluster, now: &Cluster) {
+        let placed = now.placements_changed_since(before);
+        let placed = placed.filter_map(|placement| placement.container);
+        let kept = now.replaced_changed_since(before);
+        for id in placed.chain(kept.map(|record| record.container)) {
+            let seen = self.fleet.inventory.get(&id);
+            let wrong = seen.filter(|seen| self.view(|view| view.is_misclassified(seen)));
+            let host = wrong.and_then(|seen| self.fleet.host(&seen.host.id));
+            // A node that is down is listed again when it is back.
+            if let Some(host) = host.filter(|host| host.is_up()) {
+                let span = tracing::info_span!(parent: None, "reclassify", container = %id);
+                self.tasks.spawn(span, async move {
+                    host.change(id).await.finish(None).await;
+                });
+            }
         }
     }
 

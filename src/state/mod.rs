@@ -377,6 +377,18 @@ impl Cluster {
         })
     }
 
+    /// The records of replaced containers that differ from `before`. Takes time in proportion to the changes.
+    pub fn replaced_changed_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a Replaced> {
+        let changed = before.replaced.diff(&self.replaced);
+        changed.map(|item| match item {
+            DiffItem::Add(_, record) | DiffItem::Remove(_, record) => record,
+            DiffItem::Update { new: (_, now), .. } => now,
+        })
+    }
+
     /// The networks that differ from `before`. Takes time in proportion to the changes.
     pub fn networks_changed_since<'a>(
         &'a self,

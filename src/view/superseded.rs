@@ -38,6 +38,11 @@ impl View<'_> {
         if is_kept { Standing::Kept } else { standing }
     }
 
+    /// Returns true if the inventory classified the container on an earlier state, and the result would differ now.
+    pub fn is_misclassified(&self, container: &Container) -> bool {
+        is_misclassified(container, self.cluster, &|id| self.made_at(id))
+    }
+
     /// Returns true if another container now has this one's name or a volume that it mounts.
     pub fn is_replaced(&self, container: &Container) -> bool {
         is_replaced(container, self.cluster, &|id| self.made_at(id))
@@ -81,6 +86,14 @@ fn volumes_elsewhere<'a>(
     let names = container.volumes.iter().map(AsRef::as_ref);
     let all = names.filter_map(bound);
     all.filter(|(_, node)| *node != container.host.id)
+}
+
+fn is_misclassified(container: &Container, cluster: &Cluster, made: &MadeAt<'_>) -> bool {
+    let Some(shown) = &container.superseded else {
+        return standing(container, cluster, made) == Standing::Superseded;
+    };
+    let is_kept = cluster.replaced(container.host.id, shown.request).is_some();
+    shown.has_alias != is_kept || cluster.placement(shown.request).is_some()
 }
 
 /// Classifies a container. `made` knows the other containers.
@@ -241,27 +254,44 @@ mod tests {
         /// Classifies container 1 of node 1, created at `second`. The other containers were created at the second of
         /// their number.
         fn check(&self, name: &str, volume: &str, second: i64, expected: Standing) {
-            let tag = Arc::new(NodeInfo::new(
-                node(1),
-                "host1".parse().expect("a name"),
-                None,
-                "tcp://10.0.0.1:2375".parse().expect("an endpoint"),
-                CLUSTER,
-                false,
-            ));
-            let item = serde_json::json!({
-                "Id": ContainerId::from_bytes([1; 32]),
-                "Names": [format!("/{name}")],
-                "Created": second,
-                "Labels": {"com.flotilla.id": request(1), "com.flotilla.cluster": CLUSTER},
-                "State": "running",
-                "Mounts": [{"Type": "volume", "Name": volume}],
-            });
-            let container = Container::read(item.to_string().as_bytes(), &tag).expect("reads");
+            let container = listed(name, volume, second);
             let made = |id: ContainerId| Some(i64::from(id.as_bytes()[0]) * 1_000_000_000);
             let found = standing(&container, &self.0, &made);
             assert_eq!(found, expected, "{name} with {volume}");
         }
+    }
+
+    /// Container 1 of node 1, created at `second`.
+    fn listed(name: &str, volume: &str, second: i64) -> Container {
+        let tag = Arc::new(NodeInfo::new(
+            node(1),
+            "host1".parse().expect("a name"),
+            None,
+            "tcp://10.0.0.1:2375".parse().expect("an endpoint"),
+            CLUSTER,
+            false,
+        ));
+        let item = serde_json::json!({
+            "Id": ContainerId::from_bytes([1; 32]),
+            "Names": [format!("/{name}")],
+            "Created": second,
+            "Labels": {"com.flotilla.id": request(1), "com.flotilla.cluster": CLUSTER},
+            "State": "running",
+            "Mounts": [{"Type": "volume", "Name": volume}],
+        });
+        Container::read(item.to_string().as_bytes(), &tag).expect("reads")
+    }
+
+    #[test]
+    fn a_classification_from_an_earlier_state_is_detected() {
+        let world = World::new();
+        let is_wrong = |container: &Container| is_misclassified(container, &world.0, &|_| None);
+        let renamed = || listed("db.superseded", "data", 200);
+        assert!(!is_wrong(&listed("db", "data", 200)));
+        assert!(is_wrong(&renamed()));
+        assert!(!is_wrong(&renamed().superseded(false).expect("reads")));
+        // The state has no record that keeps it.
+        assert!(is_wrong(&renamed().superseded(true).expect("reads")));
     }
 
     #[test]
