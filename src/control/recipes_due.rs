@@ -23,10 +23,10 @@ use super::{Error, Manager};
 use crate::clock;
 use crate::engine::EngineCall;
 use crate::inventory::Container;
-use crate::model::{BlobId, RequestId};
+use crate::model::{BlobId, Caller, RequestId};
 use crate::reconcile::Key;
 use crate::scheduler::wishes_if_lost;
-use crate::state::{Command, NewRecipe};
+use crate::state::{Command, NewRecipe, Refusal, SAFE_MOVES};
 
 /// Reads at once. After an upgrade, all containers may be due.
 const AT_ONCE: usize = 4;
@@ -87,6 +87,25 @@ impl Manager {
                         () = reading => {}
                     }
                 });
+        }
+    }
+
+    /// Marks a container's recipe as outdated. Call it before a change that is not committed otherwise.
+    pub async fn outdate_recipe(
+        &self,
+        container: &Container,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let placement = cluster.placement_of(container.id);
+        let Some(placement) = placement.filter(|_| cluster.feature_level() >= SAFE_MOVES) else {
+            return Ok(());
+        };
+        let request = placement.request;
+        let outdate = Command::OutdateRecipe { request };
+        match self.commit_for(request, caller.clone(), outdate).await {
+            Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 

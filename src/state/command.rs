@@ -250,6 +250,11 @@ pub enum Command {
     },
     /// Stores how a container is made by now: it was changed since its create, or nobody knew.
     SetRecipe(NewRecipe),
+    /// Marks a container's recipe as outdated, before a change that no other command records.
+    OutdateRecipe {
+        /// The placement.
+        request: RequestId,
+    },
     /// Replaces containers of a node by new ones on other nodes. Applies to all of them or to none.
     Move {
         /// The reason. It decides in which state their node has to be.
@@ -597,6 +602,7 @@ impl Command {
             | Self::LocateManager { .. } => SERVICES,
             Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
             Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
+            Self::OutdateRecipe { .. } => SAFE_MOVES,
             Self::ShareTlsFiles { .. } => TLS_FILES,
             Self::UnwatchVolume { .. } | Self::SetNodeEndpoint { .. } => SAFE_MOVES,
             Self::AddNetwork {

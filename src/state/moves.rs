@@ -76,6 +76,13 @@ impl Cluster {
         self.put(placement);
     }
 
+    /// Marks a placement's recipe as outdated, so that it is read from the engine again.
+    pub(super) fn outdate_recipe(&mut self, request: RequestId) -> Result<Change, Refusal> {
+        let placement = self.expect_placement(request)?.clone();
+        self.put_changed(placement);
+        Ok(Change::Placement(request))
+    }
+
     /// Stores how a container is made, unless it was changed again meanwhile.
     pub(super) fn set_recipe(&mut self, new: &NewRecipe) -> Result<Change, Refusal> {
         let mut placement = self.expect_placement(new.request)?.clone();

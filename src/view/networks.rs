@@ -70,6 +70,12 @@ impl View<'_> {
         let there = self.inventory.node(placement.node);
         // Every engine has networks, so an empty list is one that nobody has read.
         let is_known = there.is_some_and(|there| !there.networks.items.is_empty());
+        // Without that list, a changed container has left a network that no node could give it.
+        let is_probable = || {
+            let mut nodes = self.inventory.nodes();
+            placement.recipe_outdated > 0
+                && !nodes.any(|node| node.networks.has_unmanaged(reference))
+        };
         let is_unmanaged = || {
             let has_it = there.is_some_and(|there| there.networks.has_unmanaged(reference));
             has_it
@@ -78,7 +84,7 @@ impl View<'_> {
                     .is_some()
         };
         placement.is_meant_to_run()
-            && is_known
+            && (is_known || is_probable())
             && self.promised_network(placement, reference).is_none()
             && !is_unmanaged()
     }
@@ -172,6 +178,12 @@ impl View<'_> {
                 (rests && placement.networks.contains(&id)).then_some(placement.request)
             })
             .collect()
+    }
+
+    /// Returns true if the cluster is going to start the container, or would restart it.
+    pub fn is_started_by_cluster(&self, container: &Container) -> bool {
+        let placement = self.placement_of(container);
+        placement.is_some_and(|placement| is_about_to_start(container, placement))
     }
 
     /// A network that the cluster has removed, and that its engine still has and joins the container to. One that the

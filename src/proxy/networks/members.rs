@@ -131,6 +131,14 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
     let manager = &proxy.manager;
     let ours = match manager.view(|view| find(view, &asked.network)) {
         Ok(Meant::Cluster(network)) => Some(network),
+        // The engine would accept this for a container that does not run, and then fail each start.
+        Err(error)
+            if error.status == StatusCode::NOT_FOUND
+                && asked.joins()
+                && manager.view(|view| view.is_started_by_cluster(container)) =>
+        {
+            return Err(error);
+        }
         Ok(Meant::Engines(_)) | Err(_) => None,
     };
     let joining = match &ours {
@@ -160,6 +168,11 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
             manager.view(|view| membership::id_for_its_engine(view, &asked.network, container))?
         }
     };
+    if ours.is_none() {
+        // Placements record only the cluster's networks.
+        let outdated = manager.outdate_recipe(container, &asked.caller).await;
+        outdated.map_err(from_manager)?;
+    }
     let answer = ask(asked, host, container, &network).await?;
     if answer.status.is_success() {
         manager.until_names_follow(container).await;
