@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use api_compat::error::ApiError;
+use api_compat::json_view::View as Json;
 use api_compat::route::Operation;
 use http::StatusCode;
 
@@ -13,7 +15,7 @@ use super::leader::LOOK_AGAIN;
 use super::operations::{effect, is_start_or_stop};
 use super::repeated::status_of;
 use super::reply::{self, Outcome};
-use super::verdict::{Refused, lost_status};
+use super::verdict::{Refused, is_inconclusive, lost_status};
 use super::{Proxy, images, networks, services, volumes};
 use crate::engine::full;
 use crate::model::{ContainerId, RequestId};
@@ -66,7 +68,10 @@ impl Before {
     /// Notes the container. Returns true if the operation has something to do there.
     fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
         let Ok((_, container)) = proxy.container(name) else {
-            return false;
+            // The leader may reach a node that this manager does not.
+            let last_known = proxy.manager.last_known(name);
+            self.request = last_known.map(|(_, placement)| placement.request);
+            return operation == Operation::ContainerRemove && self.request.is_some();
         };
         self.container = Some(container.id);
         self.request = proxy.manager.promised_for(&container);
@@ -75,6 +80,18 @@ impl Before {
             Operation::ContainerUnpause => container.state.is_paused(),
             _ => true,
         }
+    }
+
+    /// Returns true if the container is gone and a new one has its name. A repeated request must not reach the new one.
+    pub(super) fn is_name_reused(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let Some(id) = self.container.filter(|_| exchange.attempt.is_repeated) else {
+            return false;
+        };
+        // The id of a rescheduled container still resolves, to its replacement.
+        let is_gone = |error: ApiError| error.status == StatusCode::NOT_FOUND;
+        let named = proxy.container(exchange.name());
+        named.is_ok_and(|(_, container)| container.id != id)
+            && proxy.container(&id.to_string()).is_err_and(is_gone)
     }
 
     /// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out.
@@ -100,6 +117,11 @@ impl Before {
             is_shown,
         };
         match (lost_status(operation, refused), operation) {
+            (None, _) if is_inconclusive(operation, refused) => {
+                Err(ApiError::unavailable(format!(
+                    "the leader changed during this request, which may have taken effect; the retry was refused: {message}"
+                )))
+            }
             (None, _) => outcome,
             (Some(status), Operation::ContainerRemove) if let Some(request) = self.request => {
                 let released = proxy.manager.wait_until_released(request).await;
@@ -135,7 +157,10 @@ async fn message_of(outcome: &mut Outcome, max: usize) -> String {
     };
     let body = read_body(reply.body_mut(), max).await.unwrap_or_default();
     *reply.body_mut() = full(body.clone());
-    String::from_utf8_lossy(&body).into_owned()
+    match Json::parse(&body) {
+        Ok(error) => error.text_of("message").into_owned(),
+        Err(_) => String::from_utf8_lossy(&body).into_owned(),
+    }
 }
 
 /// Returns true if the container of a rename has its new name.

@@ -69,6 +69,10 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         before.look(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
         let outcome = match leader {
+            _ if before.is_name_reused(proxy, &exchange) => {
+                let message = format!("No such container: {}", exchange.name());
+                Some(Err(ApiError::not_found(message)))
+            }
             Leader::Me => Some(proxy.handle(attempt).await),
             Leader::Other(member) => {
                 if goes_by_images(operation) {

@@ -1,4 +1,4 @@
-//! Decides whether a repeated change was refused only because an earlier leader has made it.
+//! Decides whether a repeated change was refused only because an earlier leader has made it, or may have.
 //!
 //! **Invariant**: a change that had nothing to do when its client asked stays refused.
 
@@ -38,7 +38,10 @@ pub(super) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
             is_missing || refused.status == StatusCode::CONFLICT,
             no_content,
         ),
-        O::ContainerRename => (refused.is_shown, no_content),
+        O::ContainerRename => (
+            refused.is_shown || says("the same name as its current name"),
+            no_content,
+        ),
         O::ContainerPause => (says("is already paused"), no_content),
         O::ContainerUnpause => (says("is not paused"), no_content),
         O::NetworkConnect => (
@@ -52,6 +55,18 @@ pub(super) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
     (refused.was_due && is_done).then_some(status)
 }
 
+/// Returns true if the refusal depends on state that may have been different for an earlier attempt, so it does not prove that
+/// nothing was changed. For example, the node may have gone down since, or that attempt may still be on its way to the engine.
+pub(super) fn is_inconclusive(operation: Operation, refused: Refused<'_>) -> bool {
+    refused.was_due
+        && match refused.status {
+            StatusCode::FORBIDDEN | StatusCode::CONFLICT => true,
+            // The container may have been renamed first, and then removed.
+            StatusCode::NOT_FOUND => operation == Operation::ContainerRename,
+            _ => false,
+        }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -62,15 +77,15 @@ mod tests {
         let status = message[..3].parse().expect("a status");
         let is_shown = message.contains("shown");
         let told = |was_due| {
-            lost_status(
-                operation,
-                Refused {
-                    status,
-                    message,
-                    was_due,
-                    is_shown,
-                },
-            )
+            let refused = Refused {
+                status,
+                message,
+                was_due,
+                is_shown,
+            };
+            let unknown =
+                is_inconclusive(operation, refused).then_some(StatusCode::SERVICE_UNAVAILABLE);
+            lost_status(operation, refused).or(unknown)
         };
         assert_eq!(told(true).unwrap_or(status), expected);
         assert_eq!(told(false), None);
@@ -80,8 +95,10 @@ mod tests {
     fn a_repeated_request_is_answered_as_if_it_was_done_once() {
         use Operation as O;
         check(O::ContainerRemove, "404", 204);
+        check(O::ContainerRemove, "409 must not run twice", 503);
+        check(O::ContainerRemove, "400", 400);
         check(O::NetworkRemove, "404", 204);
-        check(O::VolumeRemove, "409 in use", 409);
+        check(O::VolumeRemove, "409 in use", 503);
         check(O::SecretRemove, "404", 204);
         check(O::ConfigRemove, "404", 204);
         check(O::ServiceRemove, "404", 200);
@@ -89,15 +106,22 @@ mod tests {
         check(O::ImageRemove, "404", 200);
         check(O::ContainerStart, "404 shown", 204);
         check(O::ContainerStart, "404 no such network", 404);
-        check(O::ContainerStart, "409 shown", 409);
+        check(O::ContainerStart, "409 shown", 503);
         check(O::ContainerKill, "409", 204);
         check(O::ContainerRename, "400 shown", 204);
-        check(O::ContainerRename, "409", 409);
+        check(
+            O::ContainerRename,
+            "400 the same name as its current name",
+            204,
+        );
+        check(O::ContainerRename, "400 Invalid container name", 400);
+        check(O::ContainerRename, "404", 503);
+        check(O::ContainerRename, "409", 503);
         check(O::ContainerPause, "409 c is already paused", 204);
-        check(O::ContainerPause, "409 c is not running", 409);
+        check(O::ContainerPause, "409 c is not running", 503);
         check(O::ContainerUnpause, "500 c is not paused", 204);
         check(O::NetworkConnect, "403 c already exists in network n", 200);
-        check(O::NetworkConnect, "403 Address already in use", 403);
+        check(O::NetworkConnect, "403 Address already in use", 503);
         check(O::NetworkDisconnect, "500 c is not connected to n", 200);
         check(O::ServiceUpdate, "500 shown", 200);
         check(O::ServiceUpdate, "500", 500);

@@ -162,6 +162,17 @@ impl World {
         self.spawn(Arc::clone(self).keep_managers());
     }
 
+    /// Has the leader pass leadership on to another manager.
+    pub(super) async fn step_down(&self) {
+        let leads = |store: &Store<Cluster>| store.status().borrow().is_leader();
+        let leader = self.stores().find(leads);
+        if let Some(leader) = leader
+            && leader.hand_over(clock::deadline(CHANGE)).await
+        {
+            self.steps.tell("the leader steps down".to_owned());
+        }
+    }
+
     /// Returns true if each manager knows that all of them are members, and nobody else. All vote, except one of an even number.
     pub(super) fn is_complete(&self) -> bool {
         let all = self.members();
