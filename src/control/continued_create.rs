@@ -126,6 +126,21 @@ impl Manager {
         host.map_or(error, |host| host.no_answer(UNTIL_KNOWN).into())
     }
 
+    /// Fails if the attempt before `next` still has a reservation and no container. Its engine may have created one, and without a
+    /// name nothing else would prevent a second.
+    pub(super) fn expect_decided(&self, order: &CreateOrder<'_>, next: u8) -> Result<(), Error> {
+        let Some(last) = next.checked_sub(1).filter(|_| order.name.is_none()) else {
+            return Ok(());
+        };
+        let cluster = self.cluster();
+        let placement = cluster.placement(id_of_attempt(order.request, last));
+        let undecided = placement.filter(|placement| placement.container.is_none());
+        match undecided.and_then(|placement| self.fleet.host(&placement.node)) {
+            Some(host) => Err(host.no_answer(UNTIL_KNOWN).into()),
+            None => Ok(()),
+        }
+    }
+
     fn is_undecided(&self, request: RequestId) -> bool {
         let cluster = self.cluster();
         let placement = cluster.placement(request);

@@ -87,6 +87,7 @@ impl Manager {
             Ok(created) => return Ok(created),
             Err(next) => next,
         };
+        self.expect_decided(&order, attempt)?;
         let mut not_on = BTreeSet::new();
         let mut earlier = None;
         let deadline = clock::deadline(UNTIL_KNOWN);
