@@ -123,7 +123,7 @@ impl Manager {
             attempt = attempt.wrapping_add(1);
             let choice = &reserved.choice;
             let Some(host) = self.fleet.host(&choice.node) else {
-                self.release(request, &order.caller).await;
+                self.release(request, &order.caller).await?;
                 let gone = "the chosen node has just left the cluster: try again";
                 return Err(Error::Conflict(gone.to_owned()));
             };
@@ -135,7 +135,7 @@ impl Manager {
             term.expect_to_last()?;
             match container {
                 Some(container) => self.bind(&term, request, container, &order.caller).await,
-                None => self.release(request, &order.caller).await,
+                None => self.release(request, &order.caller).await?,
             }
             if order.is_repeated && is_name_taken(&made) && clock::instant() < deadline {
                 // The engine may still be at the create of an earlier leader. The inventory soon shows who has the name.
@@ -356,12 +356,16 @@ impl Manager {
         }
     }
 
-    /// Gives up a reservation. If that fails, reconciliation does it.
-    async fn release(&self, request: RequestId, caller: &Caller) {
+    /// Gives up a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation releases
+    /// them, so the create must neither try another node nor report a refusal.
+    async fn release(&self, request: RequestId, caller: &Caller) -> Result<(), Error> {
         let release = Command::Release { request };
-        let released = self.commit_for(request, caller.clone(), release).await;
-        if let Err(error @ Error::Commit(_)) = released {
-            tracing::warn!(%error, "a reservation could not be given up yet");
+        match self.commit_for(request, caller.clone(), release).await {
+            Err(error @ Error::Commit(_)) => {
+                tracing::warn!(%error, "a reservation could not be given up yet");
+                Err(error)
+            }
+            _ => Ok(()),
         }
     }
 
