@@ -380,11 +380,13 @@ impl Consensus {
         self.step(message)
     }
 
-    /// Handles the offer of a snapshot whose data is here.
-    pub(crate) fn install(&mut self, offer: &Offer) {
+    /// Handles the offer of a snapshot whose data is here. Returns false if raft does not install it: the offer is from
+    /// an earlier term, or the log has caught up meanwhile.
+    pub(crate) fn install(&mut self, offer: &Offer) -> bool {
         if let Some(message) = self.parse(offer.from, &offer.message) {
             self.step(message);
         }
+        self.node.snap().is_some()
     }
 
     fn step(&mut self, message: eraftpb::Message) -> Heard {

@@ -518,10 +518,9 @@ impl Core {
                 self.received_by = self.next_sequence;
             }
             Next::Complete => {
-                if let Some(incoming) = &self.incoming {
-                    let offer = incoming.offer().clone();
-                    self.consensus.install(&offer);
-                }
+                // Further requests for a snapshot that raft ignores would keep the leader from repeating its offer.
+                self.incoming
+                    .take_if(|incoming| !self.consensus.install(incoming.offer()));
             }
             Next::Stop => self.incoming = None,
         }

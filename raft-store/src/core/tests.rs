@@ -1,6 +1,9 @@
 use super::*;
 use crate::log::Identity;
+use crate::recent::Recent;
 use proptest::prelude::*;
+use protobuf::Message as _;
+use raft::eraftpb::{self, MessageType};
 
 const MEMBER: MemberId = MemberId([1; 16]);
 const CLUSTER: ClusterId = ClusterId([2; 16]);
@@ -250,6 +253,69 @@ fn strangers_are_not_heard() {
             assert!(core.step(at(0), Input::Message(message)).is_empty());
         }
     }
+}
+
+const LEADER: MemberId = MemberId([3; 16]);
+
+/// Delivers a message from the leader, and completes the writes that follow. Returns all other outputs.
+fn deliver(core: &mut Core, body: &Body) -> Vec<Output> {
+    let message = Message {
+        cluster: CLUSTER,
+        from: LEADER,
+        to: MEMBER,
+        body: body.encode(),
+    };
+    let (mut inputs, mut others) = (vec![Input::Message(message)], Vec::new());
+    while let Some(input) = inputs.pop() {
+        for output in core.step(at(0), input) {
+            match output {
+                Output::Persist(write) => inputs.push(Input::Persisted(write.sequence)),
+                other => others.push(other),
+            }
+        }
+    }
+    others
+}
+
+/// A heartbeat from the leader, or its offer of the snapshot at index 9.
+fn from_leader(kind: MessageType, term: u64) -> Body {
+    let mut message = eraftpb::Message::new();
+    message.set_msg_type(kind);
+    (message.from, message.to, message.term) = (LEADER.number(), MEMBER.number(), term);
+    if kind == MessageType::MsgSnapshot {
+        let roles = [(LEADER, Role::Voter), (MEMBER, Role::Learner)];
+        let members = Members::of(roles.map(|(id, role)| {
+            let context = Bytes::new();
+            (id, Member { role, context })
+        }));
+        let position = Position { index: 9, term: 1 };
+        let log = Recent::new(Default::default(), position, members, Default::default());
+        let snapshot = raft::Storage::snapshot(&log, 0, MEMBER.number());
+        message.set_snapshot(snapshot.expect("a snapshot with this member"));
+    }
+    Body::Raft(message.write_to_bytes().expect("in memory").into())
+}
+
+#[test]
+fn a_snapshot_offered_in_an_earlier_term_is_not_requested_again() {
+    let mut core = new(&Stored {
+        identity: stored().identity,
+        joining: true,
+        ..Stored::default()
+    });
+    let is_installed = |core: &mut Core| {
+        let data = Body::Part(9, Place::Data(0), Content::Data(Bytes::new()));
+        let blobs = Body::Part(9, Place::Blobs(None), Content::Blobs(Vec::new()));
+        deliver(core, &data);
+        let outputs = deliver(core, &blobs);
+        outputs.iter().any(|it| matches!(it, Output::Restore(_)))
+    };
+    deliver(&mut core, &from_leader(MessageType::MsgSnapshot, 1));
+    deliver(&mut core, &from_leader(MessageType::MsgHeartbeat, 2));
+    assert!(!is_installed(&mut core));
+    assert!(core.step(at(3_000), Input::Tick).is_empty());
+    deliver(&mut core, &from_leader(MessageType::MsgSnapshot, 2));
+    assert!(is_installed(&mut core));
 }
 
 #[test]
