@@ -108,7 +108,7 @@ pub struct Run {
     pub service: String,
     /// The task's id.
     pub task: String,
-    /// Its last run ended because its engine shut down or crashed.
+    /// Its last run ended because its engine shut down or crashed, and no earlier run had succeeded.
     pub was_interrupted: bool,
     /// When the container was last started, in nanoseconds since 1970.
     pub started: i64,

@@ -84,6 +84,8 @@ pub struct Made {
     pub(super) exit_code: i64,
     /// Its last run ended because its engine did.
     pub was_interrupted: bool,
+    /// Its program has exited by itself with 0, in any run.
+    pub has_succeeded: bool,
     /// Why its last start failed; empty if it did not.
     pub(super) error: String,
     pub(super) network_mode: String,
@@ -126,6 +128,7 @@ impl Made {
             finished: None,
             exit_code: 0,
             was_interrupted: false,
+            has_succeeded: false,
             error: String::new(),
             network_mode: "bridge".to_owned(),
             name_servers: Vec::new(),
@@ -362,10 +365,11 @@ impl Engine {
     /// The process of the container that was started then ends by itself. Returns the container's name, if that runs still.
     pub(in crate::sim) fn exit(&self, id: &str, started: i64, code: i64) -> Option<String> {
         let mut state = self.lock();
-        let made = state.containers.get(id)?;
+        let made = state.containers.get_mut(id)?;
         if !made.phase.is_up() || made.started != Some(started) {
             return None;
         }
+        made.has_succeeded |= code == 0;
         let name = made.name.clone();
         state.end(id, code);
         state.remove_if_wished(id);

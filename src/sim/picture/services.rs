@@ -28,7 +28,7 @@ pub(super) fn run(made: &Made) -> Option<Run> {
     Some(Run {
         service: label(labels::SERVICE_ID)?,
         task: label(TASK)?,
-        was_interrupted: made.was_interrupted,
+        was_interrupted: made.was_interrupted && !made.has_succeeded,
         started: made.started.unwrap_or_default(),
         starts: made.starts,
     })
