@@ -210,6 +210,8 @@ impl Manager {
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
+        // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
+        self.remove_unneeded_copies(id).await;
         loop {
             self.expect_none_running(id).await?;
             match self.forget_network(id, caller).await {
@@ -223,12 +225,17 @@ impl Manager {
                 Err(error) => return Err(error),
             }
         }
+        self.remove_unneeded_copies(id).await;
+        Ok(())
+    }
+
+    /// Removes a network from the engines that have it and no longer need it. Reconciliation retries what fails.
+    async fn remove_unneeded_copies(&self, id: NetworkId) {
         for host in self.fleet.hosts().values() {
             if let Some(own) = host.info.networks.of(id) {
                 self.remove_orphaned_network(host, own.id, false).await;
             }
         }
-        Ok(())
     }
 
     /// Commits the end of a network, unless a service needs it, or a container runs in it or is being started.
