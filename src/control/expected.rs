@@ -20,10 +20,6 @@ pub(super) struct Expected {
     last: u64,
     /// The number of failed proposals.
     failures: u64,
-    /// The number of the newest proposal that has failed.
-    last_failed: u64,
-    /// The number of the newest proposal that was applied.
-    last_applied: u64,
 }
 
 /// The proposals that a refusal rests on: all up to one, as long as none has failed since.
@@ -60,10 +56,8 @@ impl Expected {
     pub(super) fn answered(&mut self, number: u64, is_applied: bool, committed: &Cluster) {
         self.pending.retain(|(pending, _)| *pending != number);
         if is_applied {
-            self.last_applied = self.last_applied.max(number);
             return;
         }
-        self.last_failed = self.last_failed.max(number);
         self.failures += 1;
         let mut cluster = committed.clone();
         for (_, envelope) in &self.pending {
@@ -71,11 +65,6 @@ impl Expected {
             let _ = cluster.apply(envelope.clone());
         }
         self.cluster = Arc::new(cluster);
-    }
-
-    /// Returns true if a failed proposal may still take effect. That ends when a later one is applied.
-    pub(super) const fn is_in_doubt(&self) -> bool {
-        self.last_failed > self.last_applied
     }
 
     /// The proposals that a refusal rests on now.

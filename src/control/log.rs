@@ -203,11 +203,6 @@ impl Log {
         Arc::clone(expected.cluster(|| self.0.store.view()))
     }
 
-    /// Returns true if a failed proposal may still take effect, although the expected state lacks it.
-    pub(super) fn is_in_doubt(&self) -> bool {
-        self.0.expected.lock().is_in_doubt()
-    }
-
     /// Proposes a command without waiting for its outcome.
     pub(super) fn submit(&self, place: Place, proposal: Proposal) -> Result<Proposed, Error> {
         let mut proposal = Some(proposal);

@@ -3,16 +3,14 @@
 //! **Invariant**: a volume is removed only if its engine reports it as new, empty and unused, and the state still considers it
 //! a stray while no create can mount it.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::query_parameters::RemoveVolumeOptions;
 
 use super::{Error, Manager};
 use crate::engine::{self, EngineCall, Host, ListKind};
-use crate::model::{Caller, Realm, Residence};
 use crate::reconcile::{StrayVerdict, stray_verdict};
-use crate::state::{Cluster, Command};
+use crate::state::Command;
 
 /// Time limit for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -70,33 +68,6 @@ impl Manager {
                 tracing::info!(volume = name, node = %host.info.name, "removed a stray volume");
                 Ok(true)
             }
-        }
-    }
-
-    /// Records a volume that a client's request created directly on the engine, if it could otherwise be taken for a stray.
-    /// The caller must hold the node's [creation turn](Self::volume_creation_turn).
-    pub async fn protect_volume(
-        &self,
-        host: &Host,
-        name: &str,
-        caller: &Caller,
-    ) -> Result<(), Error> {
-        let (node, term) = (host.info.id, self.term());
-        let is_at_risk = |cluster: Arc<Cluster>| {
-            let record = cluster.volume(Realm::DEFAULT, name);
-            record.is_some_and(|it| it.residence == Residence::On { node, made: false })
-                || cluster.is_stray_volume(node, name)
-        };
-        // A reservation that is not applied yet may have been decided before the node listed the volume.
-        if !is_at_risk(term.log.expected())
-            && !term.log.is_in_doubt()
-            && !is_at_risk(self.cluster())
-        {
-            return Ok(());
-        }
-        match host.volumes().spec(name) {
-            Some(spec) => self.add_volume(spec, Some(node), caller).await,
-            None => Ok(()),
         }
     }
 }

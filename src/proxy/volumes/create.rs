@@ -12,7 +12,7 @@ use http::StatusCode;
 
 use super::super::exchange::Exchange;
 use super::super::forward::{forward, with_query};
-use super::super::reply::{Outcome, from_manager};
+use super::super::reply::{Outcome, from_engine, from_manager};
 use super::super::{Proxy, nodes, projects};
 use super::new_volume::{NewVolume, check_supported, new_volume};
 use super::show;
@@ -73,13 +73,22 @@ async fn make_on_the_only_one(
     let reply = forward(host, &target, exchange.again(body)).await?;
     if reply.status().is_success() {
         host.reread(ListKind::Volumes).await;
-        if let Ok(name) = name {
-            let caller = &exchange.peer.caller;
-            let protected = proxy.manager.protect_volume(host, &name, caller).await;
-            protected.map_err(from_manager)?;
+        if let Some(name) = name.ok().filter(|name| !name.is_empty()) {
+            record(proxy, host, &name, &exchange.peer.caller).await?;
         }
     }
     Ok(reply)
+}
+
+/// Records a volume that the engine has created. Without a record it could be taken for a stray, and a manager that starts while
+/// the node is down would not know of it.
+async fn record(proxy: &Proxy, host: &Host, name: &str, caller: &Caller) -> Result<(), ApiError> {
+    let Some(spec) = host.volumes().spec(name) else {
+        // The node was lost before it listed the volume, or somebody has removed it on the engine.
+        return host.ready().map_err(from_engine);
+    };
+    let added = proxy.manager.add_volume(spec, Some(host.info.id), caller);
+    added.await.map_err(|error| in_a_create(name, error))
 }
 
 /// Creates a name as engines do: 64 hexadecimal digits.
