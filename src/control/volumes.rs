@@ -30,7 +30,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use super::{Error, Manager};
 use crate::engine::{EngineCall, EngineReply, Host, ListKind};
 use crate::model::{Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeSpec};
-use crate::reconcile::missing_volumes;
+use crate::reconcile::{missing_volumes, replaced_stray};
 use crate::scheduler::is_made_before;
 use crate::state::{Command, Refusal};
 
@@ -410,8 +410,8 @@ impl Manager {
     }
 
     /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
-    /// commands, so the engine is asked while no volume can be created there. Returns false if the engine does not
-    /// answer.
+    /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
+    /// may have hit is recreated instead. Returns false if the engine does not answer.
     pub(super) async fn confirm_volumes(&self, host: &Host) -> bool {
         let _turn = self.volume_turns.to_remove(host.info.id).await;
         let answer = host.ask(EngineCall::get("/volumes"));
@@ -420,7 +420,18 @@ impl Manager {
         let Some(names) = reply.and_then(|reply| names_in(&reply.body)) else {
             return false;
         };
-        for name in missing_volumes(&self.cluster(), host.info.id, |name| names.contains(name)) {
+        let cluster = self.cluster();
+        for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
+            if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
+                match self.make_volume(spec, host).await {
+                    Ok(None) => {
+                        tracing::warn!(volume = name, "recreated a volume that replaced a stray");
+                        continue;
+                    }
+                    Ok(Some(_refused)) => {}
+                    Err(_) => return false,
+                }
+            }
             tracing::info!(volume = name, "a volume was removed on its engine");
             let due = Vec::new();
             let on = Some(host.info.id);

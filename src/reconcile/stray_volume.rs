@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::{Action, Job, is_late_create};
 use crate::inventory::Container;
-use crate::model::{LOCAL_DRIVER, Node};
-use crate::state::{Command, VolumeWatch};
+use crate::model::{LOCAL_DRIVER, Node, NodeId, Realm, Residence, VolumeOrigin, VolumeSpec};
+use crate::state::{Cluster, Command, VolumeWatch};
 use crate::view::View;
 
 /// How long an engine that is up may still process a request that the manager has given up on.
@@ -62,6 +62,21 @@ fn action(view: &View<'_>, known: &Node, name: &str, watch: VolumeWatch) -> Opti
     }
     let is_in_use = users.iter().any(|user| !is_being_removed(view, user));
     is_in_use.then(unwatch)
+}
+
+/// The spec of a volume that a user has created where the node may have had a stray of that name. An earlier leader's request to
+/// remove the stray may still be on its way to the engine, and would remove this volume instead.
+pub fn replaced_stray<'a>(
+    cluster: &'a Cluster,
+    node: NodeId,
+    name: &str,
+) -> Option<&'a VolumeSpec> {
+    let watch = cluster.volume_watch(node, name)?;
+    let volume = cluster.volume(Realm::DEFAULT, name)?;
+    let is_at_risk = volume.origin == VolumeOrigin::Asked
+        && volume.residence == Residence::On { node, made: true }
+        && volume.created >= watch.reserved;
+    is_at_risk.then_some(&volume.spec)
 }
 
 /// Returns true if the cluster is about to remove the container.
