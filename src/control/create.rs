@@ -9,7 +9,7 @@
 //! | create the networks that the container joins | the same; see `networks` |
 //! | create the volumes that the container mounts | see `volumes` |
 //! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
-//! | reply to the client, and commit the binding in the background | the same |
+//! | reply to the client, and commit the binding in the background (first, if a volume is new) | the same |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use api_compat::container_dns::ContainerDns;
 use http::StatusCode;
 use parking_lot::Mutex;
+use raft_store::ProposeError;
 
 use super::continued_create::{UNTIL_KNOWN, id_of_attempt};
 use super::engine_create::{Prepared, created, is_name_taken, is_worth_another_node, why_not};
@@ -134,6 +135,10 @@ impl Manager {
             // A new term may have found the reservation without a container, and given it up.
             term.expect_to_last()?;
             match container {
+                Some(container) if self.cluster().has_unconfirmed_volumes(request) => {
+                    self.commit_binding(&term, request, container, &order.caller)
+                        .await?;
+                }
                 Some(container) => self.bind(&term, request, container, &order.caller).await,
                 None => self.release(request, &order.caller).await?,
             }
@@ -354,6 +359,29 @@ impl Manager {
         if let Ok(place) = term.log.place().await {
             drop(term.log.submit(place, bind));
         }
+    }
+
+    /// Commits the binding of a container that is the first to mount a volume. Only that records that the volume exists: if the
+    /// container were removed before, the volume would count as a stray.
+    async fn commit_binding(
+        &self,
+        term: &Term,
+        request: RequestId,
+        container: ContainerId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let bind = Command::Bind { request, container };
+        let bind = Proposal::new(request, caller.clone(), bind);
+        // The container exists, and reconciliation will bind it. So the error must not say that nothing was done.
+        let error = match term.log.commit(bind).await {
+            Err(Error::Commit(ProposeError::NoRoom { .. })) => {
+                ProposeError::NoRoom { logged: true }
+            }
+            Err(Error::Commit(ProposeError::Expired)) => ProposeError::Unknown,
+            Err(Error::Commit(error)) => error,
+            _ => return Ok(()),
+        };
+        Err(Error::Commit(error))
     }
 
     /// Gives up a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation releases

@@ -10,7 +10,9 @@
 //! **Invariant**: a volume on one node stays there, used or not, as long as it has a record. No container on another
 //! node can mount it.
 
-use crate::model::{Name, NodeId, Placement, Realm, Residence, Volume, VolumeOrigin, VolumeSpec};
+use crate::model::{
+    Name, NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeOrigin, VolumeSpec,
+};
 
 use super::command::NewVolume;
 use super::refusal::{Change, Refusal};
@@ -136,6 +138,15 @@ impl Cluster {
             |volume| Volume::clone(volume),
         );
         self.put_volume(placed(volume, node, made));
+    }
+
+    /// Returns true if a reservation mounts a volume that its node is not yet known to have.
+    pub fn has_unconfirmed_volumes(&self, request: RequestId) -> bool {
+        self.placement(request).is_some_and(|placement| {
+            let names = placement.volumes.iter();
+            let mut volumes = names.filter_map(|name| self.volume(placement.realm, name));
+            volumes.any(|volume| matches!(volume.residence, Residence::On { made: false, .. }))
+        })
     }
 
     /// Marks a container's volumes as made, because the engine created them with the container.
