@@ -11,12 +11,13 @@ use api_compat::route::Operation;
 use http::StatusCode;
 
 use super::exchange::{Exchange, read_body};
-use super::leader::LOOK_AGAIN;
-use super::operations::{effect, is_start_or_stop};
+use super::leader::{LOOK_AGAIN, UNTIL_FOUND};
+use super::operations::{effect, is_start_or_stop, removes_from_the_state};
 use super::repeated::status_of;
 use super::reply::{self, Outcome};
 use super::verdict::{Refused, is_inconclusive, lost_status};
 use super::{Proxy, images, networks, services, volumes};
+use crate::control::Leader;
 use crate::engine::full;
 use crate::model::{ContainerId, RequestId};
 
@@ -27,6 +28,8 @@ const UNTIL_GONE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Before {
     was_due: bool,
+    /// This manager's state may have been too old to have the object.
+    was_behind: bool,
     container: Option<ContainerId>,
     /// The placement of that container, if it has one.
     request: Option<RequestId>,
@@ -65,12 +68,37 @@ impl Before {
         };
     }
 
+    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Returns
+    /// false if the leader has changed meanwhile.
+    pub(super) async fn catch_up(
+        &mut self,
+        proxy: &Proxy,
+        operation: Operation,
+        leader: Leader,
+    ) -> bool {
+        let is_follower = matches!(leader, Leader::Other(_));
+        if self.was_due || !is_follower || !removes_from_the_state(operation) {
+            return true;
+        }
+        let manager = &proxy.manager;
+        let caught_up = tokio::select! {
+            biased;
+            () = manager.until_not_led_by(leader) => return false,
+            caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()) => caught_up,
+        };
+        self.was_behind |= caught_up != Ok(true);
+        true
+    }
+
     /// Notes the container. Returns true if the operation has something to do there.
     fn note_container(&mut self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
         let Ok((_, container)) = proxy.container(name) else {
-            // The leader may reach a node that this manager does not.
-            let last_known = proxy.manager.last_known(name);
-            self.request = last_known.map(|(_, placement)| placement.request);
+            // The leader may reach a node that this manager does not, or have seen the container earlier.
+            let placement = proxy.manager.view(|view| {
+                let last_known = view.last_known(name).map(|(_, placement)| placement);
+                last_known.or_else(|| view.recorded(name).filter(|it| it.container.is_some()))
+            });
+            self.request = placement.map(|placement| placement.request);
             return operation == Operation::ContainerRemove && self.request.is_some();
         };
         self.container = Some(container.id);
@@ -114,6 +142,7 @@ impl Before {
             status,
             message,
             was_due: self.was_due,
+            was_behind: self.was_behind,
             is_shown,
         };
         match (lost_status(operation, refused), operation) {

@@ -39,7 +39,7 @@ const UNTIL_SHOWN: Duration = Duration::from_secs(10);
 /// The time after which the event of such a container counts as lost.
 const UNTIL_TOLD: Duration = Duration::from_secs(1);
 /// The time that the leader has for saying whether there is a container.
-const UNTIL_FOUND: Duration = Duration::from_secs(2);
+pub(super) const UNTIL_FOUND: Duration = Duration::from_secs(2);
 /// The pause between two looks at the inventory.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
@@ -68,6 +68,11 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let operation = attempt.route.operation;
         before.look(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
+        if !before.catch_up(proxy, operation, leader).await {
+            patience.wait(leader).await?;
+            continue;
+        }
+        before.look(proxy, &exchange, &body);
         let outcome = match leader {
             _ if before.is_name_reused(proxy, &exchange) => {
                 let message = format!("No such container: {}", exchange.name());

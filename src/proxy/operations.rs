@@ -86,6 +86,21 @@ pub(super) fn is_about_the_state(operation: Operation) -> bool {
     )
 }
 
+/// Returns true for removals of objects that the replicated state has.
+pub(super) fn removes_from_the_state(operation: Operation) -> bool {
+    use Operation as O;
+    matches!(
+        operation,
+        O::ContainerRemove
+            | O::NetworkRemove
+            | O::VolumeRemove
+            | O::ServiceRemove
+            | O::NodeRemove
+            | O::SecretRemove
+            | O::ConfigRemove
+    )
+}
+
 /// Returns true if the leader must know first what this manager's builds have done to tags.
 pub(super) fn goes_by_images(operation: Operation) -> bool {
     use Operation as O;

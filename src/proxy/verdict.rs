@@ -12,6 +12,8 @@ pub(super) struct Refused<'a> {
     pub(super) message: &'a str,
     /// The change had something to do when the client asked: the object was there, and not yet as asked.
     pub(super) was_due: bool,
+    /// The manager could not catch up with the log, so the object may have been there without its knowing.
+    pub(super) was_behind: bool,
     /// The object shows the change now. Counts only where the refusal does not tell.
     pub(super) is_shown: bool,
 }
@@ -58,13 +60,13 @@ pub(super) fn lost_status(operation: Operation, refused: Refused<'_>) -> Option<
 /// Returns true if the refusal depends on state that may have been different for an earlier attempt, so it does not prove that
 /// nothing was changed. For example, the node may have gone down since, or that attempt may still be on its way to the engine.
 pub(super) fn is_inconclusive(operation: Operation, refused: Refused<'_>) -> bool {
-    refused.was_due
-        && match refused.status {
-            StatusCode::FORBIDDEN | StatusCode::CONFLICT => true,
-            // The container may have been renamed first, and then removed.
-            StatusCode::NOT_FOUND => operation == Operation::ContainerRename,
-            _ => false,
-        }
+    match refused.status {
+        StatusCode::FORBIDDEN | StatusCode::CONFLICT => refused.was_due || refused.was_behind,
+        // The container may have been renamed first, and then removed.
+        StatusCode::NOT_FOUND if refused.was_due => operation == Operation::ContainerRename,
+        StatusCode::NOT_FOUND => refused.was_behind,
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -81,6 +83,7 @@ mod tests {
                 status,
                 message,
                 was_due,
+                was_behind: false,
                 is_shown,
             };
             let unknown =
@@ -89,6 +92,26 @@ mod tests {
         };
         assert_eq!(told(true).unwrap_or(status), expected);
         assert_eq!(told(false), None);
+    }
+
+    #[test]
+    fn a_manager_that_was_behind_cannot_tell_that_the_object_never_existed() {
+        for (status, expected) in [
+            (StatusCode::NOT_FOUND, true),
+            (StatusCode::CONFLICT, true),
+            (StatusCode::BAD_REQUEST, false),
+        ] {
+            let refused = Refused {
+                status,
+                message: "",
+                was_due: false,
+                was_behind: true,
+                is_shown: false,
+            };
+            let operation = Operation::ContainerRemove;
+            assert_eq!(lost_status(operation, refused), None);
+            assert_eq!(is_inconclusive(operation, refused), expected, "{status}");
+        }
     }
 
     #[test]

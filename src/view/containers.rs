@@ -85,7 +85,7 @@ impl View<'_> {
     }
 
     /// Finds the placement that a name, `node/name`, an id or a prefix of one means.
-    fn recorded(&self, reference: &str) -> Option<Arc<Placement>> {
+    pub fn recorded(&self, reference: &str) -> Option<Arc<Placement>> {
         let bare = reference.strip_prefix('/').unwrap_or(reference);
         let (node, name) = match bare.split_once('/') {
             Some((node, name)) => (Some(node), name),
