@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Manager;
 use super::new_node::Member;
 use super::nodes::START_PATIENCE;
+use crate::engine::Host;
 use crate::model::{ContainerId, Endpoint, Node, NodeId};
 use crate::state::{Cause, Cluster, Tombstone};
 use crate::tasks::Stopping;
@@ -19,8 +20,18 @@ impl Manager {
         loop {
             let now = self.cluster();
             self.fleet.set_node_timeout(now.policy().node_timeout);
-            for node in now.nodes_updated_since(&seen) {
-                self.follow_node(node, seen.node(node)).await;
+            let updated = now.nodes_updated_since(&seen);
+            for node in &updated {
+                self.follow_node(*node, seen.node(*node)).await;
+            }
+            // Whether a node that was never reached is part of an outage depends on its status in the state.
+            let is_missing = |host: Arc<Host>| !host.is_synced() && !host.is_up();
+            if updated
+                .iter()
+                .filter_map(|node| self.fleet.host(node))
+                .any(is_missing)
+            {
+                self.update_outage();
             }
             self.hide_removed(&seen, &now);
             self.show_restored(&seen, &now);

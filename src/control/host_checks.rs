@@ -107,6 +107,11 @@ impl Manager {
         let (cluster, is_alone) = (self.cluster(), self.is_alone());
         let own = cluster.node_of_manager(self.id()).map(|node| node.id);
         let hosts = self.fleet.hosts();
+        // A manager that starts without a quorum may lack the last commits, and learn only later that a node was up.
+        let was_down_at_start = |id| {
+            let node = cluster.node(id);
+            node.is_some_and(|node| node.is_down() && node.since < self.started_at)
+        };
         self.fleet.inventory.update_outage(|node| {
             let (id, health) = (node.info.id, &node.health);
             let was_reached = hosts.get(&id).is_none_or(|host| host.is_synced());
@@ -121,7 +126,7 @@ impl Manager {
                 was_reached,
                 // Had any other manager been running, it would have marked the node down.
                 is_missing_since_boot: !was_reached
-                    && ((!is_alone && !cluster.is_down(id))
+                    && ((!is_alone && !was_down_at_start(id))
                         || self.was_missing_after_cold_boot(id)),
             }
         });

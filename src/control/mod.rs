@@ -182,6 +182,8 @@ pub struct Manager {
     tasks: Tasks,
     /// The time at which this manager started.
     began: std::time::Instant,
+    /// The same on the wall clock, for comparisons with times in the state.
+    started_at: jiff::Timestamp,
 }
 
 /// Returns true for ports that another process on this machine uses.
@@ -230,6 +232,7 @@ impl Manager {
             joining: tokio::sync::Mutex::default(),
             tasks,
             began: clock::instant(),
+            started_at: clock::now(),
         };
         let found = Command::InitCluster {
             cluster: settings.cluster,

@@ -29,7 +29,7 @@
 //! | `renumber n1` | a host is no longer reached at `tcp://n1:2375`, only at `tcp://n1-new:2375` |
 //! | `network cut`, `network drops-requests`, `network drops-responses`, `network loss 15%`, `network latency 300ms`, `network works`; host names may follow | what happens between all managers and these hosts, or all hosts |
 //! | `over-ssh n1` | new connections to a host behave like those of an ssh endpoint |
-//! | `power-off n1`, `blackout`, `boot n1`, `boot managers` | a host loses power, or all hosts and managers do; they come up again |
+//! | `power-off n1`, `blackout`, `boot n1`, `boot managers`, `boot manager 2` | a host loses power, or all hosts and managers do; they come up again |
 //! | `protect-work` | `check` fails if a container that runs now is restarted although its host has not failed |
 //! | `kill`, `power-off` | the manager dies, and is away for 2 s |
 //! | `kill-at n1: create`, `power-off-at …` | it dies at the next step with these words |

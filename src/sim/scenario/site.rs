@@ -28,10 +28,13 @@ pub(super) fn network(world: &World, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// Performs `boot managers` and `boot [HOST …]`.
+/// Performs `boot managers`, `boot manager NUMBER` and `boot [HOST …]`.
 pub(super) fn boot(world: &World, names: &[&str]) -> Result<(), String> {
     if names == ["managers"] {
         (0..world.managers()).for_each(|number| world.boot_manager(number));
+    } else if let ["manager", name] = names {
+        let number = (0..world.managers()).find(|number| (number + 1).to_string() == *name);
+        world.boot_manager(number.ok_or_else(|| format!("no such manager: {name}"))?);
     } else {
         hosts(world, names)?.iter().for_each(|host| host.boot());
     }
