@@ -31,6 +31,13 @@ pub struct Changing {
     container: Arc<Container>,
 }
 
+impl Changing {
+    /// Fails if a new term has begun since, which may have undone what was reserved for the change.
+    pub fn expect_same_term(&self) -> Result<(), Error> {
+        self.busy.as_ref().map_or(Ok(()), Busy::expect_to_last)
+    }
+}
+
 impl Manager {
     /// Stops reconciliation of a container until [`Self::changed_by_us`].
     pub fn changing(&self, container: &Arc<Container>) -> Changing {

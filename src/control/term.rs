@@ -124,6 +124,13 @@ pub(super) struct Busy {
     request: RequestId,
 }
 
+impl Busy {
+    /// Fails if the term is over. The next one reconciles without regard to this mark.
+    pub(super) fn expect_to_last(&self) -> Result<(), Error> {
+        self.term.expect_to_last()
+    }
+}
+
 impl Drop for Busy {
     fn drop(&mut self) {
         drop(self.mark.take());

@@ -145,11 +145,15 @@ impl Before {
             was_behind: self.was_behind,
             is_shown,
         };
+        let unknown = || {
+            Err(ApiError::unavailable(format!(
+                "the leader changed during this request, which may have taken effect; the retry was refused: {message}"
+            )))
+        };
         match (lost_status(operation, refused), operation) {
-            (None, _) if is_inconclusive(operation, refused) => {
-                Err(ApiError::unavailable(format!(
-                    "the leader changed during this request, which may have taken effect; the retry was refused: {message}"
-                )))
+            (None, _) if is_inconclusive(operation, refused) => unknown(),
+            (Some(_), Operation::ContainerRename) if self.lacks_new_name(proxy, &exchange) => {
+                unknown()
             }
             (None, _) => outcome,
             (Some(status), Operation::ContainerRemove) if let Some(request) = self.request => {
@@ -163,6 +167,17 @@ impl Before {
             }
             (Some(status), _) => Ok(reply::status(status)),
         }
+    }
+
+    /// Returns true if the new name of a rename is not reserved for the container. Then the engine's rename may be reverted.
+    fn lacks_new_name(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let cluster = proxy.manager.cluster();
+        let placement = self.request.and_then(|request| cluster.placement(request));
+        let (Some(placement), Ok(query)) = (placement, exchange.query()) else {
+            return false;
+        };
+        let new = query.text("name").trim_start_matches('/');
+        placement.name != new && placement.renaming.as_deref() != Some(new)
     }
 
     fn is_shown(&self, proxy: &Proxy, exchange: &Exchange) -> bool {

@@ -355,6 +355,7 @@ async fn rename(
     .await;
     // The container's name by now decides which of the two names is released.
     let ended = proxy.manager.end_rename(&container, &caller).await;
+    let ended = ended.and_then(|()| changing.expect_same_term());
     proxy.manager.changed_by_us(changing).await;
     let now = proxy.fleet.inventory.get(&container.id);
     let is_as_before = now.is_some_and(|now| now.names == container.names);
