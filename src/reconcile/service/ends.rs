@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_compat::swarm::task_state::TaskState;
 
 use super::{Next, Scene, Seen, after, failover, update};
-use crate::model::Task;
+use crate::model::{RequestId, Task};
 use crate::reconcile::Progress;
 use crate::state::TaskStep;
 use crate::view::{ExitCause, Sight, View};
@@ -55,6 +55,22 @@ pub(super) fn noticed(
             }
         }
     }
+}
+
+/// The requests of ended tasks whose nodes were lost before their containers stopped. These are removed before the nodes take
+/// work again, so that their slots need not wait for them.
+pub(super) fn abandoned(view: &View<'_>, seen: &[Seen<'_>], next: &mut Next) -> Vec<RequestId> {
+    let is_kept = |seen: &&Seen<'_>| seen.task.desired != TaskState::Remove;
+    let mut abandoned = Vec::new();
+    for seen in seen.iter().filter(is_kept).filter(|seen| seen.may_linger()) {
+        let rest = seen.task.node.and_then(|node| view.lost_in(node));
+        if seen.sight == Sight::Lost {
+            abandoned.extend(seen.task.request);
+        } else if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
+            next.look_again_in(rest);
+        }
+    }
+    abandoned
 }
 
 fn end(view: &View<'_>, seen: &Seen<'_>) -> Option<End> {

@@ -63,6 +63,13 @@ impl Seen<'_> {
     fn is_live(&self) -> bool {
         self.task.is_live()
     }
+
+    /// Returns true if the task has ended, and its container is out of sight and was not seen to stop. An unhealthy task
+    /// ends before it is stopped.
+    fn may_linger(&self) -> bool {
+        let is_out_of_sight = matches!(self.sight, Sight::Unseen | Sight::Lost);
+        self.task.has_ended() && self.holds_resources && is_out_of_sight
+    }
 }
 
 /// A service with its tasks.
@@ -156,6 +163,7 @@ pub(super) fn service(view: &View<'_>, progress: &Progress<'_>, id: ServiceId) -
     let mut removals = Vec::new();
     if next.steps.is_empty() {
         removals = history::forgotten(view, &seen, &unconfirmed, &mut next);
+        removals.extend(ends::abandoned(view, &seen, &mut next));
     }
     if !next.steps.is_empty() {
         let made = service.map_or(0, |service| service.tasks_made);

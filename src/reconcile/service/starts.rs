@@ -81,7 +81,8 @@ fn is_clear(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
     let leaving = tasks.iter().filter(|seen| {
         // A container that was only created may have a start in progress.
         let is_unknown = matches!(seen.sight, Sight::Unseen | Sight::Made);
-        !seen.is_live() && (seen.sight.is_up() || (is_unknown && !seen.task.has_ended()))
+        let may_run = seen.sight.is_up() || (is_unknown && !seen.task.has_ended());
+        !seen.is_live() && (may_run || seen.may_linger())
     });
     let mut is_clear = true;
     for seen in leaving {
