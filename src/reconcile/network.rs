@@ -108,8 +108,14 @@ pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_need
             .request
             .is_some_and(|request| !is_promised(request));
         let is_kept = container.superseded.is_some() && !name_is_needed;
+        // A container that was created before the network refers to it by name only. It cannot join it on another node.
+        let is_excluded = network.is_some_and(|it| it.node().is_some_and(|bound| bound != node))
+            && view
+                .cluster
+                .placement_of(container.id)
+                .is_some_and(|placement| !placement.networks.contains(&own.id));
         // A stopped container may still join a network that is gone for ever.
-        network.is_some() || container.state.is_up() || is_kept || comes_back
+        (network.is_some() && !is_excluded) || container.state.is_up() || is_kept || comes_back
     };
     let is_joined = joined.iter().any(needs_it);
     // Three cases must wait. Until the node has listed its containers, nobody knows which of them join. Containers of
