@@ -395,7 +395,7 @@ impl Manager {
     }
 
     /// Makes up for a binding that was not committed. Without it, a deferred removal would spare a container that has been started,
-    /// and the volumes of a removed container would be taken for strays.
+    /// the volumes of a removed container would be taken for strays, and a connect or rename would not be recorded.
     pub async fn ensure_bound(&self, container: &Container) -> Result<(), Error> {
         let cluster = self.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));

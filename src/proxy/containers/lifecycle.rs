@@ -327,6 +327,8 @@ async fn rename(
         .unwrap_or(query.text("name"))
         .to_owned();
     let caller = exchange.peer.caller.clone();
+    let bound = proxy.manager.ensure_bound(&container).await;
+    bound.map_err(from_manager)?;
     // The engine refuses an invalid name, in its own words.
     let sensible =
         check_name(&new_name).is_ok() && !container.names.iter().any(|name| **name == *new_name);

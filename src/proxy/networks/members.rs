@@ -104,6 +104,8 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
         Err(_) if asked.cuts_off() => return cut_off_what_is_left(proxy, &asked).await,
         Err(error) => return Err(error),
     };
+    let bound = proxy.manager.ensure_bound(&container).await;
+    bound.map_err(from_manager)?;
     let placement = || {
         let manager = &proxy.manager;
         manager.view(|view| view.placement_of(&container).cloned())
