@@ -41,7 +41,8 @@ impl Manager {
         };
         for holder in self.fleet.inventory.named(name) {
             let other = except.is_none_or(|except| except.id != holder.id);
-            if other && self.confirm_exists(holder.host.id, holder.id).await {
+            let keeps_it = || !self.view(|view| view.has_released_its_name(&holder));
+            if other && keeps_it() && self.confirm_exists(holder.host.id, holder.id).await {
                 return Err(in_use(Some(holder.id)));
             }
         }

@@ -22,7 +22,7 @@ use super::exchange::{Exchange, Peer, read_body};
 use super::operations::{Effect, effect, goes_by_images, is_about_the_state};
 use super::repeated::{Attempt, says_not_leader, status_of};
 use super::reply::{self, Outcome};
-use super::{builders, flotilla};
+use super::{builders, flotilla, is_id_of};
 use crate::api;
 use crate::clock;
 use crate::control::Leader;
@@ -344,6 +344,34 @@ pub(super) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
+/// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed container
+/// while a new one has it. So an inspect that finds it gone resolves the name again.
+pub(super) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let is_inspect = exchange.route.operation == Operation::ContainerInspect;
+    let found = (is_inspect && !proxy.manager.is_alone()).then(|| proxy.container(exchange.name()));
+    let found = found.and_then(Result::ok);
+    let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
+    let retry = by_name.map(|found| (found, exchange.again(Bytes::new())));
+    let outcome = find_and_look_up(proxy, exchange).await;
+    match retry.filter(|_| status_of(&outcome) == StatusCode::NOT_FOUND) {
+        Some(((host, gone), again)) => {
+            host.change(gone.id).await.finish(None).await;
+            find_and_look_up(proxy, again).await
+        }
+        None => outcome,
+    }
+}
+
+async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
+    let is_sure = look_for_container(proxy, &name, &peer).await;
+    let outcome = look_up(proxy, exchange).await;
+    match is_sure {
+        true => outcome,
+        false => unless_missing(&name, outcome),
+    }
+}
+
 /// Asks the leader about a container that this manager does not know, before the client is told that there is none.
 /// Another manager may have created it a moment ago. Returns false if the leader cannot be asked, or knows one
 /// that this manager fails to observe.
@@ -378,7 +406,7 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
 }
 
 /// The answer if a container was not found, and may be there all the same.
-pub(super) fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
+fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
     if status_of(&outcome) != StatusCode::NOT_FOUND {
         return outcome;
     }

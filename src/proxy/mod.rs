@@ -299,18 +299,10 @@ impl Proxy {
                 let handling = async move { leader::change(&proxy, exchange).await };
                 let broken = || Err(ApiError::internal("the manager failed: its log says why"));
                 to_its_end(handling).await.unwrap_or_else(broken)
+            } else if is_about_a_container(operation) {
+                leader::look_up_container(self, exchange).await
             } else {
-                let mut unsure = None;
-                if is_about_a_container(operation) {
-                    let (name, peer) = (exchange.name().to_owned(), exchange.peer.clone());
-                    let is_sure = leader::look_for_container(self, &name, &peer).await;
-                    unsure = (!is_sure).then_some(name);
-                }
-                let outcome = leader::look_up(self, exchange).await;
-                match unsure {
-                    Some(name) => leader::unless_missing(&name, outcome),
-                    None => outcome,
-                }
+                leader::look_up(self, exchange).await
             };
             match outcome {
                 Ok(reply) => {
@@ -473,14 +465,13 @@ impl Proxy {
         let found = found.sole(reference);
         let found = found.map_err(|ambiguous| ApiError::bad_parameter(ambiguous.to_string()))?;
         // The engine's id of a kept container refers to its replacement.
-        let is_former_id = |it: &Arc<Container>| {
-            it.alias().is_some()
-                && it
-                    .id
-                    .to_string()
-                    .starts_with(reference.trim_start_matches('/'))
+        let is_former_id = |it: &Container| it.alias().is_some() && is_id_of(it, reference);
+        let is_former_name = |it: &Container| {
+            self.manager.cluster().replacement_of(it.id).is_some()
+                && !is_id_of(it, reference)
+                && self.manager.view(|view| view.has_released_its_name(it))
         };
-        let found = found.filter(|it| !is_former_id(it));
+        let found = found.filter(|it| !is_former_id(it) && !is_former_name(it));
         let by_alias = || self.fleet.inventory.read().find_by_alias(reference);
         let made_anew = || self.manager.made_anew(reference);
         let has_new_id = || self.fleet.inventory.get(&made_anew()?.container?);
@@ -575,6 +566,12 @@ impl Proxy {
     pub(crate) async fn exec_host(&self, id: &str) -> Result<Arc<Host>, ApiError> {
         exec::host(self, id).await
     }
+}
+
+/// Returns true if `reference` is the container's ID or a prefix of it.
+fn is_id_of(container: &Container, reference: &str) -> bool {
+    let id = container.id.to_string();
+    id.starts_with(reference.trim_start_matches('/'))
 }
 
 fn not_listed_yet(node: &str) -> ApiError {

@@ -48,6 +48,15 @@ impl View<'_> {
         is_replaced(container, self.cluster, &|id| self.made_at(id))
     }
 
+    /// Returns true if the container is leaving its node, and its replacement has been renamed. Its own name is free then.
+    pub fn has_released_its_name(&self, container: &Container) -> bool {
+        let is_leaving = |request| self.cluster.tombstone(request).is_some();
+        let replacement = self.cluster.replacement_of(container.id);
+        replacement.is_some_and(|new| new.name != container.name())
+            && container.superseded.is_none()
+            && container.request.is_some_and(is_leaving)
+    }
+
     /// The creation time of a container, in nanoseconds since 1970.
     fn made_at(&self, id: ContainerId) -> Option<i64> {
         Some(self.inventory.get(&id)?.created_nanos)
