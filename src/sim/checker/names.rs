@@ -51,6 +51,8 @@ struct Name<'a> {
     may_get: BTreeMap<&'a str, u64>,
     /// The containers that may have lost it without an answer, and since when.
     may_lose: BTreeMap<&'a str, u64>,
+    /// The renamed containers whose IDs no create has returned.
+    untold: BTreeSet<&'a str>,
 }
 
 impl Default for Name<'_> {
@@ -60,6 +62,7 @@ impl Default for Name<'_> {
             tried: u64::MAX,
             may_get: BTreeMap::new(),
             may_lose: BTreeMap::new(),
+            untold: BTreeSet::new(),
         }
     }
 }
@@ -116,6 +119,7 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                     let known = names.entry(name).or_default();
                     known.after_rename(operation, container, name == new_name);
                     if is_untold(history, container) {
+                        known.untold.insert(container);
                         known.may_lose(container, operation.begun);
                     }
                 }
@@ -395,7 +399,9 @@ impl<'a> Name<'a> {
 
     /// Returns true if no client was told of the container, and it may be of an attempt to create one by this time.
     fn is_of_an_attempt(&self, id: &str, by: u64) -> bool {
-        let mut answers = self.answers.iter();
+        // A client may rename it later, and back to this name.
+        let is_later = |answer: &Answer<'_>| self.untold.contains(id) && answer.begun > by;
+        let mut answers = self.answers.iter().filter(|answer| !is_later(answer));
         self.tried < by && !answers.any(|answer| answer.says == Says::Given(id))
     }
 
@@ -563,6 +569,8 @@ mod tests {
         wrong("1-2 web=a, 3-4 a>db, 5-6 db:b");
         // What is left of an attempt that was repeated elsewhere is shown until it is removed.
         right("1-4 web=a, 2-3 web:b");
+        right("1-2 web=a?, 3-4 web:a, 5-6 a>db, 7-8 a>web, 9-10 web:a");
+        wrong("1-2 db=a, 3-4 web=b?, 5-6 web:a, 7-8 a>web");
         wrong("1-2 web=a, 3-4 rm a, 5-6 web=b, 7-8 web:a");
         // Another manager may show a container a little longer, but never too early, and denies none that is there.
         right("1-2 web=a, 3-4 rm a, 5-6 web~a");
