@@ -12,7 +12,7 @@ use crate::clock;
 use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
-use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
+use crate::model::{Caller, ContainerId, NetworkId, Placement, Realm, RequestId, Resources};
 use crate::reconcile::{end_of_rename, is_made_for};
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
@@ -420,10 +420,7 @@ impl Manager {
     ) -> Result<(), Error> {
         self.check_gone(placement)?;
         if placement.original.is_some() && !self.confirm_move(placement.request).await? {
-            let name = &placement.name;
-            return Err(Error::Conflict(format!(
-                "container {name} has just changed its node: try again"
-            )));
+            return Err(has_moved(&placement.name));
         }
         self.note_down(host).await?;
         let removed = self.remove_from_lost(host, placement.request, caller);
@@ -431,7 +428,8 @@ impl Manager {
     }
 
     /// Ends the placement of a container whose node is down, and defers the removal. Fails if the node is back: its container would
-    /// run on, and nothing would remember the removal.
+    /// run on, and nothing would remember the removal. Fails too if the container has just been rescheduled: its replacement
+    /// would stay.
     async fn remove_from_lost(
         &self,
         host: &Host,
@@ -441,6 +439,7 @@ impl Manager {
         let remove = Proposal::new(request, caller.clone(), Command::Remove { request });
         let decide = |cluster: &Arc<Cluster>| match cluster.node(host.info.id) {
             Some(node) if !node.is_down() => Err(is_back(host)),
+            _ if let Some(new) = successor(cluster, request) => Err(has_moved(&new.name)),
             _ => Ok((remove.clone(), ())),
         };
         let (change, ()) = self.term().log.decide(decide).await?;
@@ -463,6 +462,23 @@ impl Manager {
         self.fleet.inventory.remove(&id);
         self.wait_until_reconciled(id).await;
     }
+}
+
+/// The placement that has replaced the one of this request on another node.
+fn successor(cluster: &Cluster, request: RequestId) -> Option<&Arc<Placement>> {
+    let stone = cluster.tombstone(request)?;
+    match stone.container {
+        Some(container) => cluster.replacement_of(container),
+        None => cluster
+            .placement_named(Realm::DEFAULT, &stone.name)
+            .filter(|it| it.is_made_by_cluster()),
+    }
+}
+
+fn has_moved(name: &str) -> Error {
+    Error::Conflict(format!(
+        "container {name} has just changed its node: try again"
+    ))
 }
 
 fn is_back(host: &Host) -> Error {
