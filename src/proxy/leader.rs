@@ -402,7 +402,15 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
         return true;
     };
     until_shown(proxy, id).await;
-    proxy.fleet.inventory.get(&id).is_some() || host_of(proxy, id).is_none()
+    let is_found = || proxy.container(name).is_ok();
+    // This manager may have missed a rename, and still list the container under its former name.
+    if !is_found()
+        && let Some(host) = host_of(proxy, id).filter(|host| host.is_up())
+    {
+        let read = async { host.change(id).await.finish(None).await };
+        let _ = tokio::time::timeout(UNTIL_FOUND, read).await;
+    }
+    is_found() || host_of(proxy, id).is_none()
 }
 
 /// The answer if a container was not found, and may be there all the same.

@@ -22,6 +22,7 @@
 //! | `node-rm n1`, `node-add n1` | an operator takes a node out by force, and adds it again |
 //! | `GET /networks -> Name Driver`, `POST /volumes/create {"Name":"data"}` | any request to the manager; after `->` the fields to show of each element of the answer, or `.` for all |
 //! | `begin create web` | any of these, not waited for |
+//! | `as admin inspect web` | any of these, by a client with this name; of three managers, `admin` asks the third |
 //! | `advance 5s` | time passes |
 //! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s`, `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
 //! | `stop-engine n1`, `start-engine`, `hang`, `go-on`, `cut`, `heal`, `break-events`, `hide-events` (their stream stays open), `tell-events` | what happens to a host |
@@ -247,6 +248,11 @@ impl Stage {
                 });
                 // It gets as far as it gets without time passing.
                 tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            ["as", name, rest @ ..] => {
+                let mut stage = self.clone();
+                stage.client.name = (*name).to_owned();
+                stage.ask(&rest.join(" ")).await?;
             }
             ["advance", time] => tokio::time::sleep(duration(time)?).await,
             ["fault", host, what, fault @ ..] => self.host(host)?.plan(what, read_fault(fault)?),
