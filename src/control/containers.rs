@@ -12,7 +12,7 @@ use crate::clock;
 use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
-use crate::model::{Caller, ContainerId, NetworkId, Placement, Realm, RequestId, Resources};
+use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
 use crate::reconcile::{end_of_rename, is_made_for};
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
@@ -439,7 +439,7 @@ impl Manager {
         let remove = Proposal::new(request, caller.clone(), Command::Remove { request });
         let decide = |cluster: &Arc<Cluster>| match cluster.node(host.info.id) {
             Some(node) if !node.is_down() => Err(is_back(host)),
-            _ if let Some(new) = successor(cluster, request) => Err(has_moved(&new.name)),
+            _ if let Some(new) = cluster.successor_of(request) => Err(has_moved(&new.name)),
             _ => Ok((remove.clone(), ())),
         };
         let (change, ()) = self.term().log.decide(decide).await?;
@@ -461,17 +461,6 @@ impl Manager {
         let Ok(id) = id.parse() else { return };
         self.fleet.inventory.remove(&id);
         self.wait_until_reconciled(id).await;
-    }
-}
-
-/// The placement that has replaced the one of this request on another node.
-fn successor(cluster: &Cluster, request: RequestId) -> Option<&Arc<Placement>> {
-    let stone = cluster.tombstone(request)?;
-    match stone.container {
-        Some(container) => cluster.replacement_of(container),
-        None => cluster
-            .placement_named(Realm::DEFAULT, &stone.name)
-            .filter(|it| it.is_made_by_cluster()),
     }
 }
 

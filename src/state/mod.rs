@@ -274,6 +274,17 @@ impl Cluster {
             .and_then(|request| self.placements.get(request))
     }
 
+    /// The placement that replaced the one of this request, whether or not that had a container.
+    pub fn successor_of(&self, request: RequestId) -> Option<&Arc<Placement>> {
+        let stone = self.tombstone(request)?;
+        match stone.container {
+            Some(container) => self.replacement_of(container),
+            None => self
+                .placement_named(Realm::DEFAULT, &stone.name)
+                .filter(|placement| placement.is_made_by_cluster()),
+        }
+    }
+
     /// The placement that replaced the one of this container.
     pub fn replacement_of(&self, container: ContainerId) -> Option<&Arc<Placement>> {
         let request = self.index.past.get(&container)?;

@@ -101,6 +101,43 @@ fn a_container_is_found_by_every_id_that_it_had() {
 }
 
 #[test]
+fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
+    let mut world = made(1, "web");
+    let successor = |world: &World, number: u8| {
+        let found = world.cluster.successor_of(request(number));
+        found.map(|placement| placement.request)
+    };
+    assert_eq!(successor(&world, 1), None);
+    world.ok(Command::Started {
+        request: request(1),
+        anonymous_volumes: false,
+    });
+    world.ok(down(1));
+    world.ok(Command::Move {
+        because: MoveReason::Lost,
+        moves: vec![Move {
+            group: None,
+            replaced: request(1),
+            reservation: Some(reservation(2, "web", 2)),
+        }],
+        volumes: None,
+    });
+    assert_eq!(successor(&world, 1), Some(request(2)));
+    world.ok(Command::AskAgain {
+        request: request(2),
+        again: request(3),
+        recipe: blob(3),
+    });
+    assert_eq!(successor(&world, 1), Some(request(3)));
+    assert_eq!(successor(&world, 2), Some(request(3)));
+    world.ok(Command::Remove {
+        request: request(3),
+    });
+    assert_eq!(successor(&world, 1), None);
+    assert_eq!(successor(&world, 2), None);
+}
+
+#[test]
 fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
     let mut world = made(1, "web");
     let again = |request: RequestId, again: u8| Command::AskAgain {
