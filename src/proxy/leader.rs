@@ -345,21 +345,32 @@ pub(super) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed container
-/// while a new one has it. So an inspect that finds it gone resolves the name again.
+/// while a new one has it. So an inspect that finds it gone resolves the name again. So does one whose container has passed
+/// its name on to a replacement while the engine was asked.
 pub(super) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let is_inspect = exchange.route.operation == Operation::ContainerInspect;
-    let found = (is_inspect && !proxy.manager.is_alone()).then(|| proxy.container(exchange.name()));
+    let found = is_inspect.then(|| proxy.container(exchange.name()));
     let found = found.and_then(Result::ok);
     let by_name = found.filter(|(_, container)| !is_id_of(container, exchange.name()));
     let retry = by_name.map(|found| (found, exchange.again(Bytes::new())));
     let outcome = find_and_look_up(proxy, exchange).await;
-    match retry.filter(|_| status_of(&outcome) == StatusCode::NOT_FOUND) {
-        Some(((host, gone), again)) => {
+    let is_missing = status_of(&outcome) == StatusCode::NOT_FOUND && !proxy.manager.is_alone();
+    match retry {
+        Some(((_, found), again)) if is_replaced(proxy, found.id, again.name()) => {
+            find_and_look_up(proxy, again).await
+        }
+        Some(((host, gone), again)) if is_missing => {
             host.change(gone.id).await.finish(None).await;
             find_and_look_up(proxy, again).await
         }
-        None => outcome,
+        _ => outcome,
     }
+}
+
+/// Returns true if a container was rescheduled, and the name no longer resolves to it.
+fn is_replaced(proxy: &Proxy, id: ContainerId, name: &str) -> bool {
+    proxy.manager.cluster().replacement_of(id).is_some()
+        && !proxy.container(name).is_ok_and(|(_, now)| now.id == id)
 }
 
 async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
