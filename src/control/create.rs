@@ -135,7 +135,11 @@ impl Manager {
             // A new term may have found the reservation without a container, and given it up.
             term.expect_to_last()?;
             match container {
-                Some(container) if self.cluster().has_unconfirmed_volumes(request) => {
+                // Without the binding, nothing would resolve the ID of a container whose node fell silent before it was listed.
+                Some(container)
+                    if self.cluster().has_unconfirmed_volumes(request)
+                        || self.fleet.inventory.get(&container).is_none() =>
+                {
                     self.commit_binding(&term, request, container, &order.caller)
                         .await?;
                 }
@@ -362,7 +366,7 @@ impl Manager {
     }
 
     /// Commits the binding of a container that is the first to mount a volume. Only that records that the volume exists: if the
-    /// container were removed before, the volume would count as a stray.
+    /// container were removed before, the volume would count as a stray. Also used for a container that is not listed.
     async fn commit_binding(
         &self,
         term: &Term,
