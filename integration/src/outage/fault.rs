@@ -82,7 +82,7 @@ impl Cluster<'_> {
                 // All hosts fall silent at the same moment.
                 let together = lab.block(&Traffic::between(&managers, &hosts))?;
                 let cuts = hosts.iter().map(cut).collect::<Result<Vec<_>>>()?;
-                together.end()?;
+                drop(together);
                 let mut cuts = cuts.into_iter();
                 hold(cuts.next().context("no hosts")?, duration, paused)?;
                 cuts.try_for_each(|cut| hold(cut, RETURN_INTERVAL, nothing))

@@ -149,9 +149,8 @@ fn power_off_together(lab: &Lab, hosts: &[Host]) -> Result<()> {
         .iter()
         .flat_map(|host| Traffic::of(host.ip()))
         .collect();
-    let cut = lab.block(&traffic)?;
-    hosts.iter().try_for_each(Host::power_off)?;
-    cut.end()
+    let _cut = lab.block(&traffic)?;
+    hosts.iter().try_for_each(Host::power_off)
 }
 
 fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
