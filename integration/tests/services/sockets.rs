@@ -113,8 +113,9 @@ fn serves_other_tasks(pool: &mut Pool, lab: &Lab) -> Result<()> {
     )?;
     runs(pool, "edge", "1/1")?;
     pool.says("service ps --format {{.Node}} edge", manager)?;
+    // The CLI rounds a relative time down to a whole second, so `0s` would leave out the latest events.
     let events = pool.ok(&inside(
-        "events --since 10m --until 0s --format '{{.Type}} {{.Action}}'",
+        "events --since 10m --until=-1s --format '{{.Type}} {{.Action}}'",
     ))?;
     for event in ["service create", "container start"] {
         ensure!(events.lines().any(|line| line == event), "{events}");
