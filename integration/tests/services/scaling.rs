@@ -142,7 +142,7 @@ impl<'a> Shop<'a> {
             clients.all_had_answers("while it grew")?;
         }
         self.comes_to("shop_web", 1..=1)?;
-        let events = self.docker("events --since 30m --until 0s -f type=service")?;
+        let events = self.docker("events --since 30m --until=-1s -f type=service")?;
         ensure!(events.contains("replicas.new=1"), "{events}");
         usual.all_had_answers("up and down")
     }
