@@ -123,7 +123,7 @@ pub struct Room {
     pub node: String,
     /// Its id.
     pub id: String,
-    /// What of its CPUs nobody has claimed.
+    /// The CPUs that are neither reserved nor used by unmanaged containers.
     pub cpu_nanos: u64,
     /// The ports that are claimed.
     pub ports: BTreeSet<u16>,

@@ -51,11 +51,22 @@ impl World {
             id: node.id.to_string(),
             cpu_nanos: {
                 let claimed = seen.totals(node.id).claimed.cpu_nanos;
-                node.capacity().cpu_nanos.saturating_sub(claimed)
+                let unmanaged = self.unmanaged_cpu_nanos(&node.name.to_string(), &seen);
+                let free = node.capacity().cpu_nanos.saturating_sub(claimed);
+                free.saturating_sub(unmanaged)
             },
             ports: ports.clone(),
         });
         rooms.collect()
+    }
+
+    /// The CPUs that running unmanaged containers use on a node's engine. They have no reservation.
+    fn unmanaged_cpu_nanos(&self, node: &str, seen: &Cluster) -> u64 {
+        let host = self.host(node).into_iter();
+        host.flat_map(|host| host.engine.containers())
+            .filter(|made| made.phase.is_up() && self.request(made, seen).is_none())
+            .map(|made| made.cpu_nanos)
+            .sum()
     }
 
     /// The tasks that run on nodes that answer, of services whose tasks take turns.
