@@ -264,7 +264,12 @@ impl Client {
         };
         let read = |task| read_task(task, &current, &global, &node);
         let mut tasks: Vec<_> = tasks.as_array()?.iter().filter_map(read).collect();
-        tasks.sort_by_key(|task| std::cmp::Reverse(task.age));
+        // Simulated time does not pass during a commit, so a task and its successor can have the same age.
+        let number = |task: &Task| {
+            let known = seen.task(task.service.parse().ok()?, task.id.parse().ok()?)?;
+            Some(known.number)
+        };
+        tasks.sort_by_cached_key(|task| (std::cmp::Reverse(task.age), number(task)));
         Some(Listed {
             services,
             tasks,
