@@ -71,6 +71,8 @@ pub enum Error {
         node: NodeName,
         /// The reason for each source that was tried.
         why: String,
+        /// A connection to an engine failed, so another attempt may succeed.
+        is_transient: bool,
     },
     /// The container binds a path that its node lacks.
     #[error(

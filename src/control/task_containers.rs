@@ -36,6 +36,7 @@ impl Manager {
         let is_silent = match reply {
             Ok(_) => is_name_taken(reply),
             Err(Error::Engine(error)) => error.is_transient(),
+            Err(Error::NotBrought { is_transient, .. }) => *is_transient,
             Err(Error::Commit(_) | Error::Late(_)) => true,
             Err(_) => false,
         };

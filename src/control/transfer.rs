@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 
 use super::{Error, Manager};
 use crate::clock;
-use crate::engine::{Body, EngineCall, EngineReply, Host, ListKind, empty};
+use crate::engine::{self, Body, EngineCall, EngineReply, Host, ListKind, empty};
 use crate::model::{Caller, NodeId};
 use crate::state::Command;
 use crate::tasks::spawn_stream;
@@ -53,7 +53,31 @@ const LONGEST: Duration = Duration::from_secs(2 * 3600);
 const LINE_MAX_BYTES: usize = 1 << 20;
 
 /// The image's id on the node, or one reason per failed source.
-type Outcome = Result<String, Arc<str>>;
+type Outcome = Result<String, Vec<Reason>>;
+
+/// The reason why one source did not provide the image.
+#[derive(Debug, Clone)]
+struct Reason {
+    text: String,
+    /// A connection to an engine failed. No engine has refused anything.
+    is_transient: bool,
+}
+
+impl Reason {
+    fn permanent(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            is_transient: false,
+        }
+    }
+
+    fn of(error: &engine::Error) -> Self {
+        Self {
+            text: error.to_string(),
+            is_transient: error.is_transient(),
+        }
+    }
+}
 
 /// The running transfers, and the limit for each node.
 #[derive(Debug, Default)]
@@ -112,14 +136,20 @@ impl Manager {
         };
         let landed = flight.wait_for(Option::is_some).await;
         let outcome = landed.ok().and_then(|outcome| outcome.clone());
-        let broken = || Err(Arc::from("the manager failed: its log says why"));
-        outcome
-            .unwrap_or_else(broken)
-            .map_err(|why| Error::NotBrought {
+        let broken = || {
+            Err(vec![Reason::permanent(
+                "the manager failed: its log says why",
+            )])
+        };
+        outcome.unwrap_or_else(broken).map_err(|reasons| {
+            let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
+            Error::NotBrought {
                 image: reference.to_owned(),
                 node: host.info.name.clone(),
-                why: why.to_string(),
-            })
+                why: texts.join("; "),
+                is_transient: reasons.iter().any(|reason| reason.is_transient),
+            }
+        })
     }
 
     async fn run_transfer(&self, image: &Image, host: &Arc<Host>) -> Outcome {
@@ -141,9 +171,11 @@ impl Manager {
                     tracing::info!(from = %name, ms = millis(began), "an image was pulled to a node that lacked it");
                     return Ok(id);
                 }
-                None => reasons.push(format!("from {name}: it brought another image")),
+                None => reasons.push(Reason::permanent(format!(
+                    "from {name}: it brought another image"
+                ))),
             },
-            Some(Err(why)) => reasons.push(format!("from its registry: {why}")),
+            Some(Err(why)) => reasons.push(Reason::permanent(format!("from its registry: {why}"))),
             None => {}
         }
         for source in &self.fleet.hosts_of(&image.holders) {
@@ -157,10 +189,10 @@ impl Manager {
                         tracing::info!(%from, ms = millis(began), "an image was brought to a node that lacked it");
                         return Ok(id);
                     }
-                    None => format!(
+                    None => Reason::permanent(format!(
                         "it has another id there: {from} and {} keep images in different kinds of stores; give it a tag",
                         host.info.name
-                    ),
+                    )),
                 },
                 Err(Failure::Source(why)) => why,
                 // The target failed, so another source would not help.
@@ -169,10 +201,11 @@ impl Manager {
                     break;
                 }
             };
-            tracing::warn!(%from, why, "an image could not be brought");
-            reasons.push(format!("from {from}: {why}"));
+            tracing::warn!(%from, why = why.text, "an image could not be brought");
+            let text = format!("from {from}: {}", why.text);
+            reasons.push(Reason { text, ..why });
         }
-        Err(reasons.join("; ").into())
+        Err(reasons)
     }
 
     /// The name to pull the image by: a digest in a registry that answers.
@@ -292,8 +325,8 @@ fn millis(since: Instant) -> u64 {
 
 /// The side that failed, with the reason.
 enum Failure {
-    Source(String),
-    Target(String),
+    Source(Reason),
+    Target(Reason),
 }
 
 /// Streams an image from one engine to another.
@@ -302,20 +335,20 @@ async fn transfer(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result
     let late = || format!("it took longer than {}h", LONGEST.as_secs() / 3600);
     tokio::time::timeout(LONGEST, whole)
         .await
-        .unwrap_or_else(|_| Err(Failure::Target(late())))
+        .unwrap_or_else(|_| Err(Failure::Target(Reason::permanent(late()))))
 }
 
 async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Result<(), Failure> {
-    let gone = || Failure::Source("it has the image no more".to_owned());
+    let gone = || Failure::Source(Reason::permanent("it has the image no more"));
     let name = name_on(image, source, host).ok_or_else(gone)?;
     let target = Operation::ImageSave.target(&[&name]);
     let saved = source.send(ApiVersion::MAX, &target, Request::new(empty()));
     let saved = source
         .within(SAVE_BEGINS, saved)
         .await
-        .map_err(|error| Failure::Source(error.to_string()))?;
+        .map_err(|error| Failure::Source(Reason::of(&error)))?;
     if !saved.status().is_success() {
-        return Err(Failure::Source(refusal(saved).await));
+        return Err(Failure::Source(Reason::permanent(refusal(saved).await)));
     }
     let broken = Arc::new(OnceLock::new());
     let mut request = Request::new(archive(
@@ -329,12 +362,20 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
     let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
     let loaded = host.send_long(ApiVersion::MAX, &target, request).await;
     let outcome = match loaded {
-        Ok(reply) => finished(reply, host, SAVE_BEGINS).await,
-        Err(error) => Err(error.to_string()),
+        Ok(reply) => finished(reply, host, SAVE_BEGINS)
+            .await
+            .map_err(|text| Reason {
+                text,
+                is_transient: !host.is_up(),
+            }),
+        Err(error) => Err(Reason::of(&error)),
     };
     // If the source broke off, the target only reports missing data. The source's reason is better.
     match broken.get() {
-        Some(why) => Err(Failure::Source(why.clone())),
+        Some(why) => Err(Failure::Source(Reason {
+            text: why.clone(),
+            is_transient: true,
+        })),
         None => outcome.map_err(Failure::Target),
     }
 }
