@@ -39,16 +39,28 @@ impl Changing {
 }
 
 impl Manager {
-    /// Stops reconciliation of a container until [`Self::changed_by_us`].
-    pub fn changing(&self, container: &Arc<Container>) -> Changing {
-        let request = container.request;
+    /// Stops reconciliation and rescheduling of a container until [`Self::changed_by_us`]. Fails if its move has been proposed
+    /// already, because the change would be lost with the original.
+    pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
+        let term = self.term();
+        // Comes first: a move that is decided from now on sees the mark, and the state below shows all others.
+        let busy = container.request.map(|request| term.busy_with(request));
+        self.expect_not_moved(&term.log.expected(), container)?;
         if container.superseded.is_some() {
-            self.term().in_use.lock().insert(container.id);
+            term.in_use.lock().insert(container.id);
         }
-        Changing {
-            busy: request.map(|request| self.term().busy_with(request)),
+        Ok(Changing {
+            busy,
             container: Arc::clone(container),
-        }
+        })
+    }
+
+    /// Fails if the container has been rescheduled in this state.
+    fn expect_not_moved(&self, cluster: &Arc<Cluster>, container: &Container) -> Result<(), Error> {
+        self.view_of(cluster, |view| match view.replacement(container) {
+            Some(new) => Err(has_moved(&new.name)),
+            None => Ok(()),
+        })
     }
 
     /// Ends a change, once the engine has answered and the inventory shows the result. Returns when the resulting
@@ -322,7 +334,8 @@ impl Manager {
         }
     }
 
-    /// Frees the container's name and resources. Call it after a removal.
+    /// Frees the container's name and resources. Call it after a removal. Fails if a new term has rescheduled the container
+    /// meanwhile: its replacement stays.
     pub async fn removed(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
         let Some(request) = self.promised_for(container) else {
             return Ok(());
@@ -335,6 +348,7 @@ impl Manager {
             }
             Err(error) => return Err(error),
         }
+        self.expect_not_moved(&self.cluster(), container)?;
         for former in past.into_iter().flatten() {
             self.remove_former(former).await;
         }

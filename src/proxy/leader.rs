@@ -344,9 +344,9 @@ pub(super) async fn look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
 }
 
-/// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed container
-/// while a new one has it. So an inspect that finds it gone resolves the name again. So does one whose container has passed
-/// its name on to a replacement while the engine was asked.
+/// Answers a question about one container. If this manager has missed events, a name may still resolve to a removed or renamed
+/// container while a new one has it. So an inspect that fails with 404 resolves the name again. So does one whose container has
+/// passed its name on to a replacement while the engine was asked.
 pub(super) async fn look_up_container(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let is_inspect = exchange.route.operation == Operation::ContainerInspect;
     let found = is_inspect.then(|| proxy.container(exchange.name()));

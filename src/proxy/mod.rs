@@ -531,23 +531,25 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         let found = self.container(reference)?;
-        if found.1.superseded.is_some() {
-            return Ok(found);
-        }
-        let replacement = || {
-            let cluster = self.manager.cluster();
-            // A superseded container that a user has renamed has no tombstone, and is meant itself.
-            cluster.tombstone(found.1.request?)?;
-            cluster.replacement_of(found.1.id).cloned()
-        };
+        let replacement = self.replacement(&found.1).await?;
+        Ok(replacement.unwrap_or(found))
+    }
+
+    /// Waits for the replacement of a container that is being rescheduled. `None` if the container stays.
+    pub(crate) async fn replacement(
+        &self,
+        container: &Container,
+    ) -> Result<Option<(Arc<Host>, Arc<Container>)>, ApiError> {
+        let manager = &self.manager;
+        let replacement = || manager.view(|view| view.replacement(container).cloned());
         let Some(new) = replacement() else {
-            return Ok(found);
+            return Ok(None);
         };
-        self.manager.until_made_anew(&new.name).await;
+        manager.until_made_anew(&new.name).await;
         match replacement().and_then(|new| new.container) {
-            Some(id) => self.container(&id.to_string()),
+            Some(id) => self.container(&id.to_string()).map(Some),
             // The move was cancelled meanwhile.
-            None if self.manager.cluster().placement_of(found.1.id).is_some() => Ok(found),
+            None if manager.cluster().placement_of(container.id).is_some() => Ok(None),
             None => Err(self.is_being_made_anew(&new)),
         }
     }

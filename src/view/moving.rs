@@ -1,5 +1,7 @@
 //! Answers about containers that are moving to another node while their old one is there.
 
+use std::sync::Arc;
+
 use api_compat::create::{Create, Need, NeedKind};
 
 use super::View;
@@ -96,6 +98,14 @@ impl View<'_> {
         let former = former.filter(|former| former.superseded.is_none());
         self.leaves_first(new)
             && former.is_some_and(|former| former.state.is_up() && self.is_up(former.host.id))
+    }
+
+    /// The placement that requests for this container are about, because it was rescheduled. A superseded container has none,
+    /// and neither has one that a user has taken back.
+    pub fn replacement(&self, container: &Container) -> Option<&Arc<Placement>> {
+        self.cluster.tombstone(container.request?)?;
+        let replacement = self.cluster.replacement_of(container.id);
+        replacement.filter(|_| container.superseded.is_none())
     }
 
     /// Returns true if another container takes the place of this one, which is not kept.

@@ -4,7 +4,7 @@
 use api_compat::error::ApiError;
 use api_compat::inspect::{self, Node, ShownAs};
 use api_compat::json_edit::Edit;
-use api_compat::json_view::Malformed;
+use api_compat::json_view::{Malformed, View as Json};
 use api_compat::network_members::with_aliases;
 use api_compat::restart_policy;
 use http::header::CONTENT_LENGTH;
@@ -17,18 +17,28 @@ use super::super::forward::with_query;
 use super::super::nodes::labels;
 use super::super::reply::{self, Outcome, from_engine};
 use super::last_known::last_known;
-use crate::engine::EngineCall;
+use crate::engine::{EngineCall, EngineReply};
+use crate::inventory::Container;
 
 /// Inspects a container on its engine.
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    let (host, container) = proxy.container(exchange.name())?;
-    let path = exchange
-        .route
-        .operation
-        .target(&[&container.id.to_string()]);
-    let call = EngineCall::get(with_query(path, exchange.raw_query())).at(exchange.version);
+    let (mut host, mut container) = proxy.container(exchange.name())?;
+    let (operation, version) = (exchange.route.operation, exchange.version);
+    let query = exchange.raw_query().to_owned();
+    let call = |container: &Container| {
+        let path = operation.target(&[&container.id.to_string()]);
+        EngineCall::get(with_query(path, &query)).at(version)
+    };
+    let mut answer = host.call(call(&container)).await;
+    // The original of a move may have been removed or renamed since it was listed.
+    if answer.as_ref().is_ok_and(|it| is_stale(&container, it))
+        && let Some(replacement) = proxy.replacement(&container).await?
+    {
+        (host, container) = replacement;
+        answer = host.call(call(&container)).await;
+    }
     let mut missing = Missing::default();
-    let answer = match host.call(call).await {
+    let answer = match answer {
         Ok(answer) => answer,
         Err(error) if host.is_up() => return Err(from_engine(error)),
         Err(error) => {
@@ -41,7 +51,8 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
             last_known(&container, &why)?
         }
     };
-    if answer.status == StatusCode::NOT_FOUND {
+    let is_by_name = container.name() == exchange.name().trim_start_matches('/');
+    if answer.status == StatusCode::NOT_FOUND || (is_by_name && is_stale(&container, &answer)) {
         return Err(ApiError::not_found(format!(
             "No such container: {}",
             exchange.name()
@@ -91,4 +102,16 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .insert(CONTENT_LENGTH, HeaderValue::from(length));
     missing.mark(&mut edited);
     Ok(edited)
+}
+
+/// Returns true if an engine's response shows that the container is gone, or has another name than in the inventory.
+fn is_stale(container: &Container, response: &EngineReply) -> bool {
+    if !response.status.is_success() {
+        return response.status == StatusCode::NOT_FOUND;
+    }
+    Json::parse(&response.body).is_ok_and(|body| {
+        let name = body.text_of("Name");
+        let name = name.trim_start_matches('/');
+        !name.is_empty() && name != container.name()
+    })
 }

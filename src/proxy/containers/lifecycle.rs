@@ -132,7 +132,7 @@ async fn start(
     container: Arc<Container>,
     last: &'static str,
 ) -> Outcome {
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let caller = exchange.peer.caller.clone();
     let claimed = proxy.manager.claim_for_start(&container, &caller).await;
     let outcome = match claimed {
@@ -215,7 +215,7 @@ async fn finish(
     container: Arc<Container>,
     last: Option<&'static str>,
 ) -> Outcome {
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = pass_to(&host, exchange, &container).await;
     match reply.as_ref().map(Reply::status) {
@@ -249,7 +249,7 @@ async fn remove(
         let bound = proxy.manager.ensure_bound(&container).await;
         bound.map_err(from_manager)?;
     }
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = match exchange.attempt.is_repeated {
         true => finish_removal(&host, exchange, &container).await,
@@ -332,7 +332,7 @@ async fn rename(
     // The engine refuses an invalid name, in its own words.
     let sensible =
         check_name(&new_name).is_ok() && !container.names.iter().any(|name| **name == *new_name);
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     if sensible {
         proxy
             .manager
@@ -384,7 +384,7 @@ async fn update(
 ) -> Outcome {
     let body = exchange.read_body().await?;
     // Observations made before the engine has answered do not undo the new reservation.
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     // The engine of a container that must not run twice keeps the policy that it has.
     let taken = proxy.manager.restart_policy(&container);
     let taken = taken.and_then(|_| restart_policy::take(&body).ok());

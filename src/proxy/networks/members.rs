@@ -99,8 +99,9 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
     if let Some((host, placement)) = unseen.filter(|(host, _)| asked.cuts_off() && !host.is_up()) {
         return leave_later(proxy, &asked, &host, Some(placement)).await;
     }
-    let (host, container) = match proxy.container(&asked.container) {
+    let (host, container) = match proxy.container_to_change(&asked.container).await {
         Ok(found) => found,
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => return Err(error),
         Err(_) if asked.cuts_off() => return cut_off_what_is_left(proxy, &asked).await,
         Err(error) => return Err(error),
     };
@@ -117,7 +118,7 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
         let is_of_cluster = placement().is_some();
         return Err(membership::cannot_leave_now(down(&host), is_of_cluster));
     }
-    let changing = proxy.manager.changing(&container);
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let outcome = change(proxy, &asked, &host, &container).await;
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;
