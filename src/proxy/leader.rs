@@ -388,7 +388,11 @@ async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// that this manager fails to observe.
 pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
-    let is_unknown = || matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None));
+    let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
+    let is_unknown = || {
+        matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None))
+            || proxy.container(name).is_err_and(is_missing)
+    };
     if is_unknown() {
         proxy.manager.until_made_anew(name).await;
     }

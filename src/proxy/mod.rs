@@ -83,8 +83,9 @@ use crate::dashboard::Role;
 use crate::engine::{Fleet, Host};
 use crate::inventory::{Container, Found};
 use crate::managers::Managers;
-use crate::model::Placement;
+use crate::model::{Placement, Realm};
 use crate::scheduler::PullTo;
+use crate::state::Cluster;
 use crate::tasks::to_its_end;
 use crate::view::View;
 use drain_body::{CutOff, Leftover};
@@ -446,13 +447,17 @@ impl Proxy {
         &self,
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
+        let cluster = self.manager.cluster();
+        let is_misnamed = |it: &Container| is_misnamed(&cluster, it, reference);
         let found = match self.fleet.inventory.find(reference) {
-            // One of them is leaving for another node, where the other one takes its place.
+            Found::One(container) if is_misnamed(&container) => Found::None,
+            // One of them is leaving for another node, where the other one takes its place, or is about to be renamed back.
             Found::SameName(twins) => {
-                let cluster = self.manager.cluster();
                 let stays = |twin: &Arc<Container>| {
                     let stone = twin.request.and_then(|request| cluster.tombstone(request));
-                    stone.is_none() && cluster.replacement_of(twin.id).is_none()
+                    stone.is_none()
+                        && cluster.replacement_of(twin.id).is_none()
+                        && !is_misnamed(twin)
                 };
                 let mut staying = twins.iter().filter(|twin| stays(twin));
                 match (staying.next().cloned(), staying.next()) {
@@ -467,7 +472,7 @@ impl Proxy {
         // The engine's id of a kept container refers to its replacement.
         let is_former_id = |it: &Container| it.alias().is_some() && is_id_of(it, reference);
         let is_former_name = |it: &Container| {
-            self.manager.cluster().replacement_of(it.id).is_some()
+            cluster.replacement_of(it.id).is_some()
                 && !is_id_of(it, reference)
                 && self.manager.view(|view| view.has_released_its_name(it))
         };
@@ -574,6 +579,15 @@ impl Proxy {
 fn is_id_of(container: &Container, reference: &str) -> bool {
     let id = container.id.to_string();
     id.starts_with(reference.trim_start_matches('/'))
+}
+
+/// Returns true if `reference` is the container's name on its engine, and is reserved for another container. A rename that an
+/// engine carries out late causes that, until it is reverted.
+fn is_misnamed(cluster: &Cluster, container: &Container, reference: &str) -> bool {
+    let name = reference.trim_start_matches('/');
+    let holder = cluster.placement_named(Realm::DEFAULT, name);
+    let both = holder.zip(cluster.placement_of(container.id));
+    both.is_some_and(|(holder, own)| holder.request != own.request && container.name() == name)
 }
 
 fn not_listed_yet(node: &str) -> ApiError {
