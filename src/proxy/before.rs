@@ -33,6 +33,8 @@ pub(super) struct Before {
     container: Option<ContainerId>,
     /// The placement of that container, if it has one.
     request: Option<RequestId>,
+    /// The id of the network that is to be removed.
+    network: Option<String>,
     rollback: Option<services::Rollback>,
     /// The names and ids that go with an image.
     removed: Option<Vec<images::Record>>,
@@ -48,7 +50,10 @@ impl Before {
         }
         let (operation, name) = (exchange.route.operation, exchange.name());
         self.was_due = match operation {
-            O::NetworkRemove => networks::is_known(proxy, name),
+            O::NetworkRemove => {
+                self.network = networks::id_of(proxy, name);
+                networks::is_known(proxy, name)
+            }
             O::NetworkConnect => networks::membership_of(proxy, exchange, body) == Some(false),
             O::NetworkDisconnect => networks::membership_of(proxy, exchange, body) == Some(true),
             O::VolumeRemove => volumes::is_known(proxy, name),
@@ -120,6 +125,23 @@ impl Before {
         let named = proxy.container(exchange.name());
         named.is_ok_and(|(_, container)| container.id != id)
             && proxy.container(&id.to_string()).is_err_and(is_gone)
+    }
+
+    /// Makes a repeated removal refer to its network by id, so that it cannot reach a new network with the same name.
+    pub(super) fn by_id(&self, mut exchange: Exchange) -> Exchange {
+        let Some(id) = self
+            .network
+            .clone()
+            .filter(|_| exchange.attempt.is_repeated)
+        else {
+            return exchange;
+        };
+        let path = exchange.route.operation.target(&[&id]);
+        if let Ok(uri) = format!("/v{}{path}", exchange.version).parse() {
+            *exchange.request.uri_mut() = uri;
+            exchange.route.name = id;
+        }
+        exchange
     }
 
     /// Turns the answer to a repeated request into the first one's, if an earlier leader has carried it out.

@@ -64,7 +64,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let mut before = Before::default();
     let mut patience = Patience::default();
     loop {
-        let attempt = exchange.again(body.clone());
+        let attempt = before.by_id(exchange.again(body.clone()));
         let operation = attempt.route.operation;
         before.look(proxy, &exchange, &body);
         let leader = proxy.manager.leader();

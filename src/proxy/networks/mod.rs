@@ -53,6 +53,18 @@ pub(super) fn is_known(proxy: &Proxy, reference: &str) -> bool {
     found.map_or_else(|error| error.status != StatusCode::NOT_FOUND, |_| true)
 }
 
+/// The id of the network that the reference resolves to.
+pub(super) fn id_of(proxy: &Proxy, reference: &str) -> Option<String> {
+    match proxy
+        .manager
+        .view(|view| find::find(view, reference))
+        .ok()?
+    {
+        find::Meant::Cluster(network) => Some(network.id.to_string()),
+        find::Meant::Engines(places) => places.into_iter().next().map(|place| place.id),
+    }
+}
+
 /// The only engine, if it can answer for the cluster: one node, and no networks of the cluster's own.
 fn passes_through(proxy: &Proxy) -> Option<Arc<Host>> {
     let only = proxy.fleet.only()?;
