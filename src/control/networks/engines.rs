@@ -3,20 +3,25 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_compat::create::Joined;
-use api_compat::labels;
 use api_compat::network_create::{for_engine, subnets};
+use api_compat::{json_view, labels};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::StatusCode;
 
 use super::{PATIENCE, Turn};
 use crate::control::{Error, Manager};
 use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::OwnNetwork;
-use crate::model::{Network, NetworkId, NodeId, NodeName, Realised};
+use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
 use crate::state::{Command, DeferredJob};
 use crate::view::Joins;
+
+/// Time limit for reading the containers of a network from an engine.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Manager {
     /// Makes sure that the engine has the networks that a container joins. Returns the engine's names and ids for
@@ -171,6 +176,34 @@ impl Manager {
         }
     }
 
+    /// Brings the inventory up to date with the containers that run in a network, since their events may be late or lost.
+    pub(super) async fn refresh_members(&self, id: NetworkId) {
+        let hosts = self.fleet.hosts();
+        let mut refreshes = Vec::new();
+        for host in hosts.values() {
+            if let Some(own) = host.info.networks.of(id) {
+                refreshes.push(host.within(REFRESH_TIMEOUT, self.refresh_members_on(host, own)));
+            }
+        }
+        for refreshed in join_all(refreshes).await {
+            if let Err(error) = refreshed {
+                tracing::debug!(%error, "could not list the containers of a network");
+            }
+        }
+    }
+
+    async fn refresh_members_on(&self, host: &Host, own: OwnNetwork) -> Result<(), engine::Error> {
+        let call = EngineCall::get(format!("/networks/{}", own.engine_id));
+        let reply = host.ask(call).await?;
+        for member in members_in(&reply.body) {
+            let seen = self.fleet.inventory.get(&member);
+            if !seen.is_some_and(|seen| seen.state.is_up() && seen.networks.contains(&own.id)) {
+                host.change(member).await.finish(None).await;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes a network from an engine. Returns false if another attempt is needed.
     pub(in crate::control) async fn delete_network(
         &self,
@@ -197,6 +230,16 @@ impl Manager {
             }
         }
     }
+}
+
+/// The containers in an engine's response to the inspect of a network.
+fn members_in(inspect: &[u8]) -> Vec<ContainerId> {
+    let inspect = json_view::View::parse(inspect).ok();
+    let containers = inspect.and_then(|inspect| inspect.get("Containers"));
+    let members = containers.into_iter().flat_map(|all| all.members());
+    members
+        .filter_map(|member| member.key.parse().ok())
+        .collect()
 }
 
 /// The network as the engine lists it after its creation.

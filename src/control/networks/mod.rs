@@ -212,6 +212,7 @@ impl Manager {
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
+        self.refresh_members(id).await;
         loop {
             self.expect_none_running(id).await?;
             match self.forget_network(id, caller).await {
