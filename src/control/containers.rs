@@ -75,7 +75,7 @@ impl Manager {
     }
 
     /// Takes resources again for a container that has exited. Call it before a start. Fails if the cluster has removed
-    /// a network of the container.
+    /// a network of the container, or bound it to another node.
     pub async fn claim_for_start(
         &self,
         container: &Container,
@@ -99,7 +99,7 @@ impl Manager {
         self.check_former_gone(request)?;
         self.note_back(container.host.id).await?;
         self.settle_removals(container, request, caller).await?;
-        let gone = |view: &View<'_>| view.forgotten_network(container);
+        let gone = |view: &View<'_>| view.stale_network(container);
         match self.view_of(&term.log.expected(), gone) {
             Some(network) if !container.state.is_up() => {
                 return Err(Error::NetworkGone {

@@ -56,7 +56,7 @@ pub enum Error {
         /// The network's ID.
         network: String,
     },
-    /// The cluster has removed a network that the container joins. The text is an engine's.
+    /// The cluster has removed a network that the container joins, or bound it to another node. The text is an engine's.
     #[error("failed to set up container networking: network {network} not found")]
     NetworkGone {
         /// The network's name.

@@ -90,10 +90,12 @@ impl Manager {
         }
     }
 
-    /// Marks a container's recipe as outdated. Call it before a change that is not committed otherwise.
+    /// Marks a container's recipe as outdated. Call it before a change that is not committed otherwise. `leaves` is the
+    /// name of the network if that change is a disconnect.
     pub async fn outdate_recipe(
         &self,
         container: &Container,
+        leaves: Option<String>,
         caller: &Caller,
     ) -> Result<(), Error> {
         let cluster = self.cluster();
@@ -102,7 +104,7 @@ impl Manager {
             return Ok(());
         };
         let request = placement.request;
-        let outdate = Command::OutdateRecipe { request };
+        let outdate = Command::OutdateRecipe { request, leaves };
         match self.commit_for(request, caller.clone(), outdate).await {
             Ok(_) | Err(Error::Refused(Refusal::NoSuchPlacement { .. })) => Ok(()),
             Err(error) => Err(error),

@@ -48,6 +48,9 @@ pub struct Placement {
     pub ports: Vec<PortClaim>,
     /// The cluster's networks that it joins.
     pub networks: Vec<NetworkId>,
+    /// The networks that it left most recently, oldest first. Its engine may still carry out a delayed connect to one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_networks: Vec<NetworkId>,
     /// The names that it got when it joined networks as an existing container. Those of its create are in its labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
@@ -61,6 +64,9 @@ pub struct Placement {
     /// The version in which the container was changed and its recipe was not. 0 if the recipe says all.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub recipe_outdated: u64,
+    /// The names of networks that it was disconnected from since its recipe was stored, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disconnected_from: Vec<String>,
     /// What becomes of the container once its node is lost.
     #[serde(default, skip_serializing_if = "IfLost::is_default")]
     pub if_lost: IfLost,

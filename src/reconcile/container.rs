@@ -312,7 +312,8 @@ fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Opt
     })
 }
 
-/// Updates the placement's networks from those that the container was seen in.
+/// Updates the placement's networks from those that the container was seen in. Disconnects the container from a former network
+/// that it cannot join again.
 fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
     let request = placement.request;
     let is_known =
@@ -325,6 +326,16 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
             network,
             aliases: Vec::new(),
         });
+    }
+    // A delayed connect has taken effect after the network was removed or bound to another node.
+    let is_stale = |id: &&NetworkId| {
+        placement.former_networks.contains(id)
+            && !is_known(id)
+            && container.state.is_up()
+            && container.host.networks.of(**id).is_some()
+    };
+    if let Some(network) = container.networks.iter().find(is_stale).copied() {
+        return Some(Command::LeaveNetworkLater { request, network });
     }
     let mut promised = placement.networks.iter();
     let left = promised.find(|id| !container.networks.contains(id));

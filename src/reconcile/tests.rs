@@ -536,6 +536,29 @@ fn a_container_joins_the_networks_that_it_is_seen_in() {
 }
 
 #[test]
+fn a_late_connect_to_a_removed_network_is_undone() {
+    let mut world = with_networks();
+    let level = crate::state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    let (request, network) = (request(1), network(2));
+    world.has(1, "web", &[2]);
+    world.apply(Command::LeaveNetwork { request, network });
+    let at_rest = BTreeSet::new();
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    let disconnects = |world: &mut World, seen: &[u8]| {
+        world.lists(1, "web", "running", seen);
+        let follows = world.follows(Key::Container(container(1)));
+        follows == "LeaveNetworkLater"
+    };
+    assert!(disconnects(&mut world, &[2]));
+    // The container has never left this network, whose record may have been lost.
+    assert!(!disconnects(&mut world, &[3]));
+    world.apply(Command::LeaveNetworkLater { request, network });
+    assert_eq!(world.cluster.deferred_on(node(1)).count(), 1);
+    assert!(!disconnects(&mut world, &[2]));
+}
+
+#[test]
 fn a_node_loses_the_networks_that_nothing_needs_there() {
     let mut world = with_networks();
     let check = |world: &World, number: u8, expected: bool| {

@@ -128,7 +128,7 @@ impl Cluster {
                 anonymous_volumes,
             } => self.started(request, anonymous_volumes),
             Command::Restart { request, run, step } => self.restart(request, run, step),
-            Command::OutdateRecipe { request } => self.outdate_recipe(request),
+            Command::OutdateRecipe { request, leaves } => self.outdate_recipe(request, leaves),
             Command::SetRecipe(new) => {
                 let (request, recipe) = (new.request, Some(new.recipe));
                 let outcome = self.set_recipe(&new);

@@ -254,6 +254,9 @@ pub enum Command {
     OutdateRecipe {
         /// The placement.
         request: RequestId,
+        /// The name of the network, if the change is a disconnect.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        leaves: Option<String>,
     },
     /// Replaces containers of a node by new ones on other nodes. Applies to all of them or to none.
     Move {
@@ -390,7 +393,7 @@ pub enum Command {
         /// The network.
         network: NetworkId,
     },
-    /// Disconnects a container from a network while its node is down. The engine is told once the node is back.
+    /// Disconnects a container from a network that it joins or has left, and defers the request to its engine until the node is up.
     LeaveNetworkLater {
         /// The container's placement.
         request: RequestId,

@@ -13,6 +13,7 @@ use crate::model::{BlobId, NodeId, Original, Placement, Realm, RequestId};
 
 use super::MOVES;
 use super::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
+use super::networks::remember;
 use super::ports::is_held;
 use super::refusal::{Change, Refusal};
 use super::tombstones::{Cause, Tombstone};
@@ -77,8 +78,15 @@ impl Cluster {
     }
 
     /// Marks a placement's recipe as outdated, so that it is read from the engine again.
-    pub(super) fn outdate_recipe(&mut self, request: RequestId) -> Result<Change, Refusal> {
-        let placement = self.expect_placement(request)?.clone();
+    pub(super) fn outdate_recipe(
+        &mut self,
+        request: RequestId,
+        leaves: Option<String>,
+    ) -> Result<Change, Refusal> {
+        let mut placement = self.expect_placement(request)?.clone();
+        if let Some(network) = leaves {
+            remember(&mut placement.disconnected_from, network);
+        }
         self.put_changed(placement);
         Ok(Change::Placement(request))
     }
@@ -89,6 +97,7 @@ impl Cluster {
         if placement.lacks_recipe() && placement.recipe_outdated == new.outdated {
             placement.recipe = Some(new.recipe);
             placement.recipe_outdated = 0;
+            placement.disconnected_from.clear();
             placement.if_lost.restarts = new.restarts;
             placement.if_lost.asked = new.asked;
             placement.if_lost.exclusive = new.exclusive;

@@ -19,7 +19,10 @@ use crate::overlay::Division;
 
 use super::node_numbers::{give, next_number};
 use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob};
+use super::{Cluster, DeferredJob, SAFE_MOVES};
+
+/// The number of disconnects that a placement remembers.
+const DISCONNECTS_KEPT: usize = 16;
 
 /// The arguments of a new network.
 pub(super) struct NewNetwork {
@@ -180,6 +183,7 @@ impl Cluster {
         self.forget_disconnect(request, id)?;
         self.change_networks(request, |placement| {
             add(&mut placement.networks, id);
+            placement.former_networks.retain(|former| *former != id);
             if !aliases.is_empty() {
                 placement.aliases.insert(id, aliases);
             }
@@ -191,8 +195,15 @@ impl Cluster {
         request: RequestId,
         id: NetworkId,
     ) -> Result<Change, Refusal> {
+        let name = self.networks.get(&id).map(|network| network.name.clone());
+        let name = name.filter(|_| self.feature_level() >= SAFE_MOVES);
         self.change_networks(request, |placement| {
-            take(placement, id);
+            if take(placement, id)
+                && let Some(name) = name
+            {
+                remember(&mut placement.former_networks, id);
+                remember(&mut placement.disconnected_from, name);
+            }
         })
     }
 
@@ -203,10 +214,11 @@ impl Cluster {
         request: RequestId,
         id: NetworkId,
     ) -> Result<Change, Refusal> {
-        let mut was_there = false;
-        self.change_networks(request, |placement| was_there = take(placement, id))?;
+        let placement = self.expect_placement(request)?;
+        let node = placement.node;
+        let was_there = placement.networks.contains(&id) || placement.former_networks.contains(&id);
+        self.leave_network(request, id)?;
         if was_there {
-            let node = self.expect_placement(request)?.node;
             let network = id;
             self.defer(node, DeferredJob::Disconnect { request, network });
         }
@@ -271,8 +283,11 @@ impl Cluster {
                 users,
             });
         }
+        // Nobody has asked to disconnect these containers, so the network does not become a former one.
         for request in at_rest {
-            self.leave_network(request, id)?;
+            self.change_networks(request, |placement| {
+                take(placement, id);
+            })?;
         }
         // The last placement that left has unbound the network.
         let Some(network) = self.networks.get(&id).cloned() else {
@@ -397,6 +412,15 @@ impl Cluster {
 fn add(networks: &mut Vec<NetworkId>, id: NetworkId) {
     if let Err(at) = networks.binary_search(&id) {
         networks.insert(at, id);
+    }
+}
+
+/// Makes an item the last of a list of disconnects, and drops the oldest one if the list is full.
+pub(super) fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    list.retain(|other| *other != item);
+    list.push(item);
+    if list.len() > DISCONNECTS_KEPT {
+        list.remove(0);
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::create::{Create, Joined};
+use api_compat::{ApiVersion, json_view};
 
 use super::View;
 use crate::inventory::{Container, Node, OwnNetwork, RunState};
@@ -70,10 +71,10 @@ impl View<'_> {
         let there = self.inventory.node(placement.node);
         // Every engine has networks, so an empty list is one that nobody has read.
         let is_known = there.is_some_and(|there| !there.networks.items.is_empty());
-        // Without that list, a changed container has left a network that no node could give it.
+        // Without that list, only a recorded disconnect counts. Any other network may be an unmanaged one of that node.
         let is_probable = || {
             let mut nodes = self.inventory.nodes();
-            placement.recipe_outdated > 0
+            was_disconnected(placement, reference)
                 && !nodes.any(|node| node.networks.has_unmanaged(reference))
         };
         let is_unmanaged = || {
@@ -186,15 +187,22 @@ impl View<'_> {
         placement.is_some_and(|placement| is_about_to_start(container, placement))
     }
 
-    /// A network that the cluster has removed, and that its engine still has and joins the container to. One that the
-    /// container is about to be cut off from does not count.
-    pub fn forgotten_network(&self, container: &Container) -> Option<OwnNetwork> {
+    /// A network that was removed or is bound to another node, but that the container's engine still has and would start the
+    /// container in. One that the container is about to be disconnected from does not count.
+    pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
         let placement = self.placement_of(container)?;
-        let is_forgotten = |id: &&NetworkId| {
-            self.cluster.network(**id).is_none() && !self.cluster.is_leaving(placement, **id)
+        let is_stale = |own: &OwnNetwork| {
+            let network = self.cluster.network(own.id);
+            network.is_none_or(|it| it.node().is_some_and(|bound| bound != placement.node))
+                && !self.cluster.is_leaving(placement, own.id)
         };
-        let forgotten = container.networks.iter().find(is_forgotten)?;
-        container.host.networks.of(*forgotten)
+        // The engine may have created its copy after it last listed the container, which then has only the name.
+        let is_joined = |own: &OwnNetwork| {
+            container.networks.contains(&own.id)
+                || (container.state == RunState::Created && lacks_id_of(container, &own.name))
+        };
+        let mut copies = container.host.networks.here().into_iter();
+        copies.find(|own| is_stale(own) && is_joined(own))
     }
 
     /// Returns true if any placement or observed container joins the network.
@@ -212,6 +220,26 @@ impl View<'_> {
         let mut promised = self.promised_in(id).into_iter();
         promised.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
     }
+}
+
+/// Returns true if the container is listed in a network of this name, without an id.
+fn lacks_id_of(container: &Container, network: &str) -> bool {
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = json_view::View::parse(&item).ok();
+    let endpoint = item.and_then(|item| item.at(&["NetworkSettings", "Networks", network]));
+    endpoint.is_some_and(|endpoint| endpoint.text_of("NetworkID").is_empty())
+}
+
+/// Returns true if a disconnect from the network was recorded. `reference` is a name, `node/name`, or a prefix of an id.
+fn was_disconnected(placement: &Placement, reference: &str) -> bool {
+    let bare = reference
+        .split_once('/')
+        .map_or(reference, |(_, name)| name);
+    let mut names = placement.disconnected_from.iter();
+    let mut ids = placement.former_networks.iter();
+    names.any(|name| name == reference || name == bare)
+        || ids.any(|id| id.to_string().starts_with(reference))
 }
 
 /// Returns true if the cluster is going to start a container that does not run: it was made anew, or only the cluster restarts it.

@@ -20,6 +20,9 @@ use crate::engine::{EngineCall, EngineReply, Host};
 use crate::inventory::Container;
 use crate::model::{Caller, Placement};
 
+/// The most characters of a client's network reference that are written to the log.
+const MAX_NAME: usize = 255;
+
 /// A request for a container to join or leave a network.
 struct Asked {
     operation: Operation,
@@ -120,6 +123,9 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
     }
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let outcome = change(proxy, &asked, &host, &container).await;
+    // A new term may have reconciled the container before its engine made the change.
+    let same_term = changing.expect_same_term().map_err(from_manager);
+    let outcome = outcome.and_then(|reply| same_term.map(|()| reply));
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;
     if asked.cuts_off() && outcome.is_err() && !host.is_up() {
@@ -173,8 +179,9 @@ async fn change(proxy: &Proxy, asked: &Asked, host: &Arc<Host>, container: &Cont
     };
     if ours.is_none() {
         // Placements record only the cluster's networks.
-        let outdated = manager.outdate_recipe(container, &asked.caller).await;
-        outdated.map_err(from_manager)?;
+        let leaves = (!asked.joins()).then(|| asked.network.chars().take(MAX_NAME).collect());
+        let outdated = manager.outdate_recipe(container, leaves, &asked.caller);
+        outdated.await.map_err(from_manager)?;
     }
     let answer = ask(asked, host, container, &network).await?;
     if answer.status.is_success() {
