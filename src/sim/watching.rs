@@ -115,13 +115,26 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
     lines
 }
 
-/// The volumes that nodes are known to have now, and were not before: nodes and names.
+/// The volumes that nodes are known to have now, and were not before: nodes and names. That includes those of newly bound
+/// containers: if a recorded volume was missing, the engine has created it again with the container.
 pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, String)> {
     let is_new = |volume: &&Arc<Volume>| {
         let known = before.volume(volume.realm, &volume.spec.name);
         is_made(volume) && known.is_none_or(|known| known.residence != volume.residence)
     };
-    let new = now.volumes().filter(is_new).filter_map(|volume| {
+    let is_newly_bound = |placement: &&Arc<Placement>| {
+        let known = before.placement(placement.request);
+        placement.container.is_some() && known.is_none_or(|known| known.container.is_none())
+    };
+    let mounted = now
+        .placements()
+        .filter(is_newly_bound)
+        .flat_map(|placement| {
+            let names = placement.volumes.iter();
+            names.filter_map(move |name| now.volume(placement.realm, name))
+        });
+    let new = now.volumes().filter(is_new).chain(mounted);
+    let new = new.filter_map(|volume| {
         let node = node_name(now, volume.residence.bound()?);
         Some((node, volume.spec.name.clone()))
     });
