@@ -411,7 +411,7 @@ impl Manager {
 
     /// Forgets volumes that were removed on the engine itself. The node's last list may be older than the latest
     /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
-    /// may have hit is recreated instead. Returns false if the engine does not answer.
+    /// may have hit is recreated instead. Returns false if another attempt is needed.
     pub(super) async fn confirm_volumes(&self, host: &Host) -> bool {
         let _turn = self.volume_turns.to_remove(host.info.id).await;
         let answer = host.ask(EngineCall::get("/volumes"));
@@ -421,6 +421,7 @@ impl Manager {
             return false;
         };
         let cluster = self.cluster();
+        let mut is_done = true;
         for name in missing_volumes(&cluster, host.info.id, |name| names.contains(name)) {
             if let Some(spec) = replaced_stray(&cluster, host.info.id, &name) {
                 match self.make_volume(spec, host).await {
@@ -435,10 +436,12 @@ impl Manager {
             tracing::info!(volume = name, "a volume was removed on its engine");
             let due = Vec::new();
             let on = Some(host.info.id);
-            self.log_failure(self.commit(Command::RemoveVolume { name, on, due }).await);
+            let forgotten = self.commit(Command::RemoveVolume { name, on, due }).await;
+            is_done &= !matches!(forgotten, Err(Error::Commit(_)));
+            self.log_failure(forgotten);
         }
         host.reread(ListKind::Volumes).await;
-        true
+        is_done
     }
 }
 
