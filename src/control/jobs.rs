@@ -17,7 +17,7 @@ use super::term::Term;
 use crate::engine::{self, Host, ListKind};
 use crate::inventory::RunState;
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId};
-use crate::reconcile::{Job, is_late_create, is_orphaned};
+use crate::reconcile::{Job, is_late_create, is_orphaned, is_volume_recorded_on};
 use crate::state::{Cause, Command, DeferredJob, Tombstone};
 use crate::view::View;
 
@@ -87,6 +87,10 @@ impl Manager {
             DeferredJob::RemoveHelpers => self.remove_helpers(host).await,
             DeferredJob::RemoveVolume { name } => {
                 let _turn = self.volume_turns.to_remove(node).await;
+                // A client may have taken the volume into use again while this job waited for the lock.
+                if is_volume_recorded_on(&self.cluster(), node, name) {
+                    return false;
+                }
                 if !self.remove_kept_users(host, name).await {
                     return false;
                 }

@@ -32,6 +32,11 @@ pub(super) fn is_obsolete(view: &View<'_>, node: NodeId, job: &DeferredJob) -> b
     let DeferredJob::RemoveVolume { name } = job else {
         return false;
     };
-    let again = view.cluster.volume(Realm::DEFAULT, name);
-    again.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
+    is_volume_recorded_on(view.cluster, node, name)
+}
+
+/// Returns true if the record of the volume with this name includes the node.
+pub fn is_volume_recorded_on(cluster: &Cluster, node: NodeId, name: &str) -> bool {
+    let record = cluster.volume(Realm::DEFAULT, name);
+    record.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
 }
