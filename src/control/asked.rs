@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::lost_nodes::loss_plan;
 use super::{Error, Leader, Manager};
 use crate::api::{Decision, Plan};
 use crate::engine::Host;
@@ -34,9 +35,7 @@ impl Manager {
 
     /// Reads the stored create requests of a node's containers, for a plan of the node's loss or drain.
     pub async fn node_loss_plan(&self, node: NodeId, because: MoveReason) -> NodeLossPlan {
-        let recipes = self.recipes_on(node).await.into_iter();
-        let bodies = recipes.map(|(request, recipe)| (request, recipe.body));
-        NodeLossPlan::new(node, because, bodies)
+        loss_plan(node, because, &self.recipes_on(node).await)
     }
 
     /// Records that the client of a Compose project looked up a network or volume that it may share with others.

@@ -77,8 +77,6 @@ impl Manager {
     ) -> Result<Departures, Error> {
         let before = self.cluster();
         let recipes = self.recipes_on(node).await;
-        let bodies = recipes.iter();
-        let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
         let drains_volumes = self
             .cluster()
             .node(node)
@@ -87,7 +85,7 @@ impl Manager {
             true => WithVolumes::Leave,
             false => WithVolumes::Stay,
         };
-        let plan = NodeLossPlan::new(node, because, bodies).with_volumes(volumes);
+        let plan = loss_plan(node, because, &recipes).with_volumes(volumes);
         let mut stays = None;
         let decided = term.log.decide(|cluster| {
             // An earlier decision may have rested on a command that failed.
@@ -226,6 +224,10 @@ impl Manager {
         };
         let request = RequestId::from_bytes(clock::random_bytes());
         let recipe = self.recipe_by_now(cluster, placement, recipes.get(&replaced)?);
+        let mut recipe = recipe.into_owned();
+        // The stored id is what the name resolved to before the create. The engine may have used another image.
+        let seen = placement.container.and_then(|id| self.image_id_of(id));
+        recipe.image = seen.or(recipe.image);
         let blob = self.seal_recipe(&recipe, request)?;
         let recipe = BlobId::from_bytes(blob.id.0);
         blobs.push(blob);
@@ -271,6 +273,19 @@ impl Manager {
         }
         recipes
     }
+}
+
+/// The plan for the loss or drain of a node whose containers have these recipes.
+pub(super) fn loss_plan(
+    node: NodeId,
+    because: MoveReason,
+    recipes: &BTreeMap<RequestId, Recipe>,
+) -> NodeLossPlan {
+    let bodies = recipes.iter();
+    let bodies = bodies.map(|(request, recipe)| (*request, recipe.body.clone()));
+    let images = recipes.iter();
+    let images = images.filter_map(|(request, recipe)| Some((*request, recipe.image.clone()?)));
+    NodeLossPlan::new(node, because, bodies).with_images(images.collect())
 }
 
 fn number_of_moves(proposal: &Proposal) -> usize {

@@ -23,12 +23,12 @@ use super::term::Term;
 use super::{Error, Manager};
 use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Host};
-use crate::inventory::Container;
+use crate::inventory::{Container, tag_name};
 use crate::model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
 use crate::reconcile::Job;
 use crate::scheduler::{Choice, CreateOrder, numbers_kept};
 use crate::state::Command;
-use crate::view::{Image, Joins};
+use crate::view::{Joins, OriginalImage};
 
 /// Time limit for one start.
 const START_PATIENCE: Duration = Duration::from_secs(60);
@@ -62,6 +62,14 @@ impl Manager {
         };
         let container = made.as_ref().ok().and_then(created);
         let (name, node) = (&placement.name, &host.info.name);
+        let replacement = container.filter(|_| !placement.is_of_task());
+        if let (Some(container), Some(recipe)) = (replacement, &recipe)
+            && let Some(pinned) = self.pinned_recipe(recipe, container)
+        {
+            tracing::warn!(name, %node, "a replacement has the wrong image; recreating it by image id");
+            self.log_failure(self.ask_again(term, placement, &pinned).await);
+            return false;
+        }
         match container {
             Some(container) if !term.log.is_over() => {
                 self.bind(term, request, container, &self.as_caller()).await;
@@ -128,7 +136,8 @@ impl Manager {
     ) -> Result<EngineReply, Error> {
         let unreadable = |error: api_compat::error::ApiError| Error::Conflict(error.message);
         let mut body = Body::parse(&recipe.body).map_err(unreadable)?;
-        if let Some(image) = self.image_before(recipe, &body.read().map_err(unreadable)?.image) {
+        let named = body.read().map_err(unreadable)?.image.to_string();
+        if let Some(image) = self.image_before(recipe, placement, &named)? {
             body.set_image(&image);
         }
         let made_of = Requested::record_more(&recipe.body, body.finish(), None);
@@ -233,14 +242,53 @@ impl Manager {
         self.commit(join).await.map(drop)
     }
 
-    /// The image that a container had, if `name` means another one by now and a node still has it.
-    fn image_before(&self, recipe: &Recipe, name: &str) -> Option<String> {
+    /// The id of the image that a container had, if `name` no longer resolves to it. Fails if no node that is up has the image,
+    /// except for a task, which follows its service.
+    fn image_before(
+        &self,
+        recipe: &Recipe,
+        placement: &Placement,
+        name: &str,
+    ) -> Result<Option<String>, Error> {
+        let Some(had) = &recipe.image else {
+            return Ok(None);
+        };
+        if self.image(name).is_some_and(|it| it.ids.contains(had)) {
+            return Ok(None);
+        }
+        match self.view(|view| view.original_image(name, had)) {
+            OriginalImage::ById(id) => Ok(Some(id)),
+            OriginalImage::Missing if !placement.is_of_task() => Err(Error::Conflict(format!(
+                "no node that is up has its image {had} ({name})"
+            ))),
+            OriginalImage::ByName | OriginalImage::Missing => Ok(None),
+        }
+    }
+
+    /// The id of the image of an observed container.
+    pub(super) fn image_id_of(&self, container: ContainerId) -> Option<String> {
+        let (_, id) = self.fleet.inventory.get(&container)?.image()?;
+        (!id.is_empty()).then_some(id)
+    }
+
+    /// The recipe with the image's id in place of its tag, if the engine has created `container` from another image. That happens
+    /// if the tag moves during the create.
+    fn pinned_recipe(&self, recipe: &Recipe, container: ContainerId) -> Option<Recipe> {
         let had = recipe.image.as_ref()?;
-        let is_same = |image: Arc<Image>| image.id == *had || image.ids.contains(had);
-        if self.image(name).is_some_and(is_same) {
+        let has = self.image_id_of(container).filter(|has| has != had)?;
+        let mut body = Body::parse(&recipe.body).ok()?;
+        tag_name(&body.read().ok()?.image)?;
+        let may_be_same = self.view(|view| {
+            view.has_mixed_image_stores() || view.image_ids().all(had).any(|id| id == has)
+        });
+        if may_be_same {
             return None;
         }
-        self.image(had).map(|image| image.id.clone())
+        body.set_image(had);
+        Some(Recipe {
+            body: Requested::record_more(&recipe.body, body.finish(), None).into(),
+            ..recipe.clone()
+        })
     }
 
     /// The container that was made anew, or is being made, and that `reference` means: a name, or an id that it had

@@ -26,7 +26,7 @@ impl Manager {
         let Some(image) = self.image(name) else {
             return;
         };
-        let holder = self.view(|view| view.second_holder(&image));
+        let holder = self.view(|view| view.second_holder(name, &image));
         let Some(host) = holder.and_then(|holder| self.fleet.host(&holder)) else {
             return;
         };

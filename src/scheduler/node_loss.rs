@@ -43,6 +43,8 @@ pub struct NodeLossPlan {
     pub(super) node: NodeId,
     because: MoveReason,
     specs: BTreeMap<RequestId, CreateSpec>,
+    /// The stored ids of the containers' images.
+    images: BTreeMap<RequestId, String>,
     volumes: WithVolumes,
 }
 
@@ -101,8 +103,15 @@ impl NodeLossPlan {
             node,
             because,
             specs: specs.collect(),
+            images: BTreeMap::new(),
             volumes: WithVolumes::Stay,
         }
+    }
+
+    /// Adds the stored ids of the containers' images. They count for containers that the manager has not observed.
+    #[must_use]
+    pub fn with_images(self, images: BTreeMap<RequestId, String>) -> Self {
+        Self { images, ..self }
     }
 
     /// The path of its host that a container cannot be without.

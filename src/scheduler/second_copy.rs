@@ -10,7 +10,7 @@ use super::node_loss::one_host;
 use super::receivers::{PullTo, Receiver, receivers};
 use crate::inventory::Container;
 use crate::model::{ContainerId, NetworkId, Node, NodeId, Placement};
-use crate::view::{Image, View};
+use crate::view::{Image, OriginalImage, View};
 
 /// A reason why containers leave a node together: all that have the same one do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,8 +23,8 @@ enum Tie {
 
 impl View<'_> {
     /// The images of running containers that may move, and of those that leave with them, by the names that the containers were
-    /// created from.
-    pub fn images_that_move(&self) -> BTreeSet<String> {
+    /// created from. The ids of those whose names now resolve to other images follow.
+    pub fn images_that_move(&self) -> Vec<String> {
         let setting = self.policy().on_node_loss;
         let has_heir =
             |one: &Placement| one.moves(setting) || (one.is_of_task() && one.is_meant_to_run());
@@ -36,14 +36,20 @@ impl View<'_> {
                 tied.entry(tie).or_default().push(placement);
             }
         }
-        let mut images = BTreeSet::new();
+        let (mut names, mut originals) = (BTreeSet::new(), BTreeSet::new());
         while let Some(placement) = leaving.pop() {
             let image = self.seen(placement).and_then(Container::image);
-            images.extend(image.map(|(name, _)| name));
+            originals.extend(image.clone().filter(|_| !placement.is_of_task()));
+            names.extend(image.map(|(name, _)| name));
             let ties = self.ties(placement).into_iter();
             leaving.extend(ties.filter_map(|tie| tied.remove(&tie)).flatten());
         }
-        images
+        let by_id = |(name, id): (String, String)| match self.original_image(&name, &id) {
+            OriginalImage::ById(id) => Some(id),
+            OriginalImage::ByName | OriginalImage::Missing => None,
+        };
+        let ids: BTreeSet<_> = originals.into_iter().filter_map(by_id).collect();
+        names.into_iter().chain(ids).collect()
     }
 
     fn seen(&self, placement: &Placement) -> Option<&Container> {
@@ -61,17 +67,21 @@ impl View<'_> {
     }
 
     /// The node that should get the second copy of an image. `None` if none is needed, or no node can take it.
-    pub fn second_holder(&self, image: &Image) -> Option<NodeId> {
+    pub fn second_holder(&self, reference: &str, image: &Image) -> Option<NodeId> {
         let [holder] = &image.holders[..] else {
             return None;
         };
         let platform = |node| Some(self.cluster.node(node)?.engine.as_ref()?.platform.clone());
         let needed: Vec<_> = platform(*holder).into_iter().collect();
+        // Another kind of image store would give the image another id, and only a tag can record that.
+        let store = |node| Some(self.inventory.node(node)?.facts.images_in_containerd);
+        let is_by_id = reference.starts_with("sha256:");
         let takes_it = |node: &&Arc<Node>| {
             node.id != *holder
                 && node.is_ready()
                 && node.takes_new_work()
                 && self.is_up(node.id)
+                && (!is_by_id || store(node.id) == store(*holder))
                 && platform(node.id).iter().eq(&needed)
         };
         let others = self.cluster.nodes().filter(takes_it);
@@ -137,7 +147,6 @@ mod tests {
             world.inventory.put(seen.into());
         }
         let images = world.view(|view| view.images_that_move());
-        let images: Vec<_> = images.into_iter().collect();
         assert_eq!(images.join(" "), expected, "{containers}");
     }
 }

@@ -44,6 +44,17 @@ impl Image {
     }
 }
 
+/// How the replacement of a container gets the image of the original.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OriginalImage {
+    /// By the name in its create request.
+    ByName,
+    /// By this id, because the name resolves to another image or to none.
+    ById(String),
+    /// No node that is up has the image.
+    Missing,
+}
+
 /// A cache of resolved references. An entry stays valid until a node's images or the tag change. So the cost of a
 /// create does not grow with the cluster.
 #[derive(Debug, Default)]
@@ -157,6 +168,37 @@ impl View<'_> {
         });
         let holders = holders.iter().map(|node| node.info.id).collect();
         Some(Image { holders, ..image })
+    }
+
+    /// Finds the image for the replacement of a container that was created from `name` and has the image `id`.
+    pub fn original_image(&self, name: &str, id: &str) -> OriginalImage {
+        let known = self.image_ids();
+        let is_same = |image: Image| known.all(id).any(|id| image.ids.iter().any(|it| it == id));
+        if self.image(name).is_some_and(is_same) {
+            return OriginalImage::ByName;
+        }
+        let found = known.all(id).find_map(|id| self.image(id));
+        match found {
+            Some(image) => OriginalImage::ById(image.id),
+            None if self.name_identifies_image(name) => OriginalImage::ByName,
+            None => OriginalImage::Missing,
+        }
+    }
+
+    /// Returns true if images with this name count as the same although their ids differ. That holds for a digest. It also holds
+    /// for a tag without a record if nodes have different image stores, since their ids cannot be compared.
+    pub fn name_identifies_image(&self, name: &str) -> bool {
+        tag_name(name).is_none_or(|tag| {
+            self.cluster.tag(Realm::DEFAULT, &tag).is_none() && self.has_mixed_image_stores()
+        })
+    }
+
+    /// Returns true if some nodes use containerd's image store and others do not.
+    pub fn has_mixed_image_stores(&self) -> bool {
+        let nodes = self.inventory.nodes();
+        let mut stores = nodes.map(|node| node.facts.images_in_containerd);
+        let first = stores.next();
+        stores.any(|store| Some(store) != first)
     }
 
     /// The image that `node/reference` names on a node that is up.
@@ -362,6 +404,32 @@ mod tests {
         check(&world, "it:1", Some((2, "sha256:aa")));
         world.loses(2);
         check(&world, "host2/own:1", None);
+    }
+
+    #[test]
+    fn a_replacement_gets_the_image_of_the_original_or_none() {
+        use OriginalImage::{ById, ByName, Missing};
+        let found = |world: &World| world.view(|view| view.original_image("it:1", "sha256:aa"));
+        let mut world = World::with_images(&["aa=it:1", "bb=it:1"]);
+        world.points("it:1", "aa");
+        assert_eq!(found(&world), ByName);
+        world.points("it:1", "bb");
+        assert_eq!(found(&world), ById("sha256:aa".to_owned()));
+        world.loses(1);
+        assert_eq!(found(&world), Missing);
+        // The tag points at the original image, and the other node is behind.
+        world.points("it:1", "aa");
+        assert_eq!(found(&world), Missing);
+
+        let mut world = World::with_images(&["aa=it:1", "bb=it:1"]);
+        world.loses(1);
+        assert_eq!(found(&world), Missing);
+        world.sees(2, |node| {
+            Arc::make_mut(&mut node.facts).images_in_containerd = true;
+        });
+        assert_eq!(found(&world), ByName);
+        world.points("it:1", "bb");
+        assert_eq!(found(&world), Missing);
     }
 
     #[test]

@@ -44,7 +44,7 @@ use crate::state::Cluster;
 pub use calm::NotNow;
 pub use exit_causes::ExitCause;
 pub use host_checks::CheckedPort;
-pub use images::{Image, TagCache, moved};
+pub use images::{Image, OriginalImage, TagCache, moved};
 pub use isolation::{is_isolated, with_ingress_network};
 pub use name_resolution::{DnsClient, other_zones, precedence};
 pub use network_check::Switches;

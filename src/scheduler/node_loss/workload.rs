@@ -10,7 +10,6 @@ use api_compat::labels;
 use super::NodeLossPlan;
 use super::create_spec::observed_spec;
 use crate::api::Stranded;
-use crate::inventory::{Container, Images};
 use crate::model::generic::Wishes;
 use crate::model::{
     ContainerId, IfLost, NetworkId, NodeId, OnNodeLoss, Placement, PortOrigin, PublishedPort,
@@ -206,15 +205,13 @@ impl Scheduler {
                     })
                 })
                 .or_else(|| plan.why_it_waits(view, placement)),
-            // A node that is there gives its images to those that need them.
             lacks: match plan.because {
                 MoveReason::Lost if view.still_serves(placement) => {
                     Some("it still accepts connections on a published port".to_owned())
                 }
-                MoveReason::Lost => {
-                    image_left_behind(view, node, seen.map(AsRef::as_ref), &spec.image)
+                MoveReason::Lost | MoveReason::Planned => {
+                    image_left_behind(view, plan, placement, &spec.image)
                 }
-                MoveReason::Planned => None,
             },
         }
     }
@@ -242,25 +239,48 @@ fn why_not_by_itself(
     Some(why.to_owned())
 }
 
-/// A message about the container's image, if no node that is up has it. `named` is its name in the create.
+/// The reason why a container cannot get its image on another node. `name` is the image's name in the create request.
 fn image_left_behind(
     view: &View<'_>,
-    left: NodeId,
-    container: Option<&Container>,
-    named: &str,
+    plan: &NodeLossPlan,
+    placement: &Placement,
+    name: &str,
 ) -> Option<String> {
-    let there = || {
-        let images = &view.inventory.node(left)?.images;
-        Some((named.to_owned(), images.find(named)?.id.to_string()))
+    let seen = placement.container.and_then(|id| view.inventory.get(&id));
+    let seen = seen.and_then(|seen| seen.image());
+    let name = match &seen {
+        Some((observed, _)) if name.is_empty() => observed.as_str(),
+        _ => name,
     };
-    let (name, id) = container.and_then(Container::image).or_else(there)?;
-    let has_it = |images: &Images| images.with_id(&id).or_else(|| images.find(&name)).is_some();
-    let nodes = view.inventory.nodes();
-    let mut others = nodes.filter(|node| node.info.id != left && node.is_up());
-    let first = others.next()?;
-    let is_left = !has_it(&first.images) && !others.any(|node| has_it(&node.images));
-    is_left.then(|| {
-        format!("its image {name} is on that node only: `docker pull` or `docker load` it")
+    let own = view.inventory.node(plan.node);
+    let id = seen.as_ref().map(|(_, id)| id).filter(|id| !id.is_empty());
+    let id = id.or_else(|| plan.images.get(&placement.request));
+    let id = id.or_else(|| Some(&own?.images.find(name)?.id))?;
+    // A node that is drained gives its images to those that need them.
+    let is_planned = plan.because == MoveReason::Planned;
+    let sources = || {
+        let up = view.inventory.nodes().filter(|node| node.is_up());
+        up.filter(|node| is_planned || node.info.id != plan.node)
+    };
+    let is_held = |id: &str| sources().any(|node| node.images.with_id(id).is_some());
+    let is_own = is_planned && own.is_some_and(|it| it.is_up() && it.images.with_id(id).is_some());
+    if is_own || sources().next().is_none() || is_held(id) || view.image_ids().all(id).any(is_held)
+    {
+        return None;
+    }
+    if !sources().any(|node| node.images.find(name).is_some()) {
+        return (!is_planned).then(|| {
+            format!("its image {name} is on that node only: `docker pull` or `docker load` it")
+        });
+    }
+    // A service decides which image its next task gets.
+    let must_be_same = !placement.is_of_task() && !view.name_identifies_image(name);
+    must_be_same.then(|| {
+        let digits = id.trim_start_matches("sha256:");
+        let short = digits.get(..12).unwrap_or(digits);
+        format!(
+            "no other node has its image {short}, and {name} is a different image there: `docker load` the original, or recreate the container"
+        )
     })
 }
 
