@@ -22,6 +22,7 @@ use super::exchange::{Exchange, Peer, read_body};
 use super::operations::{Effect, effect, goes_by_images, is_about_the_state};
 use super::repeated::{Attempt, says_not_leader, status_of};
 use super::reply::{self, Outcome};
+use super::reused_name::ReuseGuard;
 use super::{builders, flotilla, is_id_of};
 use crate::api;
 use crate::clock;
@@ -61,6 +62,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return proxy.handle(exchange).await;
     }
     let body = exchange.read_body().await?;
+    let mut reuse = ReuseGuard::default();
     let mut before = Before::default();
     let mut patience = Patience::default();
     loop {
@@ -73,6 +75,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             continue;
         }
         before.look(proxy, &exchange, &body);
+        reuse.check(proxy, &exchange)?;
         let outcome = match leader {
             _ if before.is_name_reused(proxy, &exchange) => {
                 let message = format!("No such container: {}", exchange.name());

@@ -45,6 +45,7 @@ mod raw_hijack;
 mod raw_http;
 mod repeated;
 mod reply;
+mod reused_name;
 mod rewound;
 mod services;
 mod short_lists;
