@@ -449,7 +449,10 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         let cluster = self.manager.cluster();
-        let is_misnamed = |it: &Container| is_misnamed(&cluster, it, reference);
+        let name = reference.trim_start_matches('/');
+        // An engine has carried out a rename late, and has not reverted it yet.
+        let is_misnamed =
+            |it: &Container| is_reserved_for_another(&cluster, it, name) && it.name() == name;
         let found = match self.fleet.inventory.find(reference) {
             Found::One(container) if is_misnamed(&container) => Found::None,
             // One of them is leaving for another node, where the other one takes its place, or is about to be renamed back.
@@ -582,13 +585,11 @@ fn is_id_of(container: &Container, reference: &str) -> bool {
     id.starts_with(reference.trim_start_matches('/'))
 }
 
-/// Returns true if `reference` is the container's name on its engine, and is reserved for another container. A rename that an
-/// engine carries out late causes that, until it is reverted.
-fn is_misnamed(cluster: &Cluster, container: &Container, reference: &str) -> bool {
-    let name = reference.trim_start_matches('/');
+/// Returns true if the container has a placement, and another one has this name.
+fn is_reserved_for_another(cluster: &Cluster, container: &Container, name: &str) -> bool {
     let holder = cluster.placement_named(Realm::DEFAULT, name);
     let both = holder.zip(cluster.placement_of(container.id));
-    both.is_some_and(|(holder, own)| holder.request != own.request && container.name() == name)
+    both.is_some_and(|(holder, own)| holder.request != own.request)
 }
 
 fn not_listed_yet(node: &str) -> ApiError {

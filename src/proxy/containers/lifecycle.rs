@@ -18,10 +18,10 @@ use http::StatusCode;
 use http::header::CONTENT_LENGTH;
 use http_body::Body as _;
 
-use super::super::Proxy;
 use super::super::exchange::Exchange;
 use super::super::reply::{self, Outcome, Reply, from_manager};
 use super::super::volumes::on_lost_node;
+use super::super::{Proxy, is_reserved_for_another};
 use super::pass_to;
 use super::port_errors::blame_port;
 use super::signals::{is_deadly, is_stop};
@@ -36,6 +36,8 @@ use crate::view::View;
 
 /// What an engine says of a container that it is removing.
 const LEAVES: &str = "is marked for removal and cannot be started";
+/// What an engine says of a rename that changes nothing.
+const SAME_NAME: &str = "Renaming a container with the same name as its current name";
 /// The time for which a removal waits for one that an earlier leader began.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two looks at such a removal.
@@ -326,12 +328,17 @@ async fn rename(
         .strip_prefix('/')
         .unwrap_or(query.text("name"))
         .to_owned();
+    // Nothing would reserve this name, and the container may have another one by the time the engine gets the request.
+    let is_own = container.name() == new_name;
+    if is_own && !exchange.attempt.is_repeated {
+        return Err(ApiError::bad_parameter(SAME_NAME));
+    }
     let caller = exchange.peer.caller.clone();
     let bound = proxy.manager.ensure_bound(&container).await;
     bound.map_err(from_manager)?;
     // The engine refuses an invalid name, in its own words.
-    let sensible =
-        check_name(&new_name).is_ok() && !container.names.iter().any(|name| **name == *new_name);
+    let is_valid = check_name(&new_name).is_ok();
+    let sensible = is_valid && !is_own;
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     if sensible {
         proxy
@@ -356,13 +363,21 @@ async fn rename(
     )
     .await;
     // The container's name by now decides which of the two names is released.
-    let ended = proxy.manager.end_rename(&container, &caller).await;
+    let ended = match is_valid {
+        true => proxy.manager.end_rename(&container, &caller).await,
+        false => Ok(()),
+    };
     let ended = ended.and_then(|()| changing.expect_same_term());
+    let is_taken = is_reserved_for_another(&proxy.manager.cluster(), &container, &new_name);
     proxy.manager.changed_by_us(changing).await;
     let now = proxy.fleet.inventory.get(&container.id);
     let is_as_before = now.is_some_and(|now| now.names == container.names);
     match reply {
         Ok(_) if sensible && is_as_before && !host.is_up() => Err(not_shown(&container, &new_name)),
+        // A concurrent rename of this container has released the name.
+        Ok(_) if is_taken => Err(ApiError::unavailable(format!(
+            "another container took the name {new_name} during the rename, which will be reverted"
+        ))),
         Ok(reply) => ended.map(|()| reply).map_err(from_manager),
         Err(error) => Err(error),
     }
