@@ -9,7 +9,7 @@
 //! | create the networks that the container joins | the same; see `networks` |
 //! | create the volumes that the container mounts | see `volumes` |
 //! | the engine creates the container, with the cluster's labels | the manager finds it by its labels and adopts it |
-//! | reply to the client, and commit the binding in the background (first, if a volume is new) | the same |
+//! | reply to the client, and commit the binding in the background (first, with several managers or a new volume) | the same |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -135,11 +135,7 @@ impl Manager {
             // A new term may have found the reservation without a container, and given it up.
             term.expect_to_last()?;
             match container {
-                // Without the binding, nothing would resolve the ID of a container whose node fell silent before it was listed.
-                Some(container)
-                    if self.cluster().has_unconfirmed_volumes(request)
-                        || self.fleet.inventory.get(&container).is_none() =>
-                {
+                Some(container) if self.must_bind_first(request, container) => {
                     self.commit_binding(&term, request, container, &order.caller)
                         .await?;
                 }
@@ -365,8 +361,18 @@ impl Manager {
         }
     }
 
-    /// Commits the binding of a container that is the first to mount a volume. Only that records that the volume exists: if the
-    /// container were removed before, the volume would count as a stray. Also used for a container that is not listed.
+    /// Returns true if a create must not be acknowledged before its binding is committed:
+    ///
+    /// - Another manager may become the leader without having listed the container. It would give the reservation up.
+    /// - The container is the first to mount a volume. If it were removed without a binding, the volume would count as a stray.
+    /// - Its node fell silent before the container was listed. Nothing else would resolve its ID.
+    fn must_bind_first(&self, request: RequestId, container: ContainerId) -> bool {
+        !self.is_alone()
+            || self.cluster().has_unconfirmed_volumes(request)
+            || self.fleet.inventory.get(&container).is_none()
+    }
+
+    /// Commits the binding, and waits for the outcome.
     async fn commit_binding(
         &self,
         term: &Term,
