@@ -19,6 +19,7 @@ use crate::reconcile::{
 };
 use crate::state::{Cluster, Command, Refusal};
 use crate::tasks::Stopping;
+use crate::view::View;
 
 /// The interval between checks of all objects.
 const ALL_AGAIN: Duration = Duration::from_secs(180);
@@ -47,6 +48,9 @@ impl Manager {
         let mut applied = self.store.watch();
         let mut seen = Arc::default();
         let mut all_again = clock::instant();
+        if !self.is_alone() {
+            self.refresh_mismatches(&term);
+        }
         loop {
             tokio::select! {
                 biased;
@@ -76,6 +80,38 @@ impl Manager {
             let due = term.queue.take(clock::instant());
             self.reconcile_keys(&term, due.keys).await;
             drop(due.waiting);
+        }
+    }
+
+    /// Reads the containers again that differ from their placements, and suspends their reconciliation until then. This manager
+    /// may have missed the event of a change that the previous leader has acknowledged, and must not revert it in the state.
+    fn refresh_mismatches(&self, term: &Arc<Term>) {
+        for key in self.view(all_keys) {
+            let Key::Container(id) = key else {
+                continue;
+            };
+            let actions = self.actions(term, key);
+            if !actions.iter().any(Action::trusts_observation) {
+                continue;
+            }
+            let Some((request, node)) = self.view(|view| request_and_node(view, id)) else {
+                continue;
+            };
+            let Some(host) = self.fleet.host(&node).filter(|host| host.is_up()) else {
+                continue;
+            };
+            let busy = term.busy_with(request);
+            let mut stopping = term.tasks.stopping();
+            let refreshing = async move {
+                tokio::select! {
+                    biased;
+                    () = stopping.wait() => {}
+                    () = host.refresh(id) => {}
+                }
+                drop(busy);
+            };
+            let span = tracing::debug_span!(parent: None, "refresh", container = %id);
+            term.tasks.spawn(span, refreshing);
         }
     }
 
@@ -247,6 +283,15 @@ impl Manager {
         self.confirm_leadership().await?;
         Ok(!Arc::ptr_eq(&before, &self.cluster()))
     }
+}
+
+/// The request and the node of a container, unless the container is known to be gone.
+fn request_and_node(view: &View<'_>, id: ContainerId) -> Option<(RequestId, NodeId)> {
+    if let Some(container) = view.inventory.get(&id) {
+        return Some((container.request?, container.host.id));
+    }
+    let placement = view.cluster.placement_of(id)?;
+    (!view.inventory.was_destroyed(&id)).then_some((placement.request, placement.node))
 }
 
 /// The pause after a look at a large service. Its tasks change all the time, and no observation is recorded during a look.

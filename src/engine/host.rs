@@ -539,6 +539,17 @@ impl Host {
         Change { place, container }
     }
 
+    /// Reads a container again whose events may have been missed. Returns once the lists show it, or the node is lost. Its
+    /// resources count as outdated until it has been inspected, as after an update.
+    pub async fn refresh(&self, container: ContainerId) {
+        let read = async { self.change(container).await.finish(Some("update")).await };
+        tokio::select! {
+            biased;
+            () = read => {}
+            _ = self.lost() => {}
+        }
+    }
+
     /// Announces that a container is being created.
     pub async fn creation(&self, request: RequestId) -> Creation {
         let place = self.announce(Command::HoldCreate(request)).await;

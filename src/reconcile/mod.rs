@@ -87,6 +87,16 @@ pub enum Action {
     LookAgain(Duration),
 }
 
+impl Action {
+    /// Returns true if the action would be wrong for a container whose observation is outdated.
+    pub const fn trusts_observation(&self) -> bool {
+        matches!(
+            self,
+            Self::Commit(_) | Self::Run(..) | Self::MarkUnmanaged(_)
+        )
+    }
+}
+
 /// Work for an engine that no client waits for. Every job is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Job {

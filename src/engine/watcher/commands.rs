@@ -18,6 +18,10 @@ impl Watcher {
                 done,
             } => {
                 let done = Arc::new(done);
+                // The event may be lost, and list items do not show resources.
+                if last == Some("update") {
+                    self.outdate(container);
+                }
                 // The linked containers are found by the old name if the container was renamed.
                 let is_renamed = last == Some("rename") || self.parted.contains_key(&container);
                 let linked = is_renamed.then(|| self.linked_by(container));

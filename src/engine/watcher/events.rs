@@ -174,10 +174,7 @@ impl Watcher {
             "die" => self.told.entry(id).or_default().since.finished = Some(at),
             // Engines send the pause event before their lists show it. An inspect waits until they do.
             "pause" | "unpause" => self.inspects.push_back(id),
-            "update" => {
-                self.outdate(id);
-                self.inspects.push_back(id);
-            }
+            "update" => self.outdate(id),
             "destroy" => return self.gone(id),
             "commit" => self.changed(IMAGES, action),
             _ => {}
@@ -187,8 +184,9 @@ impl Watcher {
         }
     }
 
-    /// Marks the known resources of a container as outdated.
-    fn outdate(&self, id: ContainerId) {
+    /// Marks the known resources of a container as outdated, and inspects it again.
+    pub(super) fn outdate(&mut self, id: ContainerId) {
+        self.inspects.push_back(id);
         let known = self.inventory.get(&id);
         if let Some(known) = known.filter(|known| known.details.is_some()) {
             let mut outdated = Container::clone(&known);
