@@ -63,6 +63,15 @@ impl Manager {
         })
     }
 
+    /// Fails unless the term has lasted until now, as confirmed by a quorum. Call it after the engine's response: a term that began
+    /// earlier may have released what was reserved for the change, while a later one finds the change on the engine.
+    pub async fn confirm_term(&self, changing: &Changing) -> Result<(), Error> {
+        if changing.busy.is_some() {
+            self.confirm_leadership().await?;
+        }
+        changing.expect_same_term()
+    }
+
     /// Ends a change, once the engine has answered and the inventory shows the result. Returns when the resulting
     /// commands are committed.
     pub async fn changed_by_us(self: &Arc<Self>, changing: Changing) {

@@ -30,7 +30,7 @@ use super::wait::End;
 use crate::clock;
 use crate::control;
 use crate::engine::{EngineCall, Host, full};
-use crate::inventory::Container;
+use crate::inventory::{Container, RunState};
 use crate::model::{Caller, Realm, Resources};
 use crate::view::View;
 
@@ -166,6 +166,10 @@ async fn start(
                     let blame = |view: &View<'_>| blame_port(view, &container, is_alone, error);
                     Err(proxy.manager.view(blame))
                 }
+                Ok(reply) if needs_confirmation(proxy, &container, last) => {
+                    let confirmed = proxy.manager.confirm_term(&changing).await;
+                    confirmed.map(|()| reply).map_err(from_manager)
+                }
                 started => started,
             }
         }
@@ -173,6 +177,13 @@ async fn start(
     };
     proxy.manager.changed_by_us(changing).await;
     outcome.map_err(|error| blame_volume(proxy, &host, &container, error))
+}
+
+/// Returns true if a successful start must be retried when its term is over, because the next leader may have released the
+/// resources of a container that it saw as ended. A restart, or a start of a container that has ended again, would run twice.
+fn needs_confirmation(proxy: &Proxy, before: &Container, last: &str) -> bool {
+    let now = proxy.fleet.inventory.get(&before.id);
+    last == "start" && before.state == RunState::Exited && now.is_some_and(|now| now.state.is_up())
 }
 
 /// Explains why a compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request that fails.
@@ -220,8 +231,10 @@ async fn finish(
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
     let change = host.change(container.id).await;
     let reply = pass_to(&host, exchange, &container).await;
+    // An earlier leader may have started or stopped the container, unseen by this one.
+    let is_shown = container.state.is_up() == (last == Some("start"));
     match reply.as_ref().map(Reply::status) {
-        Ok(StatusCode::NOT_MODIFIED) => drop(change),
+        Ok(StatusCode::NOT_MODIFIED) if is_shown => drop(change),
         Ok(status) if status.is_success() => change.finish(last).await,
         // A failed start changes the container too.
         _ => change.finish(None).await,
@@ -419,6 +432,10 @@ async fn update(
             .set_restart_policy(&container, policy, &caller)
             .await;
         reply = changed.map_err(from_manager).and(reply);
+    }
+    if reply.is_ok() {
+        let confirmed = proxy.manager.confirm_term(&changing).await;
+        reply = confirmed.map_err(from_manager).and(reply);
     }
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;

@@ -12,6 +12,7 @@ use http::StatusCode;
 
 use super::super::exchange::Exchange;
 use super::super::forward::with_query;
+use super::super::repeated::status_of;
 use super::super::reply::{self, Outcome, from_engine, from_manager};
 use super::super::{Proxy, nodes};
 use super::find::{Meant, find};
@@ -29,6 +30,7 @@ struct Asked {
     version: ApiVersion,
     query: String,
     caller: Caller,
+    is_repeated: bool,
     body: Bytes,
     network: String,
     container: String,
@@ -52,6 +54,7 @@ impl Asked {
             version: exchange.version,
             query: exchange.raw_query().to_owned(),
             caller: exchange.peer.caller.clone(),
+            is_repeated: exchange.attempt.is_repeated,
             body,
             network: exchange.route.name.clone(),
             container,
@@ -122,10 +125,11 @@ pub(super) async fn join_or_leave(proxy: &Proxy, exchange: Exchange) -> Outcome 
         return Err(membership::cannot_leave_now(down(&host), is_of_cluster));
     }
     let changing = proxy.manager.changing(&container).map_err(from_manager)?;
-    let outcome = change(proxy, &asked, &host, &container).await;
-    // A new term may have reconciled the container before its engine made the change.
-    let same_term = changing.expect_same_term().map_err(from_manager);
-    let outcome = outcome.and_then(|reply| same_term.map(|()| reply));
+    let mut outcome = change(proxy, &asked, &host, &container).await;
+    if status_of(&outcome).is_success() {
+        let confirmed = proxy.manager.confirm_term(&changing).await;
+        outcome = confirmed.map_err(from_manager).and(outcome);
+    }
     proxy.manager.changed_by_us(changing).await;
     proxy.manager.until_recipe_follows(&container).await;
     if asked.cuts_off() && outcome.is_err() && !host.is_up() {
@@ -232,6 +236,9 @@ async fn ask(
         // For a container that does not run, the engine only notes the change and sends no event.
         let runs = container.state.is_up();
         change.finish(runs.then_some(last)).await;
+    } else if asked.is_repeated {
+        // An earlier leader may have made the change, unseen by this one.
+        change.finish(None).await;
     }
     Ok(answer)
 }
