@@ -14,7 +14,7 @@ use super::exchange::{Exchange, read_body};
 use super::leader::{LOOK_AGAIN, UNTIL_FOUND};
 use super::operations::{effect, is_start_or_stop, removes_from_the_state};
 use super::repeated::status_of;
-use super::reply::{self, Outcome};
+use super::reply::{self, Outcome, Reply};
 use super::verdict::{Refused, is_inconclusive, lost_status};
 use super::{Proxy, images, networks, services, volumes};
 use crate::control::Leader;
@@ -167,11 +167,7 @@ impl Before {
             was_behind: self.was_behind,
             is_shown,
         };
-        let unknown = || {
-            Err(ApiError::unavailable(format!(
-                "the leader changed during this request, which may have taken effect; the retry was refused: {message}"
-            )))
-        };
+        let unknown = || Err(unknown_outcome(message));
         match (lost_status(operation, refused), operation) {
             (None, _) if is_inconclusive(operation, refused) => unknown(),
             (Some(_), Operation::ContainerRename) if self.lacks_new_name(proxy, &exchange) => {
@@ -213,6 +209,22 @@ impl Before {
                 .is_some_and(|it| it.is_done(&cluster)),
         }
     }
+}
+
+/// The reply to a repeated change of the cluster's own API. A conflict may be one with the first attempt.
+pub(super) async fn unknown_if_conflict(reply: Reply, max_body: usize) -> Reply {
+    if reply.status() != StatusCode::CONFLICT {
+        return reply;
+    }
+    let message = message_of(&mut Ok(reply), max_body).await;
+    reply::error(&unknown_outcome(&message))
+}
+
+/// The error for a request whose retry was refused for a reason that proves nothing about the first attempt.
+fn unknown_outcome(refusal: &str) -> ApiError {
+    ApiError::unavailable(format!(
+        "the leader changed during this request, which may have taken effect; the retry was refused: {refusal}"
+    ))
 }
 
 /// The words of a refusal, which keeps its body.

@@ -119,11 +119,12 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 }
 
 /// Passes a request for the cluster's own API on to the leader, which knows the reasons of its decisions. `None` if this
-/// manager has to answer it.
+/// manager has to answer it. Sets `is_repeated` if an earlier leader may have carried the request out.
 pub(super) async fn answer_elsewhere(
     proxy: &Proxy,
     request: &mut Request<Body>,
     peer: &Peer,
+    is_repeated: &mut bool,
 ) -> Option<Outcome> {
     let is_own = request.method() == Method::GET && OWN_PATHS.contains(&request.uri().path());
     if proxy.manager.is_alone() || peer.is_manager() || is_own || asks_for_link(request) {
@@ -162,6 +163,7 @@ pub(super) async fn answer_elsewhere(
             }
             // It may have been done all the same.
             attempt.is_repeated = true;
+            *is_repeated = true;
         }
         // Any manager can answer questions, if only from what it knows itself.
         if leader == Leader::Me || request.method() == Method::GET {

@@ -214,7 +214,10 @@ impl Proxy {
             return metrics::answer(self, uri.query()).unwrap_or_else(|error| reply::error(&error));
         }
         if flotilla::is_ours(uri.path()) {
-            let elsewhere = leader::answer_elsewhere(self, &mut request, &peer).await;
+            let is_change = !request.method().is_safe();
+            let mut is_repeated = false;
+            let elsewhere =
+                leader::answer_elsewhere(self, &mut request, &peer, &mut is_repeated).await;
             let mut reply = match elsewhere {
                 Some(outcome) => outcome.unwrap_or_else(|error| reply::error(&error)),
                 None if leader::asks_for_link(&request) => {
@@ -226,6 +229,9 @@ impl Proxy {
                     flotilla::answer(self, request, peer.caller, peer.transport).await
                 }
             };
+            if is_change && is_repeated {
+                reply = before::unknown_if_conflict(reply, self.settings.max_body).await;
+            }
             identity.put(reply.headers_mut());
             return reply;
         }
