@@ -39,6 +39,7 @@ impl Manager {
             name: name.to_owned(),
             holder,
         };
+        self.refresh_named(name).await?;
         for holder in self.fleet.inventory.named(name) {
             let other = except.is_none_or(|except| except.id != holder.id);
             let keeps_it = || !self.view(|view| view.has_released_its_name(&holder));
@@ -72,6 +73,23 @@ impl Manager {
                 }
             }
         }
+    }
+
+    /// Reads the containers again about which the inventory contradicts the state for a name or ID. This manager may have missed
+    /// the event of a create, rename or removal that another one has made. Fails if an engine does not answer in time.
+    pub async fn refresh_named(&self, reference: &str) -> Result<(), Error> {
+        if self.is_alone() {
+            return Ok(());
+        }
+        for (node, container) in self.view(|view| view.mismatches(reference)) {
+            let Some(host) = self.fleet.host(&node) else {
+                continue;
+            };
+            let read = async { host.change(container).await.finish(None).await };
+            let read = tokio::time::timeout(ASK_PATIENCE, read).await;
+            read.map_err(|_| host.no_answer(ASK_PATIENCE))?;
+        }
+        Ok(())
     }
 
     /// Returns true if a container exists, or if its engine does not answer.

@@ -49,7 +49,7 @@ pub(super) async fn answer_manager(
         path if path.starts_with(WAKE_PATH) => wake(proxy, path),
         path if path.starts_with(REACHED_PATH) => Ok(is_reached(proxy, path)),
         path if path.starts_with(CONNECTIONS_PATH) => leads_to(proxy, path),
-        path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path),
+        path if path.starts_with(CONTAINERS_PATH) => find_container(proxy, path).await,
         _ => Ok(proxy.answer_client(request, peer).await),
     };
     let mut reply = outcome.unwrap_or_else(|error| reply::error(&error));
@@ -83,9 +83,11 @@ fn wake(proxy: &Proxy, path: &str) -> Outcome {
     Ok(reply::status(StatusCode::NO_CONTENT))
 }
 
-/// Answers with the id of the container that the path names. No engine is asked.
-fn find_container(proxy: &Proxy, path: &str) -> Outcome {
+/// Answers with the id of the container that the path names.
+async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
+    let refreshed = proxy.manager.refresh_named(name).await;
+    refreshed.map_err(from_manager)?;
     let (_, container) = proxy.container(name)?;
     reply::ok_json(&serde_json::json!({ "Id": container.id }))
 }

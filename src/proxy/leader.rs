@@ -393,6 +393,9 @@ async fn find_and_look_up(proxy: &Proxy, exchange: Exchange) -> Outcome {
 /// that this manager fails to observe.
 pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -> bool {
     proxy.until_container_listed(name).await;
+    if proxy.manager.refresh_named(name).await.is_err() {
+        return false;
+    }
     let is_missing = |error: ApiError| error.status == StatusCode::NOT_FOUND;
     let is_unknown = || {
         matches!(proxy.fleet.inventory.find(name).sole(name), Ok(None))

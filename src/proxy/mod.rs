@@ -529,6 +529,8 @@ impl Proxy {
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
         self.until_container_listed(reference).await;
+        let refreshed = self.manager.refresh_named(reference).await;
+        refreshed.map_err(reply::from_manager)?;
         let found = self.current_container(reference).await?;
         let confirmed = self.manager.confirm_move_of(&found.1).await;
         if confirmed.map_err(reply::from_manager)? {
