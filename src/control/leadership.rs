@@ -19,7 +19,23 @@ const BEGIN_AGAIN: Duration = Duration::from_millis(100);
 /// The pause between two looks at the term.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
+/// The term in which the handling of a request began.
+#[derive(Debug)]
+pub struct Leadership(Arc<Term>);
+
 impl Manager {
+    /// The current term, for [`Self::confirm_unchanged`].
+    pub fn leadership(&self) -> Leadership {
+        Leadership(self.term())
+    }
+
+    /// Fails unless a quorum confirms that the term has lasted until now. Then no other manager has changed the state in it.
+    pub async fn confirm_unchanged(&self, since: &Leadership) -> Result<(), Error> {
+        since.0.expect_to_last()?;
+        self.confirm_leadership().await?;
+        since.0.expect_to_last()
+    }
+
     /// Leads whenever this manager is elected, until it stops.
     pub(super) async fn lead(self: Arc<Self>, mut stopping: Stopping) {
         tokio::select! {

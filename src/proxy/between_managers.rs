@@ -88,6 +88,11 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
     let refreshed = proxy.manager.refresh_named(name).await;
     refreshed.map_err(from_manager)?;
+    if proxy.container(name).is_err() && !super::leader::catch_up_on(proxy, name).await {
+        return Err(ApiError::unavailable(
+            "this manager's state may be outdated",
+        ));
+    }
     let (_, container) = proxy.container(name)?;
     reply::ok_json(&serde_json::json!({ "Id": container.id }))
 }

@@ -58,8 +58,11 @@ fn new_request() -> RequestId {
 
 /// Makes a change, wherever the leader is.
 pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
-    if proxy.manager.is_alone() || exchange.peer.is_manager() {
+    if proxy.manager.is_alone() {
         return proxy.handle(exchange).await;
+    }
+    if exchange.peer.is_manager() {
+        return change_here(proxy, exchange).await;
     }
     let body = exchange.read_body().await?;
     let mut reuse = ReuseGuard::default();
@@ -81,7 +84,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 let message = format!("No such container: {}", exchange.name());
                 Some(Err(ApiError::not_found(message)))
             }
-            Leader::Me => Some(proxy.handle(attempt).await),
+            Leader::Me => Some(change_here(proxy, attempt).await),
             Leader::Other(member) => {
                 if goes_by_images(operation) {
                     builders::learn(proxy).await;
@@ -116,6 +119,21 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             }
         }
     }
+}
+
+/// Makes a change as the leader of several managers. A refusal commits nothing, so only a quorum can confirm that it does not
+/// rest on the outdated state of a leader that has been replaced.
+async fn change_here(proxy: &Proxy, exchange: Exchange) -> Outcome {
+    let leadership = proxy.manager.leadership();
+    let outcome = proxy.handle(exchange).await;
+    if matches!(
+        status_of(&outcome),
+        StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::CONFLICT
+    ) {
+        let confirmed = proxy.manager.confirm_unchanged(&leadership).await;
+        confirmed.map_err(reply::from_manager)?;
+    }
+    outcome
 }
 
 /// Passes a request for the cluster's own API on to the leader, which knows the reasons of its decisions. `None` if this
@@ -408,7 +426,7 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
         return true;
     }
     let leader = match proxy.manager.leader() {
-        Leader::Me => return true,
+        Leader::Me => return catch_up_on(proxy, name).await,
         Leader::Nobody => return false,
         Leader::Other(leader) => leader,
     };
@@ -422,7 +440,7 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
         return false;
     };
     let Some(id) = container_in(&reply) else {
-        return true;
+        return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
     };
     until_shown(proxy, id).await;
     let is_found = || proxy.container(name).is_ok();
@@ -434,6 +452,17 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
         let _ = tokio::time::timeout(UNTIL_FOUND, read).await;
     }
     is_found() || host_of(proxy, id).is_none()
+}
+
+/// Catches up with the log, and then with the engines, about a container. A leader may have been replaced without knowing it.
+/// Returns false if that fails.
+pub(super) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
+    let manager = &proxy.manager;
+    if manager.is_alone() {
+        return true;
+    }
+    let caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()).await;
+    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
 }
 
 /// The answer if a container was not found, and may be there all the same.
