@@ -155,7 +155,9 @@ impl Cluster {
                 changed.insert(*service);
             }
         }
-        if !self.services.is_empty() && !self.nodes_updated_since(before).is_empty() {
+        let affects_all =
+            || self.policy() != before.policy() || !self.nodes_updated_since(before).is_empty();
+        if !self.services.is_empty() && affects_all() {
             changed.extend(self.services.keys());
         }
         changed
