@@ -100,15 +100,24 @@ impl Manager {
     }
 
     /// Reads containers again that were listed before this manager had applied the commits about them. Otherwise a kept container
-    /// would stay listed under its engine's id, which refers to its replacement.
+    /// would stay listed under its engine's id, which refers to its replacement, or stay hidden.
     fn reclassify(&self, before: &Cluster, now: &Cluster) {
         let placed = now.placements_changed_since(before);
         let placed = placed.filter_map(|placement| placement.container);
-        let kept = now.replaced_changed_since(before);
-        for id in placed.chain(kept.map(|record| record.container)) {
-            let seen = self.fleet.inventory.get(&id);
-            let wrong = seen.filter(|seen| self.view(|view| view.is_misclassified(seen)));
-            let host = wrong.and_then(|seen| self.fleet.host(&seen.host.id));
+        let replaced = now.replaced_changed_since(before);
+        let changed = placed.chain(replaced.map(|record| record.container));
+        let misclassified = changed.filter_map(|id| {
+            let seen = self.fleet.inventory.get(&id)?;
+            let is_wrong = self.view(|view| view.is_misclassified(&seen));
+            is_wrong.then_some((seen.host.id, id))
+        });
+        let missing = now.replaced_changed_since(before).filter_map(|record| {
+            let record = now.replaced(record.node, record.request)?;
+            let is_listed = self.fleet.inventory.get(&record.container).is_some();
+            (record.since.is_some() && !is_listed).then_some((record.node, record.container))
+        });
+        for (node, id) in misclassified.chain(missing) {
+            let host = self.fleet.host(&node);
             // A node that is down is listed again when it is back.
             if let Some(host) = host.filter(|host| host.is_up()) {
                 let span = tracing::info_span!(parent: None, "reclassify", container = %id);
