@@ -3,15 +3,18 @@
 //! **Invariant**: an engine that only another machine can reach never counts as reached, though this machine may have one at
 //! the same endpoint.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 
-use crate::engine::{Dials as _, Transports};
+use crate::engine::{Dial, Dials as _, Transports};
 use crate::model::{Endpoint, NodeName};
 
-/// Time limit for one engine.
+/// Time limit for one attempt.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Attempts over ssh. The login to a slow host outlasts one attempt, and goes on for the next.
+const SSH_ATTEMPTS: u32 = 4;
 /// Most engines that are dialled at a time.
 const AT_ONCE: usize = 32;
 
@@ -30,12 +33,31 @@ async fn why_not(endpoint: &str) -> Result<(), String> {
     if let Some(why) = local_only(&endpoint) {
         return Err(why);
     }
-    let dialling = tokio::time::timeout(PATIENCE, Transports::default().dialler(&endpoint).dial());
-    match dialling.await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {}s", PATIENCE.as_secs())),
+    let attempts = match endpoint {
+        Endpoint::Ssh { .. } => SSH_ATTEMPTS,
+        Endpoint::Unix(_) | Endpoint::Tcp { .. } => 1,
+    };
+    let dialler = Transports::default().dialler(&endpoint);
+    let connected = connect(&*dialler, attempts).await;
+    connected.map_err(|error| error.to_string())
+}
+
+/// Opens a connection. Only an attempt that times out is repeated.
+async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
+    let attempt = || async {
+        let silence = format!("no answer within {}s", PATIENCE.as_secs());
+        match tokio::time::timeout(PATIENCE, dialler.dial()).await {
+            Ok(dialled) => dialled.map(drop),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, silence)),
+        }
+    };
+    for _ in 1..attempts {
+        match attempt().await {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+            outcome => return outcome,
+        }
     }
+    attempt().await
 }
 
 /// What to do about an engine that only its own machine reaches at this endpoint.
@@ -57,7 +79,36 @@ fn local_only(endpoint: &Endpoint) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
     use super::*;
+    use crate::engine::Dialling;
+
+    /// A host that times out so often, and then refuses.
+    #[derive(Debug)]
+    struct Slow(AtomicU32);
+
+    impl Dial for Slow {
+        fn dial(&self) -> Dialling {
+            let kind = match self.0.fetch_sub(1, Ordering::Relaxed) {
+                0 => io::ErrorKind::PermissionDenied,
+                _ => io::ErrorKind::TimedOut,
+            };
+            Box::pin(async move { Err(kind.into()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_login_is_awaited_until_the_host_answers() {
+        for (timeouts, expected) in [
+            (0, io::ErrorKind::PermissionDenied),
+            (SSH_ATTEMPTS - 1, io::ErrorKind::PermissionDenied),
+            (SSH_ATTEMPTS, io::ErrorKind::TimedOut),
+        ] {
+            let outcome = connect(&Slow(timeouts.into()), SSH_ATTEMPTS).await;
+            assert_eq!(outcome.map_err(|error| error.kind()), Err(expected));
+        }
+    }
 
     #[test]
     fn a_local_endpoint_is_another_machines() {
