@@ -90,6 +90,19 @@ impl View<'_> {
             && !is_unmanaged()
     }
 
+    /// Returns true if a running container depends on a network that only its own node can have: this manager has never listed
+    /// the networks of that node, and knows no other network by this reference.
+    pub fn has_unlisted_network(&self, placement: &Placement, reference: &str) -> bool {
+        let there = self.inventory.node(placement.node);
+        let mut nodes = self.inventory.nodes();
+        there.is_none_or(|there| there.networks.items.is_empty())
+            && placement.is_meant_to_run()
+            && self.promised_network(placement, reference).is_none()
+            && !self.has_left(placement, reference)
+            && self.bridge_by_id(reference).is_none()
+            && !nodes.any(|node| node.networks.has_unmanaged(reference))
+    }
+
     /// Splits `node/name` into the node and the name, if the node's engine has an unmanaged network of that name.
     pub fn network_of_node<'r>(&self, reference: &'r str) -> Option<(&Arc<Node>, &'r str)> {
         let (node, name) = reference.split_once('/')?;

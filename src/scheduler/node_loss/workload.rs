@@ -288,9 +288,17 @@ fn image_left_behind(
 fn unmanaged_networks(view: &View<'_>, placement: &Placement, references: &[String]) -> Vec<Pin> {
     let references = references.iter();
     let unmanaged = references.filter(|one| view.promised_network(placement, one).is_none());
-    unmanaged
-        .filter_map(|reference| view.unmanaged_network_pin(reference))
-        .collect()
+    let pin = |reference: &String| match view.has_unlisted_network(placement, reference) {
+        true => Some(Pin {
+            nodes: BTreeSet::from([placement.node]),
+            why: format!(
+                "network {reference}, which is on {}",
+                view.node_name(placement.node)
+            ),
+        }),
+        false => view.unmanaged_network_pin(reference),
+    };
+    unmanaged.filter_map(pin).collect()
 }
 
 /// A message about a network of the container that somebody wants on its node.
