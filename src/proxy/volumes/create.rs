@@ -45,7 +45,16 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     projects::check_single_project(proxy, project.map(String::as_str))?;
     let manager = &proxy.manager;
     let caller = &exchange.peer.caller;
-    let name = match manager.view(|view| new_volume(view, wanted, made_up_name()))? {
+    let decide = || manager.view(|view| new_volume(view, wanted.clone(), made_up_name()));
+    let mut new = decide()?;
+    // The node's list may still show a volume that has just been removed. Its record would be forgotten again.
+    if let NewVolume::Record(_, Some(node)) = new
+        && let Some(host) = proxy.fleet.host(&node).filter(|host| host.is_up())
+    {
+        host.reread(ListKind::Volumes).await;
+        new = decide()?;
+    }
+    let name = match new {
         NewVolume::MakeOn(node, spec) => make_there(proxy, spec, node, caller).await?,
         NewVolume::Record(spec, has_it) => {
             let name = spec.name.clone();
