@@ -44,7 +44,8 @@ fn asks_for_sizes(call: &EngineCall) -> bool {
 }
 
 fn misses_a_layer(reply: &EngineReply) -> bool {
-    reply.status == StatusCode::INTERNAL_SERVER_ERROR && {
+    // Engines answer 404 for the writable layer, and 500 for other snapshot errors.
+    [StatusCode::NOT_FOUND, StatusCode::INTERNAL_SERVER_ERROR].contains(&reply.status) && {
         let message = reply.message();
         message.contains("snapshot")
             && (message.contains("not found") || message.contains("does not exist"))
@@ -68,12 +69,16 @@ mod tests {
             ("/containers/json?all=1&size=1", missing, 4, (5, true)),
             ("/containers/json?all=1&size=1", missing, 9, (5, false)),
             ("/containers/json?all=1", missing, 1, (1, false)),
+            ("/system/df", "snapshot 17aa does not exist", 1, (2, true)),
             ("/system/df", "input/output error", 1, (1, false)),
         ] {
             let sent = Cell::new(0);
             let send = |_| {
                 sent.set(sent.get() + 1);
                 let mut reply = EngineReply::refusal(&ApiError::internal(message.to_owned()));
+                if message == missing {
+                    reply.status = StatusCode::NOT_FOUND;
+                }
                 if sent.get() > failures {
                     reply.status = StatusCode::OK;
                 }
