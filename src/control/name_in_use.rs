@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use api_compat::json_view::View as Json;
 use http::StatusCode;
 
 use super::create::CREATE_TIMEOUT;
@@ -90,6 +91,28 @@ impl Manager {
             read.map_err(|_| host.no_answer(ASK_PATIENCE))?;
         }
         Ok(())
+    }
+
+    /// Asks the engine for a container whose create is in progress, if the inventory lacks it. Another manager may have observed
+    /// it and shown it to a client already. Fails if the engine does not answer in time.
+    pub async fn refresh_unbound(&self, reference: &str) -> Result<(), Error> {
+        let Some(placement) = self.view(|view| view.unobserved_create(reference)) else {
+            return Ok(());
+        };
+        let Some(host) = self.fleet.host(&placement.node) else {
+            return Ok(());
+        };
+        let read = async {
+            let call = EngineCall::get(format!("/containers/{}/json", placement.name));
+            let reply = host.call(call).await?;
+            let body = Json::parse(&reply.body).ok();
+            let id = body.and_then(|body| body.text_of("Id").parse::<ContainerId>().ok());
+            if let Some(id) = id {
+                host.change(id).await.finish(None).await;
+            }
+            Ok::<_, Error>(())
+        };
+        host.within(ASK_PATIENCE, read).await
     }
 
     /// Returns true if a container exists, or if its engine does not answer.

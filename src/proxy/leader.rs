@@ -442,6 +442,9 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
     let Some(id) = container_in(&reply) else {
         return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
     };
+    if proxy.manager.refresh_unbound(name).await.is_err() {
+        return false;
+    }
     until_shown(proxy, id).await;
     let is_found = || proxy.container(name).is_ok();
     // This manager may have missed a rename, and still list the container under its former name.
@@ -462,7 +465,9 @@ pub(super) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
         return true;
     }
     let caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()).await;
-    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
+    caught_up == Ok(true)
+        && manager.refresh_named(name).await.is_ok()
+        && manager.refresh_unbound(name).await.is_ok()
 }
 
 /// The answer if a container was not found, and may be there all the same.

@@ -46,6 +46,17 @@ impl View<'_> {
             .collect()
     }
 
+    /// The reservation with this name, if a client's create for it is in progress and no container is listed for it yet.
+    pub fn unobserved_create(&self, reference: &str) -> Option<Arc<Placement>> {
+        self.recorded(reference).filter(|it| {
+            let named = self.inventory.named(&it.name);
+            it.container.is_none()
+                && !it.is_made_anew()
+                && self.is_in_sight(it.node)
+                && named.iter().all(|named| named.request != Some(it.request))
+        })
+    }
+
     /// Returns true if the state says that a managed container was removed, or that it has another name than it is listed with.
     fn is_former_holder(&self, container: &Container) -> bool {
         let Some(request) = container.request else {
