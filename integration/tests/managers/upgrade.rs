@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use flotilla::overlay::SwitchImage;
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
 use integration::managers::{Managers, SETTLED};
@@ -81,6 +80,7 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
     })?;
     deploy(lab, &managers)?;
     let containers = containers(&managers)?;
+    let old_switches = switch_images(lab)?;
 
     let first = (managers.leader()? + 1) % MANAGERS;
     upgrade(&mut managers, first)?;
@@ -98,11 +98,16 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
         exercise(lab, &managers, &format!("upgraded-{index}"))?;
     }
 
-    let image = SwitchImage::built_in().name();
-    let new_switches = BTreeSet::from([format!("{image} {image}")]);
+    // The image's name is a digest of the switch in the program under test, which may be another build than this test's.
     wait::until_true("upgraded switches", SETTLED, || {
         let running = switch_images(lab)?;
-        ensure!(running == new_switches, "switches run {running:?}");
+        let is_labelled = |it: &String| it.split_once(' ').is_some_and(|(a, b)| a == b);
+        ensure!(
+            running.len() == 1
+                && running.is_disjoint(&old_switches)
+                && running.iter().all(is_labelled),
+            "switches run {running:?}, and ran {old_switches:?}"
+        );
         Ok(true)
     })?;
     exercise(lab, &managers, "new-switches")?;
