@@ -6,7 +6,7 @@
 //! **Invariant**: the client of any manager finds its change there once it has the answer.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
@@ -19,6 +19,7 @@ use super::Proxy;
 use super::before::Before;
 use super::between_managers::CONTAINERS_PATH;
 use super::exchange::{Exchange, Peer, read_body};
+use super::leader_wait::LeaderWait;
 use super::operations::{Effect, effect, goes_by_images, is_about_the_state};
 use super::repeated::{Attempt, says_not_leader, status_of};
 use super::reply::{self, Outcome};
@@ -31,10 +32,6 @@ use crate::engine::{Body, Change, Host, full};
 use crate::inventory::Container;
 use crate::model::{ContainerId, ManagerId, RequestId};
 
-/// The time for which a change waits for a leader.
-const WITHOUT_LEADER: Duration = Duration::from_secs(5);
-/// The pause before a change is tried again.
-const TRY_AGAIN: Duration = Duration::from_millis(50);
 /// The time for which a client waits until this manager has observed a container that the leader has made.
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);
 /// The time after which the event of such a container counts as lost.
@@ -67,7 +64,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     let body = exchange.read_body().await?;
     let mut reuse = ReuseGuard::default();
     let mut before = Before::default();
-    let mut patience = Patience::default();
+    let mut patience = LeaderWait::default();
     loop {
         let attempt = before.by_id(exchange.again(body.clone()));
         let operation = attempt.route.operation;
@@ -157,7 +154,7 @@ pub(super) async fn answer_elsewhere(
     let is_removal = flotilla::removes_what_is_there(proxy, request.method(), request.uri().path());
     let is_step_down = request.uri().path() == format!("{}/step-down", api::MANAGERS);
     let mut asked = Leader::Nobody;
-    let mut patience = Patience::default();
+    let mut patience = LeaderWait::default();
     loop {
         let leader = proxy.manager.leader();
         // Whoever was to step down leads no more.
@@ -241,29 +238,6 @@ async fn pass_on(
     };
     manager.catch_up_with(&reply).await;
     Some(reply)
-}
-
-/// The time for which a change has waited for a leader.
-#[derive(Debug, Default)]
-struct Patience(Option<Instant>);
-
-impl Patience {
-    /// Waits a moment. Fails if the cluster has been without a leader for too long.
-    async fn wait(&mut self, leader: Leader) -> Result<(), ApiError> {
-        let until = *self
-            .0
-            .get_or_insert_with(|| clock::deadline(WITHOUT_LEADER));
-        if clock::instant() >= until {
-            return Err(match leader {
-                Leader::Nobody => no_leader(),
-                Leader::Me | Leader::Other(_) => {
-                    ApiError::unavailable("the manager that leads does not answer: try again")
-                }
-            });
-        }
-        tokio::time::sleep(TRY_AGAIN).await;
-        Ok(())
-    }
 }
 
 /// What this manager waits to observe, so that its client finds what the leader has changed.
@@ -478,11 +452,4 @@ fn unless_missing(name: &str, outcome: Outcome) -> Outcome {
     Err(ApiError::unavailable(format!(
         "this manager does not reach the one that leads, or a node, and may not have heard of container {name} yet: try again"
     )))
-}
-
-fn no_leader() -> ApiError {
-    ApiError::unavailable(
-        "no manager leads, so nothing can be changed now: most managers must be up and reach each other. `flotilla manager \
-         ls` shows them. If most are lost for good, see `flotilla recover --help`",
-    )
 }

@@ -29,6 +29,7 @@ mod grpc;
 mod http2;
 mod images;
 mod leader;
+mod leader_wait;
 mod linger;
 mod listen;
 mod looked_up;
