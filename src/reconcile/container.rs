@@ -327,7 +327,7 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
             aliases: Vec::new(),
         });
     }
-    // A delayed connect has taken effect after the network was removed or bound to another node.
+    // A delayed connect or start has taken effect after the network was removed or bound to another node.
     let is_stale = |id: &&NetworkId| {
         placement.former_networks.contains(id)
             && !is_known(id)

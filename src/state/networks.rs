@@ -283,10 +283,15 @@ impl Cluster {
                 users,
             });
         }
-        // Nobody has asked to disconnect these containers, so the network does not become a former one.
+        // Nobody has asked to disconnect these containers, so their recipes keep the network's name. A delayed start may still
+        // put them into a copy of the network.
+        let is_remembered = self.feature_level() >= SAFE_MOVES;
         for request in at_rest {
             self.change_networks(request, |placement| {
                 take(placement, id);
+                if is_remembered {
+                    remember(&mut placement.former_networks, id);
+                }
             })?;
         }
         // The last placement that left has unbound the network.
