@@ -143,7 +143,7 @@ impl World {
                         name: key.1,
                         is_meant,
                         is_removed,
-                        was_used: volume.was_used,
+                        was_used: volume.was_used || volume.has_renamed_user,
                     }
                 })
                 .collect(),

@@ -42,7 +42,7 @@ pub struct Made {
     pub is_meant: bool,
     /// Set if a client was told that this very volume is removed.
     pub is_removed: bool,
-    /// Set if a container has run with it.
+    /// Set if a container has run with it, or was renamed with it. Either makes the container of an abandoned create a user's.
     pub was_used: bool,
 }
 

@@ -394,6 +394,11 @@ impl Engine {
         if let Some(made) = state.containers.get_mut(&id) {
             made.name = new_name.to_owned();
         }
+        for mount in state.known(&id)?.mounts.clone() {
+            if let Some(volume) = state.volumes.get_mut(&mount.volume) {
+                volume.has_renamed_user = true;
+            }
+        }
         let old_name = format!("/{old_name}");
         state.container_event(&id, "rename", &[("oldName", &old_name)]);
         Ok(())

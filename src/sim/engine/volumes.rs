@@ -21,6 +21,8 @@ pub struct Volume {
     pub data: String,
     /// Set once a container has run with it. Every container writes something.
     pub was_used: bool,
+    /// Set once a container that mounts it has been renamed.
+    pub has_renamed_user: bool,
     /// When it was made, in nanoseconds since 1970: another one of its name has another time.
     pub created_nanos: i64,
 }
