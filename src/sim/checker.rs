@@ -349,10 +349,12 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
             .map(|(_, container)| container)
             .collect::<Vec<_>>()
     };
-    let removals = |id: &str| {
-        let of = |operation: &&Operation| matches!(&operation.action, Action::Remove { container } if container == id);
-        history.iter().filter(of).collect::<Vec<_>>()
-    };
+    let mut removals = BTreeMap::<&str, Vec<&Operation>>::new();
+    for operation in history {
+        if let Action::Remove { container } = &operation.action {
+            removals.entry(container).or_default().push(operation);
+        }
+    }
     for create in history {
         let Some(id) = create.made() else { continue };
         let Action::Create {
@@ -361,7 +363,7 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
         else {
             continue;
         };
-        let (found, removals) = (found(id), removals(id));
+        let (found, removals) = (found(id), removals.get(id).map_or(&[][..], Vec::as_slice));
         let shown = name.as_deref().unwrap_or("a container without a name");
         if removals.iter().any(|removal| removal.is_done()) {
             if !found.is_empty()
