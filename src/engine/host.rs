@@ -244,6 +244,10 @@ impl Host {
             });
         }
         self.health.send_if_modified(|known| {
+            // A probe may end after the host has left the fleet. Nothing would observe what is sent to it then.
+            if self.has_left() {
+                health.liveness = Liveness::Down;
+            }
             *known = health;
             is_told
         });
