@@ -130,8 +130,8 @@ impl<'a> View<'a> {
 
     /// The member found like [`Self::get_folded`], `null` or not.
     pub fn member_folded(&self, key: &str) -> Option<Member<'a>> {
-        let wanted = fold(key);
-        self.members().find(|member| fold(&member.key) == wanted)
+        self.members()
+            .find(|member| folded(&member.key).eq(folded(key)))
     }
 
     /// A name that occurs twice, ignoring case. Go would take the last member or merge both, so a reader of only one
@@ -230,13 +230,15 @@ impl<'a> View<'a> {
 
 /// Folds the case of field names as Go does: ASCII letters, and the two other characters that fold to one.
 pub(crate) fn fold(key: &str) -> String {
-    key.chars()
-        .map(|c| match c {
-            '\u{17f}' => 's',
-            '\u{212a}' => 'k',
-            c => c.to_ascii_lowercase(),
-        })
-        .collect()
+    folded(key).collect()
+}
+
+fn folded(key: &str) -> impl Iterator<Item = char> {
+    key.chars().map(|c| match c {
+        '\u{17f}' => 's',
+        '\u{212a}' => 'k',
+        c => c.to_ascii_lowercase(),
+    })
 }
 
 /// Removes the white space between JSON tokens.

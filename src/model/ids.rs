@@ -79,7 +79,9 @@ macro_rules! hex_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                // In one piece, so that a new string is allocated once.
+                let digits = self.0.map(|byte| [byte >> 4, byte & 15].map(|it| DIGITS[usize::from(it)]));
+                f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
             }
         }
 
@@ -153,7 +155,7 @@ const fn hex_digit(digit: u8) -> Option<u8> {
     }
 }
 
-/// The digits of swarm mode's ids.
+/// The digits of swarm mode's ids. The first sixteen are the hexadecimal ones.
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 /// Defines an id as swarm mode makes them: 25 digits and lower-case letters.
