@@ -3,8 +3,10 @@
 //! **Invariant**: the bytes of an inspect are the engine's except for the members named in [`edit`].
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use serde::Serialize;
 
 use crate::asked_names;
 use crate::claim::Claim;
@@ -51,22 +53,33 @@ pub struct Node<'a> {
 
 impl Node<'_> {
     fn to_json(&self) -> String {
-        let labels: serde_json::Map<_, _> = self
-            .labels
-            .iter()
-            .map(|(key, value)| (key.clone(), value.as_str().into()))
-            .collect();
-        format!(
-            r#"{{"ID":{},"IP":{},"Addr":{},"Name":{},"Cpus":{},"Memory":{},"Labels":{}}}"#,
-            quote(self.id),
-            quote(self.ip),
-            quote(self.addr),
-            quote(self.name),
-            self.cpus,
-            self.memory_bytes,
-            serde_json::Value::Object(labels),
-        )
+        let labels = self.labels.iter();
+        let fields = NodeFields {
+            id: self.id,
+            ip: self.ip,
+            addr: self.addr,
+            name: self.name,
+            cpus: self.cpus,
+            memory: self.memory_bytes,
+            labels: labels.map(|(key, value)| (&**key, &**value)).collect(),
+        };
+        serde_json::to_string(&fields).unwrap_or_default()
     }
+}
+
+/// A [`Node`] with the field names of the API.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeFields<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    #[serde(rename = "IP")]
+    ip: &'a str,
+    addr: &'a str,
+    name: &'a str,
+    cpus: u64,
+    memory: u64,
+    labels: BTreeMap<&'a str, &'a str>,
 }
 
 /// Removes our labels, adds `Node`, and shows the node's address, the cluster's network ids and the names that were asked for. Optionally puts the

@@ -212,11 +212,14 @@ impl Container<'_> {
 
 /// Encodes a string as JSON.
 pub fn quote(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+    let mut quoted = Vec::with_capacity(text.len() + 2);
+    // Neither step can fail: a vector takes all bytes, and JSON is UTF-8.
+    let _ = serde_json::to_writer(&mut quoted, text);
+    String::from_utf8(quoted).unwrap_or_default()
 }
 
 fn member(key: &str, json: &str) -> String {
-    format!("{}:{json}", quote(key))
+    [&quote(key), ":", json].concat()
 }
 
 fn nested(path: &[&str], json: &str) -> String {

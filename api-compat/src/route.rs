@@ -383,7 +383,8 @@ impl Operation {
     /// `names` fill the pattern in order and are escaped here, except for slashes, which image names contain. Extra
     /// names are ignored and missing ones are empty.
     pub fn target(self, names: &[&str]) -> String {
-        let mut path = String::new();
+        let length: usize = names.iter().map(|name| name.len()).sum();
+        let mut path = String::with_capacity(self.pattern().len() + length);
         let mut names = names.iter();
         for (index, literal) in Route::new(self, self.pattern()).literals.iter().enumerate() {
             if index > 0 {

@@ -30,12 +30,12 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         EngineCall::get(with_query(path, &query)).at(version)
     };
     let mut answer = host.call(call(&container)).await;
+    let mut stale = answer.as_ref().is_ok_and(|it| is_stale(&container, it));
     // The original of a move may have been removed or renamed since it was listed.
-    if answer.as_ref().is_ok_and(|it| is_stale(&container, it))
-        && let Some(replacement) = proxy.replacement(&container).await?
-    {
+    if stale && let Some(replacement) = proxy.replacement(&container).await? {
         (host, container) = replacement;
         answer = host.call(call(&container)).await;
+        stale = answer.as_ref().is_ok_and(|it| is_stale(&container, it));
     }
     let mut missing = Missing::default();
     let answer = match answer {
@@ -52,7 +52,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
         }
     };
     let is_by_name = container.name() == exchange.name().trim_start_matches('/');
-    if answer.status == StatusCode::NOT_FOUND || (is_by_name && is_stale(&container, &answer)) {
+    if answer.status == StatusCode::NOT_FOUND || (is_by_name && stale) {
         return Err(ApiError::not_found(format!(
             "No such container: {}",
             exchange.name()
