@@ -62,7 +62,9 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
             let mut users = engine.containers.iter();
             if volume.was_used || users.any(|user| user.volumes.contains(&volume.name)) {
                 taken_into_use.insert(name);
-            } else if !may_be_requested(history, name) {
+            } else if !may_be_requested(history, name)
+                && !took_over_record(history, known, node, name)
+            {
                 leaked.push(format!("volume {name} is left over on {node}"));
             }
         }
@@ -113,6 +115,18 @@ fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
         matches!(&operation.action, Action::Volume(Asked::Create { name }) if name == wanted)
             && operation.may_be_done()
     })
+}
+
+/// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before its record
+/// goes. If a late create brings it back in between, the record stays, and clients can list, mount and remove the volume.
+fn took_over_record(history: &[Operation], known: &[Known], node: &str, wanted: &str) -> bool {
+    let is_record =
+        |it: &Known| it.name == wanted && it.is_made && it.node.as_deref() == Some(node);
+    known.iter().any(is_record)
+        && history.iter().any(|operation| {
+            matches!(&operation.action, Action::Volume(Asked::Remove { name }) if name == wanted)
+                && operation.may_be_done()
+        })
 }
 
 /// Checks that each volume is there until a client removes it, and not after that. `taken_into_use` names the volumes of late
@@ -297,6 +311,9 @@ mod tests {
         check_that("run web data5", "", "n2: data!", leaked);
         check_that("run web data5", "", "n2: data*", "");
         check_that("create data", "", "n2: data!", "");
+        check_that("run web data5, remove data5", "data@n2", "n2: data!", "");
+        check_that("run web data5, remove data5", "", "n2: data!", leaked);
+        check_that("run web data5", "data@n2", "n2: data!", leaked);
         let twice = "volume data is on n1 and on n2";
         check_that("create data", "data@n1", "n1: data; n2: data!", twice);
         check_that("", "data@n1", "n1: data; n2: data*", twice);
