@@ -48,6 +48,7 @@ impl Manager {
                     || self.confirm(host.info.id, *id).await == Presence::Gone
             }
             Job::MakeAnew(request) => self.make_anew(term, host, *request).await,
+            Job::CheckReplacement(id) => self.check_replacement(term, *id).await,
             Job::Start(id) => {
                 // A task that is being started may run already: its service looks at it once that is known.
                 let cluster = term.log.expected();

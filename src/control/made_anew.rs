@@ -25,7 +25,7 @@ use crate::clock;
 use crate::engine::{EngineCall, EngineReply, Host};
 use crate::inventory::{Container, tag_name};
 use crate::model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
-use crate::reconcile::Job;
+use crate::reconcile::{Job, unchecked_replacement};
 use crate::scheduler::{Choice, CreateOrder, numbers_kept};
 use crate::state::Command;
 use crate::view::{Joins, OriginalImage};
@@ -62,19 +62,10 @@ impl Manager {
         };
         let container = made.as_ref().ok().and_then(created);
         let (name, node) = (&placement.name, &host.info.name);
-        let replacement = container.filter(|_| !placement.is_of_task());
-        if let (Some(container), Some(recipe)) = (replacement, &recipe)
-            && let Some(pinned) = self.pinned_recipe(recipe, container)
-        {
-            tracing::warn!(name, %node, "a replacement has the wrong image; recreating it by image id");
-            self.log_failure(self.ask_again(term, placement, &pinned).await);
-            return false;
-        }
         match container {
             Some(container) if !term.log.is_over() => {
-                self.bind(term, request, container, &self.as_caller()).await;
-                tracing::info!(name, %node, "a container was made anew");
-                true
+                self.bind_or_discard(term, placement, recipe.as_ref(), container)
+                    .await
             }
             Some(_) => false,
             None if self
@@ -93,6 +84,50 @@ impl Manager {
                 false
             }
         }
+    }
+
+    /// Completes the create of a replacement that was interrupted before its binding. Returns true if there is nothing left to do.
+    pub(super) async fn check_replacement(&self, term: &Arc<Term>, id: ContainerId) -> bool {
+        let cluster = term.log.expected();
+        let container = self.fleet.inventory.get(&id);
+        let Some(placement) = container.and_then(|it| unchecked_replacement(&cluster, &it)) else {
+            return true;
+        };
+        let _busy = term.busy_with(placement.request);
+        let recipe = match self.recipe(placement.request).await.map_err(Error::from) {
+            Err(Error::Late(_)) => return false,
+            // If the recipe is damaged, no other container can be created.
+            recipe => recipe.ok().flatten(),
+        };
+        self.bind_or_discard(term, placement, recipe.as_ref(), id)
+            .await
+    }
+
+    /// Binds a container that the cluster has created, unless it is a replacement with another image than its original had.
+    /// Returns true if it was bound.
+    async fn bind_or_discard(
+        &self,
+        term: &Term,
+        placement: &Placement,
+        recipe: Option<&Recipe>,
+        container: ContainerId,
+    ) -> bool {
+        let name = &placement.name;
+        if let Some(recipe) = recipe.filter(|_| !placement.is_of_task()) {
+            // Its image is unknown until its node lists it.
+            if self.fleet.inventory.get(&container).is_none() {
+                return false;
+            }
+            if let Some(pinned) = self.pinned_recipe(recipe, container) {
+                tracing::warn!(name, %container, "a replacement has the wrong image; recreating it by image id");
+                self.log_failure(self.ask_again(term, placement, &pinned).await);
+                return false;
+            }
+        }
+        self.bind(term, placement.request, container, &self.as_caller())
+            .await;
+        tracing::info!(name, %container, "a container was made anew");
+        true
     }
 
     /// Has the next attempt use another request id, since an engine that did not answer may still make the container. Then

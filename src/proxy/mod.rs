@@ -86,6 +86,7 @@ use crate::engine::{Fleet, Host};
 use crate::inventory::{Container, Found};
 use crate::managers::Managers;
 use crate::model::{Placement, Realm};
+use crate::reconcile::unchecked_replacement;
 use crate::scheduler::PullTo;
 use crate::state::Cluster;
 use crate::tasks::to_its_end;
@@ -532,6 +533,7 @@ impl Proxy {
         self.until_container_listed(reference).await;
         let refreshed = self.manager.refresh_named(reference).await;
         refreshed.map_err(reply::from_manager)?;
+        self.until_replacement_checked(reference).await?;
         let found = self.current_container(reference).await?;
         let confirmed = self.manager.confirm_move_of(&found.1).await;
         if confirmed.map_err(reply::from_manager)? {
@@ -541,6 +543,18 @@ impl Proxy {
         let confirmed = self.manager.confirm_move_of(&found.1).await;
         confirmed.map_err(reply::from_manager)?;
         Ok(found)
+    }
+
+    /// Waits if `reference` names a replacement that may still be discarded.
+    async fn until_replacement_checked(&self, reference: &str) -> Result<(), ApiError> {
+        let unchecked = || {
+            let (_, container) = self.container(reference).ok()?;
+            unchecked_replacement(&self.manager.cluster(), &container).cloned()
+        };
+        if let Some(placement) = unchecked() {
+            self.manager.until_made_anew(&placement.name).await;
+        }
+        unchecked().map_or(Ok(()), |it| Err(self.is_being_made_anew(&it)))
     }
 
     /// Finds the container that `reference` names, or waits for its replacement.

@@ -14,7 +14,7 @@ use crate::model::{
 };
 use crate::scheduler::exposed_claim;
 use crate::state::{
-    Cause, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
+    Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
 };
 use crate::view::{Standing, View, is_anonymous};
 
@@ -112,6 +112,9 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
     };
     match placement.container {
         Some(its) if its == id => bound(view, container, placement),
+        None if unchecked_replacement(view.cluster, container).is_some() => {
+            vec![Action::Run(placement.node, Job::CheckReplacement(id))]
+        }
         None if is_made_for(container, placement) => vec![Action::Commit(Command::Bind {
             request,
             container: id,
@@ -242,6 +245,21 @@ fn has_ended(container: &Container) -> bool {
 pub fn is_made_for(container: &Container, placement: &Placement) -> bool {
     container.host.id == placement.node
         && container.names.iter().any(|name| **name == *placement.name)
+}
+
+/// The placement of a replacement that is not bound yet. It may still be discarded: its image has to be compared with the
+/// original's, because the tag may have moved during the create.
+pub fn unchecked_replacement<'a>(
+    cluster: &'a Cluster,
+    container: &Container,
+) -> Option<&'a Placement> {
+    let placement: &Placement = cluster.placement(container.request?)?;
+    let is_unchecked = placement.container.is_none()
+        && placement.is_made_anew()
+        && !placement.is_of_task()
+        && container.state == RunState::Created
+        && is_made_for(container, placement);
+    is_unchecked.then_some(placement)
 }
 
 /// Records what must be known of a container that runs and may move, since a lost node cannot be asked.

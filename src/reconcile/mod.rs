@@ -37,7 +37,7 @@ use crate::model::{
 use crate::state::{Cluster, Command, DeferredJob, MoveReason};
 use crate::view::View;
 
-pub use container::{end_of_rename, is_late_create, is_made_for};
+pub use container::{end_of_rename, is_late_create, is_made_for, unchecked_replacement};
 pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
@@ -106,6 +106,8 @@ pub enum Job {
     ConfirmContainer(ContainerId),
     /// Makes a container anew whose node was lost.
     MakeAnew(RequestId),
+    /// Binds a replacement whose create was interrupted, or discards it if it has the wrong image.
+    CheckReplacement(ContainerId),
     /// Starts a container that was made anew.
     Start(ContainerId),
     /// Starts a container again that has ended, and that its engine must not restart. Stops it again if a client has stopped it
