@@ -18,8 +18,8 @@ use hyper::body::Incoming;
 use tokio::sync::Mutex;
 
 use super::Manager;
-use super::transfer::finished;
-use crate::engine::{self, Host, ListKind, empty};
+use super::transfer::{Reason, finished};
+use crate::engine::{Host, ListKind, empty};
 use crate::inventory::tag_name;
 use crate::model::{Availability, NodeId, Service};
 use crate::view::{Image, View};
@@ -63,7 +63,7 @@ impl Manager {
     }
 
     /// Makes sure that a node has the image. The error says why none has it, as an engine would.
-    pub(super) async fn fetch_image(&self, service: &Service, image: &str) -> Result<(), String> {
+    pub(super) async fn fetch_image(&self, service: &Service, image: &str) -> Result<(), Reason> {
         if self.image_for_task(image).is_some() {
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl Manager {
         }
     }
 
-    async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), String> {
+    async fn pull_somewhere(&self, service: &Service, image: &str) -> Result<(), Reason> {
         let auth = self.registry_auth(service);
         let mut reasons = Vec::new();
         for host in self.pulling_hosts(service, &[]) {
@@ -101,14 +101,19 @@ impl Manager {
                     tracing::info!(image, node = %host.info.name, "an image was pulled for a service");
                     return Ok(());
                 }
-                Err(why) => reasons.push(format!("{}: {why}", host.info.name)),
+                Err(why) => reasons.push(why.about(&host.info.name)),
             }
         }
-        match reasons.is_empty() {
+        if reasons.is_empty() {
             // No node can be asked. The task says that it waits for one.
-            true => Ok(()),
-            false => Err(format!("No such image: {image} ({})", reasons.join("; "))),
+            return Ok(());
         }
+        let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
+        Err(Reason {
+            text: format!("No such image: {image} ({})", texts.join("; ")),
+            // One refusal counts: all nodes ask the same registry.
+            is_transient: reasons.iter().all(|reason| reason.is_transient),
+        })
     }
 
     /// Makes the image that a node has just pulled the cluster's image of that tag, as `docker pull` does.
@@ -151,10 +156,10 @@ impl Manager {
     }
 }
 
-async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), String> {
-    let name = ImageRef::parse(image).map_err(|error| error.to_string())?;
-    let reply = begin_pull(host, name, auth).await;
-    finished(reply.map_err(|error| error.to_string())?, host, PULL_STALLS).await
+async fn pull(host: &Arc<Host>, image: &str, auth: Option<&str>) -> Result<(), Reason> {
+    let name = ImageRef::parse(image).map_err(|error| Reason::permanent(error.to_string()))?;
+    let reply = begin_pull(host, name, auth).await?;
+    finished(reply, host, PULL_STALLS).await
 }
 
 /// Starts a pull. An engine responds once it has the registry's first response.
@@ -162,7 +167,7 @@ pub(super) async fn begin_pull(
     host: &Arc<Host>,
     name: ImageRef,
     auth: Option<&str>,
-) -> Result<Response<Incoming>, engine::Error> {
+) -> Result<Response<Incoming>, Reason> {
     let name = name.or_latest();
     let version = name.digest.as_deref().or(name.tag.as_deref());
     let mut query = Query::default();
@@ -175,5 +180,9 @@ pub(super) async fn begin_pull(
         request.headers_mut().insert(REGISTRY_AUTH, auth);
     }
     let begun = host.send(ApiVersion::MAX, &target, request);
-    host.within(PULL_BEGINS, begun).await
+    match tokio::time::timeout(PULL_BEGINS, begun).await {
+        Ok(reply) => reply.map_err(|error| Reason::of(&error)),
+        // The engine still answers probes, so it is the registry that is silent.
+        Err(_) => Err(Reason::permanent(host.no_answer(PULL_BEGINS).to_string())),
+    }
 }

@@ -160,7 +160,10 @@ impl Manager {
         self.refresh_tag(term, waiting).await;
         self.fetch_image(&waiting.service, &waiting.spec.task.container.image)
             .await
-            .map_err(NotPlaced::Rejected)?;
+            .map_err(|why| match why.is_transient {
+                true => NotPlaced::Later(Error::Conflict(why.text)),
+                false => NotPlaced::Rejected(why.text),
+            })?;
         let draft = waiting.draft();
         draft.map_err(|why| NotPlaced::Rejected(why.to_string()))?;
         let request = RequestId::from_bytes(clock::random_bytes());

@@ -164,14 +164,15 @@ impl Manager {
             match begin_pull(&host, name.clone(), auth.as_deref()).await {
                 Ok(reply) if reply.status().is_success() => {
                     progress.send_replace(Progress::Downloading);
-                    finished(reply, &host, PULL_STALLS).await?;
+                    let pulled = finished(reply, &host, PULL_STALLS).await;
+                    pulled.map_err(|why| why.text)?;
                     self.record_pull(&host, tag).await;
                     return Ok(());
                 }
                 // The registry lacks the image or denies access, and would tell any other node the same.
                 Ok(reply) if reply.status().is_client_error() => return Err(refusal(reply).await),
                 Ok(reply) => reason = refusal(reply).await,
-                Err(error) => reason = error.to_string(),
+                Err(why) => reason = why.text,
             }
         }
         Err(reason)

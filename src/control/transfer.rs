@@ -8,6 +8,7 @@
 //! **Invariant**: the manager never stores an image. It reads from one engine only as fast as the other accepts. Every
 //! wait has a time limit.
 
+use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -57,21 +58,34 @@ type Outcome = Result<String, Vec<Reason>>;
 
 /// The reason why one source did not provide the image.
 #[derive(Debug, Clone)]
-struct Reason {
-    text: String,
+pub(super) struct Reason {
+    pub(super) text: String,
     /// A connection to an engine failed. No engine has refused anything.
-    is_transient: bool,
+    pub(super) is_transient: bool,
 }
 
 impl Reason {
-    fn permanent(text: impl Into<String>) -> Self {
+    pub(super) fn permanent(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
             is_transient: false,
         }
     }
 
-    fn of(error: &engine::Error) -> Self {
+    fn transient(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            is_transient: true,
+        }
+    }
+
+    /// Adds the source that the reason is about.
+    pub(super) fn about(self, source: impl Display) -> Self {
+        let text = format!("{source}: {}", self.text);
+        Self { text, ..self }
+    }
+
+    pub(super) fn of(error: &engine::Error) -> Self {
         Self {
             text: error.to_string(),
             is_transient: error.is_transient(),
@@ -147,7 +161,10 @@ impl Manager {
                 image: reference.to_owned(),
                 node: host.info.name.clone(),
                 why: texts.join("; "),
-                is_transient: reasons.iter().any(|reason| reason.is_transient),
+                // Without a reason, no source was left to ask.
+                is_transient: reasons.is_empty()
+                    || !host.is_up()
+                    || reasons.iter().any(|reason| reason.is_transient),
             }
         })
     }
@@ -175,7 +192,7 @@ impl Manager {
                     "from {name}: it brought another image"
                 ))),
             },
-            Some(Err(why)) => reasons.push(Reason::permanent(format!("from its registry: {why}"))),
+            Some(Err(why)) => reasons.push(why.about("from its registry")),
             None => {}
         }
         for source in &self.fleet.hosts_of(&image.holders) {
@@ -202,8 +219,7 @@ impl Manager {
                 }
             };
             tracing::warn!(%from, why = why.text, "an image could not be brought");
-            let text = format!("from {from}: {}", why.text);
-            reasons.push(Reason { text, ..why });
+            reasons.push(why.about(format_args!("from {from}")));
         }
         Err(reasons)
     }
@@ -227,19 +243,19 @@ impl Manager {
     }
 
     /// Pulls the image by digest. Gives up quickly if the registry does not answer.
-    async fn pull(&self, image: &Image, name: &ImageRef, host: &Arc<Host>) -> Result<(), String> {
+    async fn pull(&self, image: &Image, name: &ImageRef, host: &Arc<Host>) -> Result<(), Reason> {
         let digest = name.digest.as_deref().unwrap_or_default();
         let silent = || {
             self.transfers.pause(&name.domain);
             let seconds = PULL_BEGINS.as_secs();
-            format!("{} did not answer within {seconds}s", name.domain)
+            Reason::permanent(format!("{} did not answer within {seconds}s", name.domain))
         };
         let tag = match image.tag.as_deref().map(ImageRef::parse) {
             // In containerd's image store, a digest is a name like any other and would keep the image from being
             // pruned. Also, every image there has a digest, even if no registry has the image.
             Some(Ok(tag)) if host.facts().images_in_containerd => {
                 let meant = tokio::time::timeout(PULL_BEGINS, in_registry(&tag, host)).await;
-                let meant = meant.map_err(|_| silent())??;
+                let meant = meant.map_err(|_| silent())?.map_err(Reason::permanent)?;
                 tag.tag.filter(|_| meant == digest)
             }
             _ => None,
@@ -252,7 +268,7 @@ impl Manager {
         *request.method_mut() = Method::POST;
         let begun = host.send(ApiVersion::MAX, &target, request);
         let reply = match tokio::time::timeout(PULL_BEGINS, begun).await {
-            Ok(reply) => reply.map_err(|error| error.to_string())?,
+            Ok(reply) => reply.map_err(|error| Reason::of(&error))?,
             Err(_) => return Err(silent()),
         };
         finished(reply, host, PULL_STALLS).await
@@ -362,20 +378,12 @@ async fn stream_image(image: &Image, source: &Arc<Host>, host: &Arc<Host>) -> Re
     let target = format!("{}?quiet=1", Operation::ImageLoad.target(&[]));
     let loaded = host.send_long(ApiVersion::MAX, &target, request).await;
     let outcome = match loaded {
-        Ok(reply) => finished(reply, host, SAVE_BEGINS)
-            .await
-            .map_err(|text| Reason {
-                text,
-                is_transient: !host.is_up(),
-            }),
+        Ok(reply) => finished(reply, host, SAVE_BEGINS).await,
         Err(error) => Err(Reason::of(&error)),
     };
     // If the source broke off, the target only reports missing data. The source's reason is better.
     match broken.get() {
-        Some(why) => Err(Failure::Source(Reason {
-            text: why.clone(),
-            is_transient: true,
-        })),
+        Some(why) => Err(Failure::Source(Reason::transient(why))),
         None => outcome.map_err(Failure::Target),
     }
 }
@@ -428,9 +436,9 @@ pub(super) async fn finished(
     reply: http::Response<Incoming>,
     host: &Host,
     patience: Duration,
-) -> Result<(), String> {
+) -> Result<(), Reason> {
     if reply.status() != StatusCode::OK {
-        return Err(refusal(reply).await);
+        return Err(Reason::permanent(refusal(reply).await));
     }
     let mut body = reply.into_body();
     let mut kept = BytesMut::new();
@@ -438,25 +446,30 @@ pub(super) async fn finished(
         let frame = tokio::select! {
             biased;
             frame = tokio::time::timeout(patience, body.frame()) => {
-                frame.map_err(|_| host.no_answer(patience).to_string())?
+                // The engine still answers probes, so the source of the image has stalled.
+                frame.map_err(|_| Reason::permanent(host.no_answer(patience).to_string()))?
             }
-            lost = host.lost() => return Err(lost.to_string()),
+            lost = host.lost() => return Err(Reason::of(&lost)),
         };
         let Some(frame) = frame else {
-            return failure(&kept).map_or(Ok(()), Err);
+            return failure(&kept).map_or(Ok(()), |why| Err(Reason::permanent(why)));
         };
-        let frame = frame.map_err(|error| format!("the engine's answer broke off: {error}"))?;
+        let frame = frame.map_err(|error| {
+            Reason::transient(format!("the engine's answer broke off: {error}"))
+        })?;
         let Ok(part) = frame.into_data() else {
             continue;
         };
         kept.extend_from_slice(&part);
         while let Some(end) = memchr::memchr(b'\n', &kept) {
             if let Some(why) = failure(&kept.split_to(end + 1)) {
-                return Err(why);
+                return Err(Reason::permanent(why));
             }
         }
         if kept.len() > LINE_MAX_BYTES {
-            return Err("the engine's answer has a line that does not end".to_owned());
+            return Err(Reason::permanent(
+                "the engine's answer has a line that does not end",
+            ));
         }
     }
 }

@@ -58,7 +58,11 @@ impl Manager {
         if let Ok(spec) = service.spec.read()
             && let Err(why) = self.fetch_image(&service, &spec.task.container.image).await
         {
-            tracing::warn!(service = service.name, why, "a service cannot wake");
+            tracing::warn!(
+                service = service.name,
+                why = why.text,
+                "a service cannot wake"
+            );
             return;
         }
         let wish = Wish {
