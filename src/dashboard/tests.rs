@@ -132,6 +132,7 @@ fn with_service() -> World {
         exit_code: Some(2),
         fails_update: false,
         still_runs: false,
+        is_observed: false,
     }];
     world.apply(Command::StepTasks {
         service,

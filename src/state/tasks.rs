@@ -81,6 +81,9 @@ pub enum TaskStep {
         /// Its container has yet to stop, and keeps its room until then.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         still_runs: bool,
+        /// Its engine has reported the container's state. The container is kept even if its node is still marked down.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_observed: bool,
     },
     /// Nobody needs the record of the task any more.
     Forget {
@@ -120,7 +123,13 @@ impl TaskStep {
     pub(super) const fn needs_safe_moves(&self) -> bool {
         matches!(
             self,
-            Self::Add { moved: Some(_), .. } | Self::Cancel { .. } | Self::Settle { .. }
+            Self::Add { moved: Some(_), .. }
+                | Self::Ended {
+                    is_observed: true,
+                    ..
+                }
+                | Self::Cancel { .. }
+                | Self::Settle { .. }
         )
     }
 }
@@ -197,12 +206,13 @@ impl Cluster {
                 exit_code,
                 fails_update,
                 still_runs,
+                is_observed,
             } => {
                 if let Some(task) = known(task).filter(|task| !task.has_ended()) {
                     let mut next = self.next(&task, state);
                     (next.error, next.exit_code) = (error, exit_code);
                     self.put_task(next);
-                    self.let_go(&task, still_runs);
+                    self.let_go(&task, still_runs, is_observed);
                     self.count_failure(id, fails_update);
                 }
             }
@@ -333,14 +343,14 @@ impl Cluster {
     }
 
     /// Frees what the container of an ended task holds. What a lost node may still run is removed once it is back.
-    fn let_go(&mut self, task: &Task, still_runs: bool) {
+    fn let_go(&mut self, task: &Task, still_runs: bool, is_observed: bool) {
         let Some(placement) = task.request.and_then(|request| self.placement(request)) else {
             return;
         };
         let placement = Placement::clone(placement);
         let request = placement.request;
         let is_down = self.node(placement.node).is_some_and(|node| node.is_down());
-        if is_down || placement.container.is_none() {
+        if (is_down && !is_observed) || placement.container.is_none() {
             // Never refused: both kinds of end have been told apart. A container that a silent node has made without saying so
             // was never started. It is removed whenever it is listed.
             let _ = match placement.container {

@@ -10,7 +10,7 @@ use api_compat::swarm::task_state::TaskState;
 use super::{Next, Scene, Seen, after, failover, update};
 use crate::model::{RequestId, Task};
 use crate::reconcile::Progress;
-use crate::state::TaskStep;
+use crate::state::{SAFE_MOVES, TaskStep};
 use crate::view::{ExitCause, Sight, View};
 
 /// An end: the state, what went wrong, and the exit code.
@@ -45,6 +45,7 @@ pub(super) fn noticed(
                 error,
                 exit_code,
                 still_runs: seen.sight.is_up(),
+                is_observed: is_observed(view, seen),
                 fails_update: state != TaskState::Shutdown
                     && scene.is_some_and(|scene| update::is_failed_by(scene, task)),
             }),
@@ -55,6 +56,12 @@ pub(super) fn noticed(
             }
         }
     }
+}
+
+/// Returns true if the task's engine shows that its container has run. A node that returns is marked ready only later.
+fn is_observed(view: &View<'_>, seen: &Seen<'_>) -> bool {
+    let has_run = seen.sight.is_up() || matches!(seen.sight, Sight::Ended(_));
+    has_run && view.cluster.feature_level() >= SAFE_MOVES
 }
 
 /// The requests of ended tasks whose nodes were lost before their containers stopped. These are removed before the nodes take

@@ -94,6 +94,7 @@ fn orphan(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) {
             exit_code: None,
             fails_update: false,
             still_runs: false,
+            is_observed: false,
         });
     }
 }

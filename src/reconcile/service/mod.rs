@@ -202,6 +202,7 @@ pub fn failed_task(view: &View<'_>, task: &Task, state: TaskState, why: String) 
             exit_code: None,
             fails_update,
             still_runs: false,
+            is_observed: false,
         }],
     }
 }

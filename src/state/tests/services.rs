@@ -215,6 +215,7 @@ fn a_task_that_has_ended_holds_nothing() {
         exit_code: None,
         fails_update: false,
         still_runs: false,
+        is_observed: false,
     };
     world.steps(vec![ended()]);
     assert!(placement(&world).is_some_and(|one| !one.holds_resources && !one.is_meant_to_run()));
@@ -231,6 +232,7 @@ fn a_task_that_has_ended_holds_nothing() {
         exit_code: None,
         fails_update: false,
         still_runs: false,
+        is_observed: false,
     });
     world.steps(ended.to_vec());
     assert!(world.cluster.placement(request(2)).is_none());
@@ -293,6 +295,7 @@ fn an_unhealthy_task_keeps_its_room_until_it_has_stopped() {
             exit_code: None,
             fails_update: false,
             still_runs,
+            is_observed: false,
         }]);
         let placement = world.cluster.placement(request(1)).expect("there");
         assert_eq!(placement.holds_resources, still_runs);
