@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::container_dns::ContainerDns;
+use api_compat::container_item::Head;
 use api_compat::create::exposed_ports;
 use api_compat::inspect::{Link, Summary};
 use api_compat::json_view::{Malformed, View};
+use api_compat::network_list::is_builtin;
 use api_compat::version::ApiVersion;
 use http::Request;
 use jiff::Timestamp;
@@ -23,7 +25,7 @@ use super::typed::{from_bollard, typed};
 use crate::clock;
 use crate::inventory::{Container, Facts, Images, Networks, RunState, Volumes};
 use crate::model::generic::Wishes;
-use crate::model::{ContainerId, PublishedPort, Resources};
+use crate::model::{ContainerId, NetworkId, PublishedPort, Resources};
 
 /// Time limit for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -87,12 +89,34 @@ pub(super) async fn read_container(
     let Some(item) = items.first() else {
         return Ok(None);
     };
-    let container = Container::read(item.get().as_bytes(), &host.info)
-        .map_err(|error| host.client.invalid_response(error))?;
+    let item = item.get().as_bytes();
+    if has_unknown_network(host, item) {
+        // The event of that network may be late or lost. Without it, the container would seem to be in no network.
+        let reread = async {
+            host.reread(ListKind::Networks).await;
+            Ok(())
+        };
+        in_time(host, reread).await?;
+    }
+    let container =
+        Container::read(item, &host.info).map_err(|error| host.client.invalid_response(error))?;
     if container.is_task() && container.state == RunState::Exited {
         Box::pin(check_not_shutting_down(host)).await?;
     }
     Ok(Some(Box::new(container)))
+}
+
+/// Returns true if a list item has the id of a user-defined network that the engine has not listed.
+fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
+    let Ok(head) = Head::parse(item) else {
+        return false;
+    };
+    head.networks.iter().any(|network| {
+        !is_builtin(&network.name)
+            && network.id.parse::<NetworkId>().is_ok()
+            && host.info.networks.our_id(&network.id).is_none()
+            && !host.networks().has_unmanaged(&network.id)
+    })
 }
 
 /// Fails if the engine is shutting down, so that a task which it has stopped for that is not taken for complete. Every engine

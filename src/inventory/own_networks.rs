@@ -70,15 +70,14 @@ impl OwnNetworks {
         with_our_ids(words, &|id| self.our_id(id).map(|ours| ours.to_string()))
     }
 
-    /// The cluster's id for a network that a container joins. A container that never ran has only the network's name.
+    /// The cluster's id for a network that a container joins. A container that never ran may have only the network's name. One
+    /// that has an id cannot start in another network of that name.
     pub fn joined(&self, name: &str, engine_id: &str) -> Option<NetworkId> {
         let by_name = || {
+            let id = engine_id.parse::<NetworkId>().ok();
             let known = self.read();
-            known
-                .here
-                .iter()
-                .find(|own| own.name == name)
-                .map(|own| own.id)
+            let named = known.here.iter().find(|own| own.name == name)?;
+            id.is_none_or(|id| id == named.id).then_some(named.id)
         };
         self.our_id(engine_id).or_else(by_name)
     }
@@ -247,6 +246,8 @@ mod tests {
         assert_eq!(known.joined("front", ""), Some(id(1)));
         assert_eq!(known.joined("x", &id(7).to_string()), Some(id(1)));
         assert_eq!(known.joined("bridge", &id(9).to_string()), None);
+        // It was in an earlier network of that name.
+        assert_eq!(known.joined("front", &id(9).to_string()), None);
     }
 
     #[test]
