@@ -112,7 +112,7 @@ impl Round {
                 other_zones,
             })
         };
-        let nodes = view.cluster.network_nodes(id);
+        let nodes = view.overlay_nodes(network).into_iter();
         let nodes = nodes.filter(|node| view.is_up(*node));
         nodes.filter_map(update).collect()
     }

@@ -62,7 +62,7 @@ pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
 /// new switch that does not run holds up the rest.
 fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
     let mut next = None;
-    let nodes = view.cluster.network_nodes(id);
+    let nodes = view.overlay_nodes(view.cluster.network(id)?).into_iter();
     for node in nodes.filter(|node| view.is_up(*node)) {
         let switch = view.inventory.switches.of(node, id)?;
         let Ok(image) = view.switch_image(view.inventory.node(node)?) else {
@@ -88,7 +88,7 @@ fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
             && network.crosses_hosts()
             && view.network_part(network, *node).is_none()
     };
-    let nodes = view.cluster.network_nodes(id).filter(lacks_it);
+    let nodes = view.overlay_nodes(network).into_iter().filter(lacks_it);
     nodes
         .map(|node| Action::Run(node, Job::CompletePart(id)))
         .collect()

@@ -20,9 +20,8 @@ impl View<'_> {
     /// The switches of a network. `None` if it does not cross hosts.
     pub fn switches_of(&self, network: &Network) -> Option<Switches> {
         let overlay = network.overlay.as_ref()?;
-        let mut there: Vec<NodeId> = self.cluster.network_nodes(network.id).collect();
+        let mut there: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
         there.sort_by_key(|node| self.node_name(*node));
-        there.dedup();
         let mut running = Vec::new();
         let nodes = there.iter().map(|node| {
             let switch = self.inventory.switches.of(*node, network.id);

@@ -183,9 +183,39 @@ impl View<'_> {
     /// Returns true if containers of the network are on the node, or about to be.
     pub fn is_network_needed_on(&self, network: &Network, node: NodeId) -> bool {
         match network.crosses_hosts() {
-            true => self.cluster.network_nodes(network.id).any(|on| on == node),
+            true => {
+                self.cluster.network_nodes(network.id).any(|on| on == node)
+                    || self.has_unmanaged_members(network, node)
+            }
             false => network.node() == Some(node),
         }
+    }
+
+    /// The nodes that need a part of an overlay network: those with placements in it, and those on which unmanaged containers
+    /// still run in it.
+    pub fn overlay_nodes(&self, network: &Network) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
+        for node in network.overlay.iter().flat_map(|it| it.numbers.keys()) {
+            if !nodes.contains(node) && self.has_unmanaged_members(network, *node) {
+                nodes.insert(*node);
+            }
+        }
+        nodes
+    }
+
+    /// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the node has now.
+    fn has_unmanaged_members(&self, network: &Network, node: NodeId) -> bool {
+        let is_member = |container: &Arc<Container>| {
+            container.state.is_up() && container.request.is_none() && container.superseded.is_none()
+        };
+        let seen = self.inventory.node(node);
+        let own = seen.and_then(|seen| seen.info.networks.of(network.id));
+        own.is_some_and(|own| has_its_addresses(network, &own, node))
+            && self
+                .inventory
+                .joined(&node, network.id)
+                .iter()
+                .any(is_member)
     }
 
     /// The node's complete part of a network that crosses hosts: a bridge with the right addresses, and a running switch.
@@ -278,7 +308,7 @@ impl View<'_> {
     ) -> Option<Configuration> {
         let overlay = network.overlay.as_ref()?;
         let (division, block) = (Division::of(overlay)?, Division::block_of(overlay, node)?);
-        let is_in_use: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
+        let is_in_use = self.overlay_nodes(network);
         let others = overlay.numbers.keys().filter(|other| **other != node);
         let former = overlay.former.iter();
         let peer = |id: &NodeId| {
