@@ -108,14 +108,15 @@ impl Manager {
         self.check_former_gone(request)?;
         self.note_back(container.host.id).await?;
         self.settle_removals(container, request, caller).await?;
-        let gone = |view: &View<'_>| view.stale_network(container);
-        match self.view_of(&term.log.expected(), gone) {
-            Some(network) if !container.state.is_up() => {
-                return Err(Error::NetworkGone {
-                    network: network.name,
-                });
-            }
-            _ => {}
+        self.refresh_removed_networks(request).await;
+        let gone = |view: &View<'_>| {
+            let runs_on = container.state.is_up() && !view.runs_in_removed_network(container);
+            view.stale_network(container).filter(|_| !runs_on)
+        };
+        if let Some(network) = self.view_of(&term.log.expected(), gone) {
+            return Err(Error::NetworkGone {
+                network: network.name,
+            });
         }
         self.claim_if_ended(container, request, caller).await?;
         Ok(starting)

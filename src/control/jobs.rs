@@ -61,6 +61,7 @@ impl Manager {
             }
             Job::RemoveOrphan(id) => self.remove_for_good(host, *id, false).await,
             Job::RevertRename(id) => self.revert_rename(host, *id).await,
+            Job::RevertStart(id) => self.revert_start(host, *id).await,
             Job::NameSuperseded(id) => self.name_superseded(host, *id).await,
             Job::StopSuperseded(id) => self.stop_superseded(host, *id).await,
             Job::CheckReplaced(request) => self.check_replaced(host, *request).await,

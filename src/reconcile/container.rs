@@ -126,6 +126,10 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
 
 /// The actions for a container that is bound to its placement.
 fn bound(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
+    // Comes first: a container that is recorded as running could be rescheduled without the network.
+    if view.runs_in_removed_network(container) {
+        return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
+    }
     // It keeps what it needs to run again, here or with its volumes.
     if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
         return Vec::new();
@@ -345,7 +349,7 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
             aliases: Vec::new(),
         });
     }
-    // A delayed connect or start has taken effect after the network was removed or bound to another node.
+    // A delayed connect has taken effect after the network was removed or bound to another node.
     let is_stale = |id: &&NetworkId| {
         placement.former_networks.contains(id)
             && !is_known(id)

@@ -559,6 +559,25 @@ fn a_late_connect_to_a_removed_network_is_undone() {
 }
 
 #[test]
+fn a_late_start_in_a_removed_network_is_reverted() {
+    let mut world = with_networks();
+    let level = crate::state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    world.has(1, "web", &[2]);
+    let (network, at_rest) = (network(2), BTreeSet::from([request(1)]));
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    let stops = |world: &mut World, state: &str, seen: &[u8]| {
+        world.lists(1, "web", state, seen);
+        let follows = world.follows(Key::Container(container(1)));
+        follows.contains("RevertStart")
+    };
+    assert!(stops(&mut world, "running", &[2]));
+    assert!(!stops(&mut world, "exited", &[2]));
+    // The record of this network may have been lost.
+    assert!(!stops(&mut world, "running", &[3]));
+}
+
+#[test]
 fn a_node_loses_the_networks_that_nothing_needs_there() {
     let mut world = with_networks();
     let check = |world: &World, number: u8, expected: bool| {

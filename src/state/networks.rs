@@ -184,6 +184,7 @@ impl Cluster {
         self.change_networks(request, |placement| {
             add(&mut placement.networks, id);
             placement.former_networks.retain(|former| *former != id);
+            placement.removed_networks.retain(|removed| *removed != id);
             if !aliases.is_empty() {
                 placement.aliases.insert(id, aliases);
             }
@@ -290,7 +291,7 @@ impl Cluster {
             self.change_networks(request, |placement| {
                 take(placement, id);
                 if is_remembered {
-                    remember(&mut placement.former_networks, id);
+                    remember(&mut placement.removed_networks, id);
                 }
             })?;
         }

@@ -371,6 +371,7 @@ impl Cluster {
             ports,
             networks,
             former_networks: Vec::new(),
+            removed_networks: Vec::new(),
             aliases: BTreeMap::new(),
             volumes,
             successor: None,

@@ -181,14 +181,22 @@ impl View<'_> {
 
     /// The placements in a network whose containers do not run, and are not about to. An engine removes a network that has only
     /// such containers. It then refuses to start them.
-    pub fn at_rest_in(&self, id: NetworkId) -> BTreeSet<RequestId> {
+    ///
+    /// An engine that does not answer may have restarted a container, or do so when it is back. `silent` are such nodes that are
+    /// not known to be down.
+    pub fn at_rest_in(&self, id: NetworkId, silent: &BTreeSet<NodeId>) -> BTreeSet<RequestId> {
+        let may_restart = |placement: &Placement| {
+            placement.if_lost.restarts
+                && (silent.contains(&placement.node) || !self.is_in_sight(placement.node))
+        };
         let seen = self.seen_in(id).into_iter();
         let at_rest = seen.filter(|container| !container.state.is_up());
         at_rest
             .filter_map(|container| {
                 let placement = self.cluster.placement(container.request?)?;
                 let is_its = placement.container.is_none_or(|its| its == container.id);
-                let rests = is_its && !is_about_to_start(&container, placement);
+                let rests =
+                    is_its && !is_about_to_start(&container, placement) && !may_restart(placement);
                 (rests && placement.networks.contains(&id)).then_some(placement.request)
             })
             .collect()
@@ -218,6 +226,20 @@ impl View<'_> {
         copies.find(|own| is_stale(own) && is_joined(own))
     }
 
+    /// Returns true if the container runs in a network that was removed while it did not run. No other network without a record
+    /// counts: that record may have been lost.
+    pub fn runs_in_removed_network(&self, container: &Container) -> bool {
+        let Some(placement) = self.placement_of(container) else {
+            return false;
+        };
+        let is_in_it = |id: &NetworkId| {
+            container.networks.contains(id)
+                && container.host.networks.of(*id).is_some()
+                && self.cluster.network(*id).is_none()
+        };
+        container.state.is_up() && placement.removed_networks.iter().any(is_in_it)
+    }
+
     /// Returns true if any placement or observed container joins the network.
     pub fn is_joined(&self, id: NetworkId) -> bool {
         self.cluster.network_users(id) > 0 || !self.seen_in(id).is_empty()
@@ -229,7 +251,7 @@ impl View<'_> {
         if self.seen_in(id).iter().any(|one| one.state.is_up()) {
             return true;
         }
-        let at_rest = self.at_rest_in(id);
+        let at_rest = self.at_rest_in(id, &BTreeSet::new());
         let mut promised = self.promised_in(id).into_iter();
         promised.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
     }

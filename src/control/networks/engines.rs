@@ -1,6 +1,6 @@
 //! Creates networks on engines before containers join them, and removes them when the node no longer needs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{PATIENCE, Turn};
 use crate::control::{Error, Manager};
 use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::OwnNetwork;
-use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
+use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised, RequestId};
 use crate::state::{Command, DeferredJob};
 use crate::view::Joins;
 
@@ -177,18 +177,37 @@ impl Manager {
     }
 
     /// Brings the inventory up to date with the containers that run in a network, since their events may be late or lost.
-    pub(super) async fn refresh_members(&self, id: NetworkId) {
+    /// Returns the nodes that did not answer.
+    pub(super) async fn refresh_members(&self, id: NetworkId) -> BTreeSet<NodeId> {
         let hosts = self.fleet.hosts();
         let mut refreshes = Vec::new();
         for host in hosts.values() {
             if let Some(own) = host.info.networks.of(id) {
-                refreshes.push(host.within(REFRESH_TIMEOUT, self.refresh_members_on(host, own)));
+                let refresh = host.within(REFRESH_TIMEOUT, self.refresh_members_on(host, own));
+                refreshes.push(async move { (host.info.id, refresh.await) });
             }
         }
-        for refreshed in join_all(refreshes).await {
-            if let Err(error) = refreshed {
+        let mut silent = BTreeSet::new();
+        for (node, refreshed) in join_all(refreshes).await {
+            if let Err(error) = refreshed
+                && !error.is_not_found()
+            {
                 tracing::debug!(%error, "could not list the containers of a network");
+                silent.insert(node);
             }
+        }
+        silent
+    }
+
+    /// Lists the networks of a container's node again if one of the container's networks was removed. A delayed create may have
+    /// brought it back there.
+    pub(in crate::control) async fn refresh_removed_networks(&self, request: RequestId) {
+        let cluster = self.cluster();
+        let placement = cluster.placement(request);
+        let placement = placement.filter(|it| !it.removed_networks.is_empty());
+        let host = placement.and_then(|placement| self.fleet.host(&placement.node));
+        if let Some(host) = host.filter(|host| host.is_up()) {
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, host.reread(ListKind::Networks)).await;
         }
     }
 

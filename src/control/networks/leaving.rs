@@ -1,8 +1,9 @@
-//! Disconnects containers from networks while their node is down.
+//! Takes containers out of networks after the fact: when their node is back, or when a delayed request has taken effect.
 
 use bollard::models::NetworkDisconnectRequest;
 
 use super::PATIENCE;
+use crate::control::jobs::stop;
 use crate::control::{Error, Manager};
 use crate::engine::{self, Host};
 use crate::inventory::OwnNetwork;
@@ -42,6 +43,28 @@ impl Manager {
             tracing::warn!(%error, node = %host.info.name, "a container could not be cut off from a network yet");
         }
         cut_off.is_ok()
+    }
+
+    /// Stops a container that runs in a removed network. Its start would have failed on a single engine. Returns false if
+    /// another attempt is needed.
+    pub(in crate::control) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
+        let is_due = || {
+            let container = self.fleet.inventory.get(&id);
+            container.filter(|it| self.view(|view| view.runs_in_removed_network(it)))
+        };
+        // The removal may not be committed yet.
+        let Some(container) = is_due() else {
+            return false;
+        };
+        let caller = Caller::manager(self.me);
+        if self.stays_stopped(&container, &caller).await.is_err() {
+            return false;
+        }
+        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a removed network");
+        let change = host.change(id).await;
+        stop(host, id).await;
+        change.finish(None).await;
+        is_due().is_none()
     }
 
     pub(super) async fn cut_off(

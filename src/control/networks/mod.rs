@@ -212,16 +212,16 @@ impl Manager {
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
-        self.refresh_members(id).await;
+        let silent = self.refresh_members(id).await;
         loop {
             self.expect_none_running(id).await?;
-            match self.forget_network(id, caller).await {
+            match self.forget_network(id, &silent, caller).await {
                 Ok(_) => break,
                 // An engine may have removed the containers a moment ago, and the manager does not know it yet.
                 Err(Error::Refused(Refusal::NetworkInUse { .. }))
                     if self.forget_one_gone(id).await => {}
                 Err(Error::Refused(refusal @ Refusal::NetworkInUse { .. })) => {
-                    return Err(self.in_use_by_promise(id, refusal));
+                    return Err(self.in_use_by_promise(id, &silent, refusal));
                 }
                 Err(error) => return Err(error),
             }
@@ -240,11 +240,16 @@ impl Manager {
     }
 
     /// Commits the end of a network, unless a service needs it, or a container runs in it or is being started.
-    async fn forget_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
+    async fn forget_network(
+        &self,
+        id: NetworkId,
+        silent: &BTreeSet<NodeId>,
+        caller: &Caller,
+    ) -> Result<(), Error> {
         let term = self.term();
         let decide = |cluster: &Arc<Cluster>| {
             check_no_service_uses(cluster, id)?;
-            let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id));
+            let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id, silent));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
                 network: id,
@@ -298,8 +303,13 @@ impl Manager {
     }
 
     /// Adds the names of the containers in the network to a refusal, if any of them exist.
-    fn in_use_by_promise(&self, id: NetworkId, refusal: Refusal) -> Error {
-        let at_rest = self.view(|view| view.at_rest_in(id));
+    fn in_use_by_promise(
+        &self,
+        id: NetworkId,
+        silent: &BTreeSet<NodeId>,
+        refusal: Refusal,
+    ) -> Error {
+        let at_rest = self.view(|view| view.at_rest_in(id, silent));
         let promised = self.view(|view| view.promised_in(id)).into_iter();
         let holders: Vec<_> = promised
             .filter(|placement| !at_rest.contains(&placement.request))
