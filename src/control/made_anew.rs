@@ -273,6 +273,7 @@ impl Manager {
             request,
             network,
             aliases,
+            observed: false,
         };
         self.commit(join).await.map(drop)
     }

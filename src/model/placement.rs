@@ -58,6 +58,9 @@ pub struct Placement {
     /// The names that it got when it joined networks as an existing container. Those of its create are in its labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
+    /// Its aliases in former networks. It gets them back if a delayed connect takes effect.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_aliases: BTreeMap<NetworkId, Vec<String>>,
     /// The named volumes that it mounts. Each has a record that includes this node.
     pub volumes: Vec<String>,
     /// The placement that replaces this one and takes over its resources when it ends.

@@ -347,6 +347,7 @@ fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Opti
             request,
             network,
             aliases: Vec::new(),
+            observed: true,
         });
     }
     // A delayed connect has taken effect after the network was removed or bound to another node.

@@ -191,7 +191,8 @@ impl Cluster {
                 request,
                 network,
                 aliases,
-            } => self.join_network(request, network, aliases),
+                observed,
+            } => self.join_network(request, network, aliases, observed),
             Command::LeaveNetwork { request, network } => self.leave_network(request, network),
             Command::LeaveNetworkLater { request, network } => {
                 self.leave_network_later(request, network)

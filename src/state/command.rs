@@ -385,6 +385,9 @@ pub enum Command {
         /// The container's further names there.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         aliases: Vec<String>,
+        /// The container is in the network already, by an earlier connect whose aliases apply.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        observed: bool,
     },
     /// Records that a container has left a network.
     LeaveNetwork {

@@ -172,6 +172,7 @@ impl Cluster {
         request: RequestId,
         id: NetworkId,
         aliases: Vec<String>,
+        observed: bool,
     ) -> Result<Change, Refusal> {
         let placement = self.expect_placement(request)?;
         if !placement.networks.contains(&id) {
@@ -185,6 +186,8 @@ impl Cluster {
             add(&mut placement.networks, id);
             placement.former_networks.retain(|former| *former != id);
             placement.removed_networks.retain(|removed| *removed != id);
+            let former = placement.former_aliases.remove(&id);
+            let aliases = former.filter(|_| observed).unwrap_or(aliases);
             if !aliases.is_empty() {
                 placement.aliases.insert(id, aliases);
             }
@@ -199,11 +202,15 @@ impl Cluster {
         let name = self.networks.get(&id).map(|network| network.name.clone());
         let name = name.filter(|_| self.feature_level() >= SAFE_MOVES);
         self.change_networks(request, |placement| {
+            let aliases = placement.aliases.remove_entry(&id);
             if take(placement, id)
                 && let Some(name) = name
             {
                 remember(&mut placement.former_networks, id);
                 remember(&mut placement.disconnected_from, name);
+                let former = &placement.former_networks;
+                placement.former_aliases.extend(aliases);
+                placement.former_aliases.retain(|id, _| former.contains(id));
             }
         })
     }

@@ -372,6 +372,7 @@ impl Cluster {
             networks,
             former_networks: Vec::new(),
             removed_networks: Vec::new(),
+            former_aliases: Default::default(),
             aliases: BTreeMap::new(),
             volumes,
             successor: None,

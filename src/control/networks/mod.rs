@@ -349,6 +349,7 @@ impl Manager {
                 request,
                 network: id,
                 aliases,
+                observed: is_refused,
             };
             self.commit_for(request, caller.clone(), join).await?;
             let engine_id = self.network_on(host, id).await?.engine_id;

@@ -193,7 +193,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         1 => (id(), net(), any::<bool>()).prop_map(|(request, network, has_alias)| {
             let aliases = has_alias.then(|| "web".to_owned()).into_iter().collect();
-            Command::JoinNetwork { request, network, aliases }
+            Command::JoinNetwork { request, network, aliases, observed: !has_alias }
         }),
         1 => (id(), net()).prop_map(|(request, network)| Command::LeaveNetwork { request, network }),
         1 => (id(), net()).prop_map(|(request, network)| Command::LeaveNetworkLater { request, network }),

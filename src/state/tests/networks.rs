@@ -117,6 +117,7 @@ fn a_network_is_joined_and_left_later_too() {
         request: request(number),
         network: network(1),
         aliases: Vec::new(),
+        observed: false,
     };
     let leave = |number| Command::LeaveNetwork {
         request: request(number),
@@ -190,6 +191,7 @@ fn a_container_is_cut_off_from_a_network_when_its_node_is_back() {
         request,
         network,
         aliases: Vec::new(),
+        observed: false,
     };
     let later = || Command::LeaveNetworkLater { request, network };
     let settle = || Command::JobDone {
@@ -245,6 +247,7 @@ fn a_container_has_its_names_for_as_long_as_it_is_in_the_network() {
         request,
         network,
         aliases: names.iter().map(|name| (*name).to_owned()).collect(),
+        observed: false,
     };
     world.ok(join(&["web", "www"]));
     // It was seen there.
@@ -252,6 +255,33 @@ fn a_container_has_its_names_for_as_long_as_it_is_in_the_network() {
     assert_eq!(aliases(&world), ["web", "www"]);
     world.ok(Command::LeaveNetwork { request, network });
     assert!(aliases(&world).is_empty());
+}
+
+#[test]
+fn a_delayed_connect_keeps_its_aliases() {
+    let mut world = World::new();
+    let level = crate::state::SAFE_MOVES;
+    world.ok(Command::RaiseFeatureLevel { level });
+    world.ok(add_network(1, None, None));
+    world.ok(Command::Reserve(reservation(1, "c1", 1)));
+    let (request, network) = (request(1), network(1));
+    let join = |names: &[&str], observed| Command::JoinNetwork {
+        request,
+        network,
+        aliases: names.iter().map(|name| (*name).to_owned()).collect(),
+        observed,
+    };
+    world.ok(join(&["web"], false));
+    let mut rejoin = |command| {
+        world.ok(Command::LeaveNetwork { request, network });
+        world.ok(command);
+        let placement = world.cluster.placement(request).expect("there");
+        placement.aliases.get(&network).cloned().unwrap_or_default()
+    };
+    assert_eq!(rejoin(join(&[], true)), ["web"]);
+    // A new connect has only its own aliases.
+    assert!(rejoin(join(&[], false)).is_empty());
+    assert!(rejoin(join(&[], true)).is_empty());
 }
 
 #[test]
