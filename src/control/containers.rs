@@ -13,7 +13,7 @@ use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
 use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
-use crate::reconcile::{end_of_rename, is_made_for};
+use crate::reconcile::{after_start, after_stop, end_of_rename, is_made_for};
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
 use crate::view::{Standing, View};
@@ -118,8 +118,54 @@ impl Manager {
                 network: network.name,
             });
         }
+        // With its resources reserved, the container would be started on another node.
+        if let Some(host) = self.fleet.host(&container.host.id) {
+            host.ready()?;
+        }
         self.claim_if_ended(container, request, caller).await?;
         Ok(starting)
+    }
+
+    /// Records a start that the engine has confirmed. Call it before the response: once the node is lost, the state alone decides
+    /// whether a replacement is started. Fails if a new term has rescheduled the container meanwhile.
+    pub async fn record_start(&self, changing: &Changing) -> Result<(), Error> {
+        self.record_change(changing, after_start).await
+    }
+
+    /// Records a stop that the engine has confirmed, like [`Self::record_start`]. A start in progress keeps its resources.
+    pub async fn record_stop(&self, changing: &Changing) -> Result<(), Error> {
+        let term = self.term();
+        self.record_change(changing, |view, seen, placement| {
+            let is_starting = term.starting.contains(&placement.request);
+            after_stop(view, seen, placement).filter(|_| !is_starting)
+        })
+        .await
+    }
+
+    async fn record_change(
+        &self,
+        changing: &Changing,
+        decide: impl FnOnce(&View<'_>, &Container, &Placement) -> Option<Command>,
+    ) -> Result<(), Error> {
+        let container = &changing.container;
+        let command = self.promised_for(container).and_then(|request| {
+            self.view(|view| {
+                let seen = view.inventory.get(&container.id)?;
+                decide(view, seen, view.cluster.placement(request)?)
+            })
+        });
+        if let Some(command) = command {
+            let recording = async {
+                self.ensure_bound(container).await?;
+                self.commit(command).await
+            };
+            match recording.await {
+                // The placement has ended, or a later start has taken effect.
+                Ok(_) | Err(Error::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.expect_not_moved(&self.cluster(), container)
     }
 
     /// Fails if a container mounts volumes that are on their way to another node.

@@ -52,7 +52,9 @@ impl Manager {
             Job::Start(id) => {
                 // A task that is being started may run already: its service looks at it once that is known.
                 let cluster = term.log.expected();
-                let task = cluster.placement_of(*id).filter(|one| one.is_of_task());
+                let placement = cluster.placement_of(*id);
+                let _starting = placement.map(|one| term.starting.mark(one.request));
+                let task = placement.filter(|one| one.is_of_task());
                 let _busy = task.map(|placement| term.busy_with(placement.request));
                 self.start_made_anew(term, host, *id).await
             }

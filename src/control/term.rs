@@ -36,7 +36,7 @@ pub(super) struct Term {
     pub(super) scheduler: Arc<Mutex<Scheduler>>,
     /// Creates and containers that clients are changing. Reconciliation waits until they are done.
     pub(super) busy: UnderWay<RequestId>,
-    /// Containers that clients are starting. The networks that they join are in use.
+    /// Containers that are being started. The networks that they join are in use.
     pub(super) starting: UnderWay<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
     pub(super) perhaps_removed: Mutex<BTreeSet<NetworkId>>,

@@ -9,8 +9,8 @@ use api_compat::network_create::Create;
 use super::{Action, FORMER_AGAIN, Job, Progress, restart};
 use crate::inventory::{Container, OwnNetwork, RunState};
 use crate::model::{
-    ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, Realm,
-    RequestId, Resources,
+    ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
+    Realm, RequestId, Resources,
 };
 use crate::scheduler::exposed_claim;
 use crate::state::{
@@ -111,7 +111,7 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
         };
     };
     match placement.container {
-        Some(its) if its == id => bound(view, container, placement),
+        Some(its) if its == id => bound(view, progress, container, placement),
         None if unchecked_replacement(view.cluster, container).is_some() => {
             vec![Action::Run(placement.node, Job::CheckReplacement(id))]
         }
@@ -125,8 +125,17 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
 }
 
 /// The actions for a container that is bound to its placement.
-fn bound(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
-    // Comes first: a container that is recorded as running could be rescheduled without the network.
+fn bound(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Vec<Action> {
+    // The observation may be older than a start or stop that the state has recorded. Tasks run only once.
+    if !view.is_in_sight(placement.node) && !placement.is_of_task() {
+        return Vec::new();
+    }
+    // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
     if view.runs_in_removed_network(container) {
         return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
     }
@@ -137,7 +146,7 @@ fn bound(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<A
     if has_ended(container) && placement.holds_resources {
         return ended(view, container, placement);
     }
-    let action = runs_unreserved(container, placement)
+    let action = runs_unreserved(view, progress, container, placement)
         .or_else(|| restart::of_started(view, container, placement))
         // Until a node has listed its containers, the inventory shows their placements.
         .or_else(|| {
@@ -159,11 +168,50 @@ fn ended(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<A
     actions
 }
 
-/// Records the resources of a container that its engine has started by itself.
-fn runs_unreserved(container: &Container, placement: &Placement) -> Option<Action> {
+/// Records the resources of a container that its engine has started by itself, or after the request had failed.
+fn runs_unreserved(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<Action> {
     let (request, running) = (placement.request, container.state.is_up());
-    let acquire = Command::AcquireResources { request, running };
-    (running && !placement.holds_resources).then_some(Action::Commit(acquire))
+    if !running || placement.holds_resources {
+        return None;
+    }
+    Some(Action::Commit(
+        match idle_port_holder(view, progress, placement) {
+            // It could not be started anyway, and reserves its resources again when a client tries.
+            Some(holder) => Command::Exited {
+                request: holder.request,
+                run: holder.run,
+            },
+            None => Command::AcquireResources { request, running },
+        },
+    ))
+}
+
+/// A container that has reserved one of this placement's ports, has never run, and is not about to be started.
+fn idle_port_holder<'a>(
+    view: &View<'a>,
+    progress: &Progress<'_>,
+    placement: &Placement,
+) -> Option<&'a Placement> {
+    let cluster = view.cluster;
+    let asked = placement
+        .ports
+        .iter()
+        .filter(|claim| claim.origin == PortOrigin::Asked);
+    let holds = asked.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
+    let mut holders = holds.filter_map(|hold| cluster.placement(hold.request));
+    let idle = holders.find(|holder| {
+        let seen = holder.container.and_then(|id| view.inventory.get(&id));
+        seen.is_some_and(|seen| seen.state == RunState::Created)
+            && holder.holds_resources
+            && !holder.is_meant_to_run()
+            && !(progress.is_busy)(holder.request)
+    });
+    idle.map(AsRef::as_ref)
 }
 
 /// The next step for a container as its node has listed it.
@@ -268,13 +316,35 @@ pub fn unchecked_replacement<'a>(
 
 /// Records what must be known of a container that runs and may move, since a lost node cannot be asked.
 fn started(container: &Container, placement: &Placement) -> Option<Command> {
+    record_of_start(container, placement).filter(|_| container.state.is_up())
+}
+
+fn record_of_start(container: &Container, placement: &Placement) -> Option<Command> {
     let known = placement.if_lost;
     let may_move = known.restarts || known.asked == Some(OnNodeLoss::Move);
     let anonymous_volumes = container.volumes.iter().any(|name| is_anonymous(name));
     let is_known = known.was_started && known.has_anonymous_volumes == anonymous_volumes;
-    (may_move && container.state.is_up() && !is_known).then_some(Command::Started {
+    (may_move && !is_known).then_some(Command::Started {
         request: placement.request,
         anonymous_volumes,
+    })
+}
+
+/// The command to commit before a successful start is acknowledged, so that a replacement of the container would be started too.
+/// If the node is out of sight, the engine's response counts instead of the observation.
+pub fn after_start(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
+    let may_run = seen.state.is_up() || !view.is_in_sight(placement.node);
+    record_of_start(seen, placement).filter(|_| may_run && !placement.if_lost.was_started)
+}
+
+/// The command to commit before a successful stop is acknowledged, so that the cluster starts neither the container nor a
+/// replacement. If the node is out of sight, the engine's response counts instead of the observation.
+pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
+    let runs_again = seen.state.is_up() && view.is_in_sight(placement.node);
+    let is_due = placement.is_meant_to_run() && !placement.is_of_task() && !runs_again;
+    is_due.then_some(Command::Exited {
+        request: placement.request,
+        run: placement.run,
     })
 }
 

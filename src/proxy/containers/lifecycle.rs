@@ -94,36 +94,57 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         Operation::ContainerRename => rename(proxy, exchange, host, container).await,
         Operation::ContainerUpdate => update(proxy, exchange, host, container).await,
         Operation::ContainerStart => start(proxy, exchange, host, container, "start").await,
-        // The event `stop` may come before `die`, and only `die` changes the container's state.
-        Operation::ContainerStop => finish(proxy, exchange, host, container, Some("die")).await,
+        Operation::ContainerStop => stop(proxy, exchange, host, container).await,
         Operation::ContainerRestart => start(proxy, exchange, host, container, "restart").await,
         Operation::ContainerPause => finish(proxy, exchange, host, container, Some("pause")).await,
         Operation::ContainerUnpause => {
             finish(proxy, exchange, host, container, Some("unpause")).await
         }
         Operation::ContainerKill if is_deadly(&signal) => {
-            kill(proxy, exchange, host, container).await
+            stop(proxy, exchange, host, container).await
         }
         _ => finish(proxy, exchange, host, container, None).await,
     }
 }
 
-/// Kills a container, and waits until the lists show its end. An engine answers first and sends the event a little
-/// later.
-async fn kill(
+/// Stops or kills a container, and waits until the lists show its end and the state has recorded it.
+async fn stop(
     proxy: &Proxy,
     exchange: Exchange,
     host: Arc<Host>,
     container: Arc<Container>,
 ) -> Outcome {
-    let (at, killed) = (Arc::clone(&host), Arc::clone(&container));
-    let reply = finish(proxy, exchange, host, container, Some("die")).await?;
-    if reply.status().is_success() {
-        let inventory = &proxy.fleet.inventory;
-        End::Exit.shown(inventory, &at, &killed).await;
-        proxy.manager.wait_until_reconciled(killed.id).await;
+    let changing = proxy.manager.changing(&container).map_err(from_manager)?;
+    let is_kill = exchange.route.operation == Operation::ContainerKill;
+    let (at, stopped) = (Arc::clone(&host), Arc::clone(&container));
+    // The event `stop` may come before `die`, and only `die` changes the container's state.
+    let mut outcome = finish(proxy, exchange, at, stopped, Some("die")).await;
+    if outcome.is_ok() {
+        // An engine answers a kill first and sends the event a little later.
+        if is_kill {
+            let inventory = &proxy.fleet.inventory;
+            End::Exit.shown(inventory, &host, &container).await;
+        }
+        let recorded = proxy.manager.record_stop(&changing).await;
+        let recorded = recorded.map_err(|error| not_recorded(&container, "stopped", error));
+        outcome = recorded.and(outcome);
     }
-    Ok(reply)
+    proxy.manager.changed_by_us(changing).await;
+    outcome
+}
+
+/// The error for a start or stop that the engine has carried out, but that a rescheduling of the container would undo.
+fn not_recorded(container: &Container, done: &str, error: control::Error) -> ApiError {
+    let error = from_manager(error);
+    // The request is repeated at the next leader.
+    if error.status == StatusCode::MISDIRECTED_REQUEST {
+        return error;
+    }
+    let (name, node) = (container.name(), &container.host.name);
+    ApiError::unavailable(format!(
+        "container {name} was {done} on node {node}, but {}",
+        error.message
+    ))
 }
 
 /// Starts or restarts a container. One that had ended reserves its resources again first.
@@ -166,11 +187,16 @@ async fn start(
                     let blame = |view: &View<'_>| blame_port(view, &container, is_alone, error);
                     Err(proxy.manager.view(blame))
                 }
-                Ok(reply) if needs_confirmation(proxy, &container, last) => {
-                    let confirmed = proxy.manager.confirm_term(&changing).await;
-                    confirmed.map(|()| reply).map_err(from_manager)
+                Ok(reply) => {
+                    let recording = async {
+                        if needs_confirmation(proxy, &host, &container, last) {
+                            proxy.manager.confirm_term(&changing).await?;
+                        }
+                        proxy.manager.record_start(&changing).await
+                    };
+                    let recorded = recording.await.map(|()| reply);
+                    recorded.map_err(|error| not_recorded(&container, "started", error))
                 }
-                started => started,
             }
         }
         Err(error) => Err(from_manager(error)),
@@ -181,9 +207,10 @@ async fn start(
 
 /// Returns true if a successful start must be retried when its term is over, because the next leader may have released the
 /// resources of a container that it saw as ended. A restart, or a start of a container that has ended again, would run twice.
-fn needs_confirmation(proxy: &Proxy, before: &Container, last: &str) -> bool {
+fn needs_confirmation(proxy: &Proxy, host: &Host, before: &Container, last: &str) -> bool {
     let now = proxy.fleet.inventory.get(&before.id);
-    last == "start" && before.state == RunState::Exited && now.is_some_and(|now| now.state.is_up())
+    let may_run = !host.is_up() || now.is_some_and(|now| now.state.is_up());
+    last == "start" && before.state == RunState::Exited && may_run
 }
 
 /// Explains why a compose project stays on a lost node. Compose 5 inspects no volume, so the start is its first request that fails.

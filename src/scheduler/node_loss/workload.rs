@@ -121,7 +121,10 @@ impl Scheduler {
         let waits = view.cluster.waits_for_volumes(placement.request).is_some();
         let is_running = seen.map_or(placement.is_meant_to_run(), |seen| {
             let waits_for_restart = placement.restarts.due.is_some();
-            placement.holds_resources && (seen.state.is_up() || waits_for_restart || waits)
+            // The node may have been lost before the start was observed.
+            let is_unobserved = placement.is_meant_to_run() && !view.is_in_sight(node);
+            let runs = seen.state.is_up() || (is_unobserved && !placement.is_of_task());
+            placement.holds_resources && (runs || waits_for_restart || waits)
         });
         let volumes = volumes.unwrap_or_default();
         let leaves_with_data = plan.is_asked() || !volumes.is_empty();
