@@ -341,6 +341,10 @@ impl Manager {
         if let Some(why) = self.view(|view| view.why_not_taken_back(container, new_name)) {
             return Err(Error::Conflict(why));
         }
+        if let Some(host) = self.fleet.host(&container.host.id) {
+            self.until_name_released(&host, new_name, Some(container.id))
+                .await?;
+        }
         self.take_over_replaced(container).await?;
         let Some(request) = container
             .request

@@ -128,7 +128,11 @@ impl Manager {
                 let gone = "the chosen node has just left the cluster: try again";
                 return Err(Error::Conflict(gone.to_owned()));
             };
-            let made = self.prepare_and_make(&order, &name, request, choice, &host);
+            let made = async {
+                self.until_name_released(&host, &name, None).await?;
+                self.prepare_and_make(&order, &name, request, choice, &host)
+                    .await
+            };
             let made = made.await;
             let made = made.map_err(|error| error.after(earlier.take()));
             let container = made.as_ref().ok().and_then(created);

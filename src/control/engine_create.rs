@@ -192,10 +192,13 @@ fn is_of_its_node(made: &Result<EngineReply, Error>) -> bool {
         Err(Error::NetworkNotMade { status, .. }) => {
             status.is_server_error() || lacks_addresses(made)
         }
-        // Another node may have the missing path or image, and may not have the orphaned network.
-        Err(Error::NotBrought { .. } | Error::NoSuchPath { .. } | Error::NetworkNotGone { .. }) => {
-            true
-        }
+        // Another node may have the missing path or image, and may not have the orphaned network or the name's former holder.
+        Err(
+            Error::NotBrought { .. }
+            | Error::NameNotReleased { .. }
+            | Error::NoSuchPath { .. }
+            | Error::NetworkNotGone { .. },
+        ) => true,
         // A node that fell silent while it created a network with a subnet is not such a reason: the subnet might
         // silence the next node too.
         Err(_) => false,

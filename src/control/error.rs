@@ -21,6 +21,14 @@ pub enum Error {
         /// The container with the name, if it exists yet.
         holder: Option<ContainerId>,
     },
+    /// The name is free in the cluster, but an engine still uses it for a container that was removed or replaced.
+    #[error("node {node} has not released the container name {name} yet: try again")]
+    NameNotReleased {
+        /// The name.
+        name: String,
+        /// The node.
+        node: NodeName,
+    },
     /// The data of a secret or a config cannot be read.
     #[error("the data of {kind} {name} cannot be read: {why}")]
     Unreadable {

@@ -34,6 +34,7 @@ impl Manager {
                 self.update_outage();
             }
             self.hide_removed(&seen, &now);
+            self.hide_outdated(&seen, &now);
             self.show_restored(&seen, &now);
             self.reclassify(&seen, &now);
             seen = now;
@@ -73,6 +74,24 @@ impl Manager {
                     self.hide_lost(*replaced);
                 }
             }
+        }
+    }
+
+    /// Hides containers that their engines have removed, if this manager has missed the event and can no longer reach the node.
+    fn hide_outdated(&self, before: &Cluster, now: &Cluster) {
+        let outdated: Vec<_> = self.view(|view| {
+            let changed = now.placements_changed_since(before);
+            let ended = changed.filter_map(|placement| now.tombstone(placement.request));
+            let ended = ended.filter(|tombstone| !view.is_up(tombstone.node));
+            let ended = ended.filter_map(|tombstone| view.inventory.get(&tombstone.container?));
+            let nodes = now.nodes_updated_since(before);
+            let down = nodes.iter().filter(|node| !view.is_up(**node));
+            let listed = ended.chain(down.flat_map(|node| view.inventory.on_node(node)));
+            let removed = listed.filter(|container| view.is_removed(container));
+            removed.map(|container| container.id).collect()
+        });
+        for container in outdated {
+            self.hide_lost(container);
         }
     }
 

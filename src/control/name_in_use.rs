@@ -2,6 +2,9 @@
 //!
 //! Placements are in the state. Containers are observed, and one may have been removed a moment ago. So the manager
 //! asks its engine before it refuses a name.
+//!
+//! **Invariant**: where the state and the inventory disagree about a name, no response rests on the inventory alone. The engine
+//! is asked, and while its node is down the state decides.
 
 use std::time::Duration;
 
@@ -10,13 +13,16 @@ use http::StatusCode;
 
 use super::create::CREATE_TIMEOUT;
 use super::{Error, Manager};
-use crate::engine::EngineCall;
+use crate::clock;
+use crate::engine::{EngineCall, Host};
 use crate::inventory::Container;
-use crate::model::{ContainerId, NodeId, Realm, RequestId};
+use crate::model::{ContainerId, NodeId, Placement, Realm, RequestId};
 use crate::state::Command;
 
 /// Time limit for an engine's answer. After that, the container counts as existing.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);
+/// The interval at which a request checks whether an engine has released a name.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An engine's answer about a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +46,18 @@ impl Manager {
             name: name.to_owned(),
             holder,
         };
-        self.refresh_named(name).await?;
+        let mut outdated = Vec::new();
+        for former in self.view(|view| view.former_holders(name)) {
+            if self.reread(former.host.id, former.id).await.is_err() {
+                outdated.push(former.id);
+            }
+        }
         for holder in self.fleet.inventory.named(name) {
             let other = except.is_none_or(|except| except.id != holder.id);
-            let keeps_it = || !self.view(|view| view.has_released_its_name(&holder));
+            let keeps_it = || {
+                !outdated.contains(&holder.id)
+                    && !self.view(|view| view.has_released_its_name(&holder))
+            };
             if other && keeps_it() && self.confirm_exists(holder.host.id, holder.id).await {
                 return Err(in_use(Some(holder.id)));
             }
@@ -64,7 +78,7 @@ impl Manager {
                 {
                     return Err(in_use(None));
                 }
-                None if self.is_bound_or_released_in_time(request).await => {}
+                None if self.until_bound(request, CREATE_TIMEOUT).await => {}
                 None => return Err(in_use(None)),
                 Some(holder) if self.confirm_exists(placement.node, holder).await => {
                     return Err(in_use(Some(holder)));
@@ -76,43 +90,83 @@ impl Manager {
         }
     }
 
-    /// Reads the containers again about which the inventory contradicts the state for a name or ID. This manager may have missed
-    /// the event of a create, rename or removal that another one has made. Fails if an engine does not answer in time.
-    pub async fn refresh_named(&self, reference: &str) -> Result<(), Error> {
-        if self.is_alone() {
-            return Ok(());
-        }
-        for (node, container) in self.view(|view| view.mismatches(reference)) {
-            let Some(host) = self.fleet.host(&node) else {
-                continue;
-            };
-            let read = async { host.change(container).await.finish(None).await };
-            let read = tokio::time::timeout(ASK_PATIENCE, read).await;
-            read.map_err(|_| host.no_answer(ASK_PATIENCE))?;
+    /// Waits until a node's engine no longer uses a name for a container that the cluster has removed or replaced. Fails if that
+    /// takes too long. The engine would refuse the name, although it is free in the cluster.
+    pub(super) async fn until_name_released(
+        &self,
+        host: &Host,
+        name: &str,
+        except: Option<ContainerId>,
+    ) -> Result<(), Error> {
+        let deadline = clock::deadline(ASK_PATIENCE);
+        while self.view(|view| view.is_name_retained(host.info.id, name, except)) {
+            host.ready()?;
+            if clock::instant() >= deadline {
+                return Err(Error::NameNotReleased {
+                    name: name.to_owned(),
+                    node: host.info.name.clone(),
+                });
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Asks the engine for a container whose create is in progress, if the inventory lacks it. Another manager may have observed
-    /// it and shown it to a client already. Fails if the engine does not answer in time.
-    pub async fn refresh_unbound(&self, reference: &str) -> Result<(), Error> {
-        let Some(placement) = self.view(|view| view.unobserved_create(reference)) else {
+    /// Reads the containers again about which the state and the inventory disagree for a name or ID. This manager may not have
+    /// observed a create, rename or removal that another one has. Fails if it remains unknown what the reference resolves to.
+    pub async fn refresh_named(&self, reference: &str) -> Result<(), Error> {
+        if self.is_alone() {
+            return Ok(());
+        }
+        for former in self.view(|view| view.former_holders(reference.trim_start_matches('/'))) {
+            let node = former.host.id;
+            match self.reread(node, former.id).await {
+                Err(error) if self.view(|view| view.is_up(node)) => return Err(error),
+                // Names do not resolve to a former holder on a node that is down.
+                _ => {}
+            }
+        }
+        let Some(placement) = self.view(|view| view.unobserved_holder(reference)) else {
             return Ok(());
         };
-        let Some(host) = self.fleet.host(&placement.node) else {
+        let container = match placement.container {
+            Some(container) => Some(container),
+            None => self.find_on_engine(&placement).await?,
+        };
+        match container {
+            Some(container) => self.reread(placement.node, container).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Updates the inventory's entry of a container from its engine. Fails if the engine does not respond.
+    async fn reread(&self, node: NodeId, container: ContainerId) -> Result<(), Error> {
+        let Some(host) = self.fleet.host(&node) else {
             return Ok(());
         };
         let read = async {
-            let call = EngineCall::get(format!("/containers/{}/json", placement.name));
-            let reply = host.call(call).await?;
-            let body = Json::parse(&reply.body).ok();
-            let id = body.and_then(|body| body.text_of("Id").parse::<ContainerId>().ok());
-            if let Some(id) = id {
-                host.change(id).await.finish(None).await;
-            }
-            Ok::<_, Error>(())
+            host.ready()?;
+            host.change(container).await.finish(None).await;
+            // The wait also ends when the node goes down.
+            host.ready()
         };
-        host.within(ASK_PATIENCE, read).await
+        Ok(host.within(ASK_PATIENCE, read).await?)
+    }
+
+    /// Asks the engine of a reservation which container has the reserved name.
+    async fn find_on_engine(&self, reserved: &Placement) -> Result<Option<ContainerId>, Error> {
+        let Some(host) = self.fleet.host(&reserved.node) else {
+            return Ok(None);
+        };
+        let call = EngineCall::get(format!("/containers/{}/json", reserved.name));
+        match host.within(ASK_PATIENCE, host.ask(call)).await {
+            Ok(reply) => {
+                let body = Json::parse(&reply.body).ok();
+                Ok(body.and_then(|body| body.text_of("Id").parse().ok()))
+            }
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns true if a container exists, or if its engine does not answer.
@@ -147,8 +201,8 @@ impl Manager {
     }
 
     /// Waits until a reservation has a container or was given up. So a second create with the same name learns which
-    /// container has it. Returns false after the time limit for a create.
-    async fn is_bound_or_released_in_time(&self, request: RequestId) -> bool {
+    /// container has it. Returns false after `timeout`.
+    pub async fn until_bound(&self, request: RequestId, timeout: Duration) -> bool {
         let mut applied = self.store.watch();
         let is_reserved = || {
             let cluster = self.cluster();
@@ -162,6 +216,6 @@ impl Manager {
                 }
             }
         };
-        tokio::time::timeout(CREATE_TIMEOUT, settled).await.is_ok()
+        tokio::time::timeout(timeout, settled).await.is_ok()
     }
 }

@@ -187,7 +187,7 @@ impl Before {
         }
     }
 
-    /// Returns true if the new name of a rename is not reserved for the container. Then the engine's rename may be reverted.
+    /// Returns true if the rename is not complete in the state. Then it may be reverted, or the old name may stay taken.
     fn lacks_new_name(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
         let cluster = proxy.manager.cluster();
         let placement = self.request.and_then(|request| cluster.placement(request));
@@ -195,7 +195,7 @@ impl Before {
             return false;
         };
         let new = query.text("name").trim_start_matches('/');
-        placement.name != new && placement.renaming.as_deref() != Some(new)
+        placement.name != new
     }
 
     fn is_shown(&self, proxy: &Proxy, exchange: &Exchange) -> bool {

@@ -87,6 +87,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                     builders::learn(proxy).await;
                 }
                 let seen = Seen::before(proxy, operation, exchange.name()).await;
+                let unbound = unbound_container(proxy, operation, exchange.name());
                 let reply = pass_on(
                     proxy,
                     member,
@@ -97,6 +98,12 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
                 let reply = reply.await;
                 if let Some(reply) = &reply {
                     seen.after(proxy, reply).await;
+                    if let Some(container) = unbound
+                        && reply.status() == StatusCode::NOT_FOUND
+                        && wait_for_binding(proxy, &container).await?
+                    {
+                        continue;
+                    }
                 }
                 reply.map(|reply| Ok(reply.map(full)))
             }
@@ -116,6 +123,28 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
             }
         }
     }
+}
+
+/// The container that an operation changes, if this manager lists it and its ID is not in the state. The leader may not know it.
+fn unbound_container(proxy: &Proxy, operation: Operation, name: &str) -> Option<Arc<Container>> {
+    effect(operation).filter(|effect| !matches!(effect, Effect::Creates))?;
+    let (_, container) = proxy.container(name).ok()?;
+    let is_bound = proxy.manager.cluster().placement_of(container.id).is_some();
+    (!is_bound).then_some(container)
+}
+
+/// Waits for the outcome of a container's create. Returns true if the state has the container then, so that the leader finds it.
+async fn wait_for_binding(proxy: &Proxy, container: &Container) -> Result<bool, ApiError> {
+    let manager = &proxy.manager;
+    if let Some(request) = container.request
+        && !manager.until_bound(request, UNTIL_SHOWN).await
+    {
+        return Err(ApiError::unavailable(format!(
+            "container {} is still being created: try again",
+            container.name()
+        )));
+    }
+    Ok(manager.cluster().placement_of(container.id).is_some())
 }
 
 /// Makes a change as the leader of several managers. A refusal commits nothing, so only a quorum can confirm that it does not
@@ -416,19 +445,14 @@ pub(super) async fn look_for_container(proxy: &Proxy, name: &str, peer: &Peer) -
     let Some(id) = container_in(&reply) else {
         return reply.status() != StatusCode::SERVICE_UNAVAILABLE;
     };
-    if proxy.manager.refresh_unbound(name).await.is_err() {
+    if !catch_up_on(proxy, name).await {
         return false;
     }
-    until_shown(proxy, id).await;
-    let is_found = || proxy.container(name).is_ok();
-    // This manager may have missed a rename, and still list the container under its former name.
-    if !is_found()
-        && let Some(host) = host_of(proxy, id).filter(|host| host.is_up())
-    {
-        let read = async { host.change(id).await.finish(None).await };
-        let _ = tokio::time::timeout(UNTIL_FOUND, read).await;
+    // The container may be an unmanaged one, which the state does not have.
+    if is_unknown() {
+        until_shown(proxy, id).await;
     }
-    is_found() || host_of(proxy, id).is_none()
+    proxy.container(name).is_ok() || host_of(proxy, id).is_none()
 }
 
 /// Catches up with the log, and then with the engines, about a container. A leader may have been replaced without knowing it.
@@ -439,9 +463,7 @@ pub(super) async fn catch_up_on(proxy: &Proxy, name: &str) -> bool {
         return true;
     }
     let caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()).await;
-    caught_up == Ok(true)
-        && manager.refresh_named(name).await.is_ok()
-        && manager.refresh_unbound(name).await.is_ok()
+    caught_up == Ok(true) && manager.refresh_named(name).await.is_ok()
 }
 
 /// The answer if a container was not found, and may be there all the same.

@@ -459,8 +459,17 @@ impl Proxy {
         let cluster = self.manager.cluster();
         let name = reference.trim_start_matches('/');
         // An engine has carried out a rename late, and has not reverted it yet.
-        let is_misnamed =
+        let is_renamed_late =
             |it: &Container| is_reserved_for_another(&cluster, it, name) && it.name() == name;
+        // While a node is down, the state decides which names its containers have.
+        let is_outdated = |it: &Container| {
+            let is_down = self
+                .fleet
+                .host(&it.host.id)
+                .is_some_and(|host| !host.is_up());
+            is_down && self.manager.view(|view| view.is_former_holder(it, name))
+        };
+        let is_misnamed = |it: &Container| is_renamed_late(it) || is_outdated(it);
         let found = match self.fleet.inventory.find(reference) {
             Found::One(container) if is_misnamed(&container) => Found::None,
             // One of them is leaving for another node, where the other one takes its place, or is about to be renamed back.

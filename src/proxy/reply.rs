@@ -78,6 +78,7 @@ pub(crate) fn from_manager(error: control::Error) -> ApiError {
             message: error.to_string(),
         },
         control::Error::LostMakingNetwork { .. }
+        | control::Error::NameNotReleased { .. }
         | control::Error::NetworkNotGone { .. }
         | control::Error::NotBrought { .. }
         | control::Error::Late(_) => ApiError::unavailable(error.to_string()),

@@ -106,6 +106,8 @@ fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<
     };
     let Some(placement) = view.cluster.placement(request) else {
         return match view.cluster.tombstone(request) {
+            // The inventory may be outdated, and the engine cannot be asked.
+            Some(_) if !view.is_up(container.host.id) && view.is_removed(container) => Vec::new(),
             Some(tombstone) => late(container, tombstone),
             None => found(view, container, request),
         };

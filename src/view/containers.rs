@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::View;
 use crate::inventory::{Container, Node};
-use crate::model::{ContainerId, NodeId, Placement, PortOrigin, PublishedPort, Realm, Resources};
-use crate::state::Cause;
+use crate::model::{Placement, PortOrigin, PublishedPort, Realm, Resources};
 
 impl View<'_> {
     /// The container's placement. A container that only carries copies of another one's labels has none.
@@ -30,45 +29,6 @@ impl View<'_> {
             return false;
         };
         self.is_in_sight(placement.node) && self.inventory.get(&container).is_none()
-    }
-
-    /// The containers, with their nodes, about which the inventory contradicts the state for a name or ID: those that are listed
-    /// with a name that they have lost, and the one that has it and is not listed.
-    pub fn mismatches(&self, reference: &str) -> Vec<(NodeId, ContainerId)> {
-        let named = self.inventory.named(reference.trim_start_matches('/'));
-        let former = named.iter().filter(|it| self.is_former_holder(it));
-        let unlisted = self.recorded(reference).filter(|it| self.is_gone(it));
-        let unlisted = unlisted.and_then(|it| Some((it.node, it.container?)));
-        former
-            .map(|it| (it.host.id, it.id))
-            .chain(unlisted.filter(|(_, id)| !self.inventory.was_destroyed(id)))
-            .filter(|(node, _)| self.is_in_sight(*node))
-            .collect()
-    }
-
-    /// The reservation with this name, if a client's create for it is in progress and no container is listed for it yet.
-    pub fn unobserved_create(&self, reference: &str) -> Option<Arc<Placement>> {
-        self.recorded(reference).filter(|it| {
-            let named = self.inventory.named(&it.name);
-            it.container.is_none()
-                && !it.is_made_anew()
-                && self.is_in_sight(it.node)
-                && named.iter().all(|named| named.request != Some(it.request))
-        })
-    }
-
-    /// Returns true if the state says that a managed container was removed, or that it has another name than it is listed with.
-    fn is_former_holder(&self, container: &Container) -> bool {
-        let Some(request) = container.request else {
-            return false;
-        };
-        match self.cluster.placement(request) {
-            Some(placement) => placement.renaming.is_none() && placement.name != container.name(),
-            None => {
-                let tombstone = self.cluster.tombstone(request);
-                tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Removed)
-            }
-        }
     }
 
     /// The host ports whose numbers the cluster chose for a container.

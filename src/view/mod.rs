@@ -9,6 +9,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod calm;
+mod container_names;
 mod containers;
 mod exit_causes;
 mod host_checks;

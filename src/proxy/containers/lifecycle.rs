@@ -419,6 +419,8 @@ async fn rename(
             "another container took the name {new_name} during the rename, which will be reverted"
         ))),
         Ok(reply) => ended.map(|()| reply).map_err(from_manager),
+        // A refusal says that nothing has changed, so the new name must have been released.
+        Err(error) if error.status.is_client_error() => ended.map_err(from_manager).and(Err(error)),
         Err(error) => Err(error),
     }
 }
