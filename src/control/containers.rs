@@ -40,9 +40,10 @@ impl Changing {
 
 impl Manager {
     /// Stops reconciliation and rescheduling of a container until [`Self::changed_by_us`]. Fails if its move has been proposed
-    /// already, because the change would be lost with the original.
+    /// already, because the change would be lost with the original. Fails between two terms too: the next one would ignore it.
     pub fn changing(&self, container: &Arc<Container>) -> Result<Changing, Error> {
         let term = self.term();
+        term.expect_to_last()?;
         // Comes first: a move that is decided from now on sees the mark, and the state below shows all others.
         let busy = container.request.map(|request| term.busy_with(request));
         self.expect_not_moved(&term.log.expected(), container)?;

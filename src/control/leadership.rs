@@ -54,6 +54,10 @@ impl Manager {
 
     async fn lead_when_elected(self: &Arc<Self>) {
         let mut status = self.store.status();
+        if !self.is_alone() {
+            // The term with which a manager starts must not serve changes between its election and its first real term.
+            self.term().end();
+        }
         loop {
             let elected = async { status.wait_for(Status::is_leader).await.map(|now| now.term) };
             let elected = tokio::select! {

@@ -1,7 +1,7 @@
 //! Makes containers anew whose nodes were lost, from their recipes, and starts them.
 //!
 //! **Invariant**: both steps can be repeated by any later leader. The engine refuses a second container of the same name, and
-//! the inventory then shows whose it is.
+//! the inventory then shows whose it is. A request id is sent by one term only, so a late create is always recognised.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,10 +50,21 @@ impl Manager {
         let Some(placement) = placement.filter(|placement| placement.container.is_none()) else {
             return true;
         };
+        // The recipe can be read once the reservation is committed, and that commit leads here again.
+        if self.cluster().placement(request).is_none() {
+            return true;
+        }
         let _busy = term.busy_with(request);
         let unknown = || Error::Conflict("it is not known how it was made".to_owned());
         let recipe = self.recipe(request).await.map_err(Error::from);
         let (recipe, made) = match recipe.and_then(|recipe| recipe.ok_or_else(unknown)) {
+            Ok(recipe) if term.inherited.contains(&request) => {
+                let again = RequestId::from_bytes(clock::random_bytes());
+                let renewed = self.renew_request(term, request, again, &recipe).await;
+                let is_renewed = renewed.is_ok();
+                self.log_failure(renewed);
+                return is_renewed;
+            }
             Ok(recipe) => {
                 let made = self.make_from(&recipe, placement, host).await;
                 (Some(recipe), made)
@@ -142,14 +153,25 @@ impl Manager {
             placement.request,
             RequestId::from_bytes(clock::random_bytes()),
         );
-        let Some(blob) = self.seal_recipe(recipe, again) else {
-            return Ok(());
-        };
         let (job, next) = (Job::MakeAnew(request), Job::MakeAnew(again));
         let now = clock::instant();
         term.attempts
             .lock()
             .replace(placement.node, &job, next, now);
+        self.renew_request(term, request, again, recipe).await
+    }
+
+    /// Moves a reservation to the request id `again`.
+    async fn renew_request(
+        &self,
+        term: &Term,
+        request: RequestId,
+        again: RequestId,
+        recipe: &Recipe,
+    ) -> Result<(), Error> {
+        let Some(blob) = self.seal_recipe(recipe, again) else {
+            return Ok(());
+        };
         let proposal = Proposal {
             request: again,
             caller: self.as_caller(),

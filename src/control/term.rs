@@ -40,6 +40,8 @@ pub(super) struct Term {
     pub(super) starting: UnderWay<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
     pub(super) perhaps_removed: Mutex<BTreeSet<NetworkId>>,
+    /// The reservations that had no container when the term began. An earlier term may have a create in progress for them.
+    pub(super) inherited: BTreeSet<RequestId>,
     /// The objects to check.
     pub(super) queue: WorkQueue,
     /// The containers whose engines are to be asked how they are made.
@@ -70,7 +72,9 @@ pub(super) struct Term {
 
 impl Term {
     pub(super) fn new(store: Store<Cluster>, metrics: &Arc<Metrics>) -> Self {
+        let inherited = store.view().unbound_requests().collect();
         Self {
+            inherited,
             log: Log::new(store, Arc::clone(metrics)),
             scheduler: Arc::default(),
             busy: UnderWay::default(),

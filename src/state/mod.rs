@@ -291,6 +291,11 @@ impl Cluster {
         self.placements.get(request)
     }
 
+    /// The requests of the placements that have no container yet.
+    pub fn unbound_requests(&self) -> impl Iterator<Item = RequestId> {
+        self.index.unmade.iter().copied()
+    }
+
     /// The placements whose containers do not exist yet and take the places of earlier ones.
     pub fn being_made(&self) -> impl Iterator<Item = &Arc<Placement>> {
         let unmade = self.index.unmade.iter();

@@ -287,7 +287,10 @@ async fn remove(
     if can_wait && !host.is_up() {
         return remove_later(proxy, &host, &container, &caller).await;
     }
-    if !container.volumes.is_empty() {
+    // Without a binding, a new term would create such a container again while it is being removed.
+    let cluster = proxy.manager.cluster();
+    let placement = container.request.and_then(|id| cluster.placement(id));
+    if !container.volumes.is_empty() || placement.is_some_and(|it| it.is_made_by_cluster()) {
         let bound = proxy.manager.ensure_bound(&container).await;
         bound.map_err(from_manager)?;
     }
