@@ -91,6 +91,7 @@ impl Manager {
         self.expect_decided(&order, attempt)?;
         let mut not_on = BTreeSet::new();
         let mut earlier = None;
+        let mut was_discarded = false;
         let deadline = clock::deadline(UNTIL_KNOWN);
         loop {
             let name = match &order.name {
@@ -128,6 +129,7 @@ impl Manager {
                 let gone = "the chosen node has just left the cluster: try again";
                 return Err(Error::Conflict(gone.to_owned()));
             };
+            let image = self.image(&order.wanted.image);
             let made = async {
                 self.until_name_released(&host, &name, None).await?;
                 self.prepare_and_make(&order, &name, request, choice, &host)
@@ -136,9 +138,19 @@ impl Manager {
             let made = made.await;
             let made = made.map_err(|error| error.after(earlier.take()));
             let container = made.as_ref().ok().and_then(created);
+            let is_outdated = match container.zip(image).filter(|_| !was_discarded) {
+                Some((container, image)) => self.has_outdated_image(&host, container, &image).await,
+                None => false,
+            };
             // A new term may have found the reservation without a container, and given it up.
             term.expect_to_last()?;
             match container {
+                Some(container) if is_outdated => {
+                    self.discard(&host, request, container, &order.caller)
+                        .await?;
+                    was_discarded = true;
+                    continue;
+                }
                 Some(container) if self.must_bind_first(request, container) => {
                     self.commit_binding(&term, request, container, &order.caller)
                         .await?;
@@ -409,6 +421,23 @@ impl Manager {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Gives up a reservation whose container has the wrong image, and removes that container.
+    async fn discard(
+        &self,
+        host: &Host,
+        request: RequestId,
+        container: ContainerId,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        tracing::warn!(node = %host.info.name, %container, "a container has an outdated image; recreating it");
+        self.release(request, caller).await?;
+        if self.remove_for_good(host, container, false).await {
+            return Ok(());
+        }
+        let why = "it created the container from an outdated image: try again";
+        Err(self.invalid_response(host, why).into())
     }
 
     fn invalid_response(&self, host: &Host, why: &str) -> engine::Error {

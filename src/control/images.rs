@@ -23,9 +23,9 @@ use bollard::query_parameters::TagImageOptions;
 
 use super::{Error, Manager};
 use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Host};
+use crate::engine::{EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::tag_name;
-use crate::model::{Caller, NodeId, Platform, Realm, RequestId, Tag};
+use crate::model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
 use crate::state::{Change, Command, ImageRemoval};
 use crate::view::Image;
 
@@ -238,6 +238,27 @@ impl Manager {
         let images = host.images();
         let is_known = images.find(reference).is_some_and(|image| image.id == id);
         Ok((!is_known).then_some(id))
+    }
+
+    /// Returns true if the engine has created a container from another image than its tag resolves to, either `before` the create
+    /// or now. A delayed request may have moved the node's tag without the manager having seen that yet.
+    pub(super) async fn has_outdated_image(
+        &self,
+        host: &Host,
+        container: ContainerId,
+        before: &Image,
+    ) -> bool {
+        // A tag without a record may resolve to another image on each node.
+        let is_recorded = |tag: &&String| self.cluster().tag(Realm::DEFAULT, tag).is_some();
+        let Some(tag) = before.tag.as_ref().filter(is_recorded) else {
+            return false;
+        };
+        let used = self.image_id_of(container);
+        let Some(used) = used.filter(|used| !before.ids.contains(used)) else {
+            return false;
+        };
+        host.reread(ListKind::Images).await;
+        self.image(tag).is_some_and(|now| !now.ids.contains(&used))
     }
 
     /// Points a tag at an image on the node.
