@@ -57,8 +57,9 @@ impl Manager {
         let _busy = term.busy_with(request);
         let unknown = || Error::Conflict("it is not known how it was made".to_owned());
         let recipe = self.recipe(request).await.map_err(Error::from);
+        let is_unanswered = term.unanswered.lock().contains(&request);
         let (recipe, made) = match recipe.and_then(|recipe| recipe.ok_or_else(unknown)) {
-            Ok(recipe) if term.inherited.contains(&request) => {
+            Ok(recipe) if is_unanswered => {
                 let again = RequestId::from_bytes(clock::random_bytes());
                 let renewed = self.renew_request(term, request, again, &recipe).await;
                 let is_renewed = renewed.is_ok();
@@ -182,7 +183,10 @@ impl Manager {
             },
             blobs: vec![blob],
         };
-        term.log.commit(proposal).await.map(drop)
+        term.unanswered.lock().insert(request);
+        term.log.commit(proposal).await?;
+        term.unanswered.lock().remove(&request);
+        Ok(())
     }
 
     async fn make_from(

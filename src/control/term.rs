@@ -40,8 +40,9 @@ pub(super) struct Term {
     pub(super) starting: UnderWay<RequestId>,
     /// Networks whose removal failed to commit, for example on a full disk. It may take effect later.
     pub(super) perhaps_removed: Mutex<BTreeSet<NetworkId>>,
-    /// The reservations that had no container when the term began. An earlier term may have a create in progress for them.
-    pub(super) inherited: BTreeSet<RequestId>,
+    /// Request ids that must not be used for another create, because an engine may still carry out an earlier one: those without a
+    /// container when the term began, and those that could not be renewed after a create got no response.
+    pub(super) unanswered: Mutex<BTreeSet<RequestId>>,
     /// The objects to check.
     pub(super) queue: WorkQueue,
     /// The containers whose engines are to be asked how they are made.
@@ -72,9 +73,9 @@ pub(super) struct Term {
 
 impl Term {
     pub(super) fn new(store: Store<Cluster>, metrics: &Arc<Metrics>) -> Self {
-        let inherited = store.view().unbound_requests().collect();
+        let unanswered = store.view().unbound_requests().collect();
         Self {
-            inherited,
+            unanswered: Mutex::new(unanswered),
             log: Log::new(store, Arc::clone(metrics)),
             scheduler: Arc::default(),
             busy: UnderWay::default(),
