@@ -33,6 +33,10 @@ const RESTING: Duration = Duration::from_secs(30);
 /// A manager that starts serves by then.
 const STARTING: Duration = Duration::from_secs(60);
 
+/// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary seed
+/// rarely meets are much more frequent in them.
+const FIRST_DENSE_SEED: u64 = 1_000_000_000_000;
+
 /// What came of one seed.
 #[derive(Debug)]
 pub struct Report {
@@ -84,6 +88,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         crosses_hosts: crosses_hosts || seed % 32 == 15,
         is_steady,
         has_bad_network: seed % 5 == 3,
+        is_dense: seed >= FIRST_DENSE_SEED,
         keep_replaced: [None, Some("20s"), Some("0s")]
             [usize::try_from(seed % 3).unwrap_or_default()],
     };
@@ -154,6 +159,8 @@ struct Play {
     is_steady: bool,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
     has_bad_network: bool,
+    /// See [`FIRST_DENSE_SEED`].
+    is_dense: bool,
     /// The time for which replaced containers are kept, unless it is the default.
     keep_replaced: Option<&'static str>,
 }
@@ -190,12 +197,12 @@ impl Play {
 
     /// Clients change everything while anything may fail.
     async fn churn(&self, dice: &mut Dice) {
-        let rates = rates(dice);
+        let rates = rates(dice, self.is_dense);
         self.world
             .hosts
             .iter()
             .for_each(|host| host.set_rates(rates));
-        let number = 1 + dice.below(4);
+        let number = 1 + self.count(dice, 4);
         let clients: Vec<_> = (0..number)
             .map(|number| {
                 let client = Client {
@@ -206,7 +213,8 @@ impl Play {
                 User::new(client, dice, self.has_services, self.crosses_hosts)
             })
             .collect();
-        let users = join_all(clients.into_iter().map(User::live));
+        let rounds = if self.is_dense { 2 } else { 1 };
+        let users = join_all(clients.into_iter().map(|user| user.live(rounds)));
         let mut mishaps = Dice::new(dice.roll());
         let mut further = Dice::new(dice.roll());
         let mut deaths = Dice::new(dice.roll());
@@ -231,6 +239,18 @@ impl Play {
         .await;
     }
 
+    /// Draws a number below `limit`. In a dense world it is in the upper half.
+    fn count(&self, dice: &mut Dice, limit: u64) -> u64 {
+        let least = if self.is_dense { limit / 2 } else { 0 };
+        least + dice.below(limit - least)
+    }
+
+    /// Waits for less than `limit` milliseconds before a fault. In a dense world it is half as long.
+    async fn pause(&self, dice: &mut Dice, limit: u64) {
+        let limit = if self.is_dense { limit / 2 } else { limit };
+        tokio::time::sleep(millis(dice, limit)).await;
+    }
+
     /// The links of one manager or of all, to one host or to all, are cut, lose packets or are slow.
     async fn network_faults(&self, dice: &mut Dice) {
         if !self.has_bad_network {
@@ -240,8 +260,8 @@ impl Play {
             let at = usize::try_from(dice.below(2 * all.len() as u64)).unwrap_or_default();
             all.get(at..=at).unwrap_or(all).to_vec()
         }
-        for _ in 0..=dice.below(3) {
-            tokio::time::sleep(millis(dice, 6000)).await;
+        for _ in 0..=self.count(dice, 3) {
+            self.pause(dice, 6000).await;
             let condition = match dice.below(6) {
                 0 => Condition::Cut,
                 1 => Condition::DropsRequests,
@@ -321,8 +341,8 @@ impl Play {
 
     /// What happens to machines.
     async fn mishaps(&self, dice: &mut Dice) {
-        for _ in 0..dice.below(5) {
-            tokio::time::sleep(millis(dice, 8000)).await;
+        for _ in 0..self.count(dice, 5) {
+            self.pause(dice, 8000).await;
             let number = dice.below(self.world.hosts.len() as u64);
             let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
             let long = match dice.below(4) {
@@ -370,8 +390,8 @@ impl Play {
     /// An operator drains nodes, and has them take containers again.
     async fn drains(&self, dice: &mut Dice) {
         let client = self.client("operator");
-        for _ in 0..dice.below(3) {
-            tokio::time::sleep(millis(dice, 15_000)).await;
+        for _ in 0..self.count(dice, 3) {
+            self.pause(dice, 15_000).await;
             let number = dice.below(self.world.hosts.len() as u64);
             let node = &self.world.hosts[usize::try_from(number).unwrap_or_default()].name;
             for availability in ["drain", "active"] {
@@ -393,8 +413,8 @@ impl Play {
             return;
         }
         let client = self.client("operator");
-        for _ in 0..dice.below(3) {
-            tokio::time::sleep(millis(dice, 15_000)).await;
+        for _ in 0..self.count(dice, 3) {
+            self.pause(dice, 15_000).await;
             let number = dice.below(self.world.hosts.len() as u64);
             let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
             let endpoint = match dice.below(3) {
@@ -416,8 +436,8 @@ impl Play {
 
     /// When terms of leadership end, notes of changes are lost, and the disk is full.
     async fn terms(&self, dice: &mut Dice) {
-        for _ in 0..dice.below(6) {
-            tokio::time::sleep(millis(dice, 4000)).await;
+        for _ in 0..self.count(dice, 6) {
+            self.pause(dice, 4000).await;
             match dice.below(5) {
                 0..2 => self.world.begin_term().await,
                 2..4 => self.world.lose_notes().await,
@@ -440,8 +460,8 @@ impl Play {
             return;
         }
         self.world.ways.set_faults(dice.below(3) * 5);
-        for _ in 0..dice.below(4) {
-            tokio::time::sleep(millis(dice, 8000)).await;
+        for _ in 0..self.count(dice, 4) {
+            self.pause(dice, 8000).await;
             let number =
                 |dice: &mut Dice| usize::try_from(dice.below(managers)).unwrap_or_default();
             let alone = self.world.member(number(dice));
@@ -471,8 +491,8 @@ impl Play {
     /// How a manager dies.
     async fn deaths(&self, dice: &mut Dice) {
         let flips = dice.below(25) == 0 && self.world.managers() == 1;
-        for _ in 0..dice.below(6) {
-            tokio::time::sleep(millis(dice, 6000)).await;
+        for _ in 0..self.count(dice, 6) {
+            self.pause(dice, 6000).await;
             let crash = if dice.below(2) == 0 {
                 Crash::Kill
             } else {
@@ -651,9 +671,10 @@ impl Play {
     }
 }
 
-/// A third of all worlds have engines that never fail to answer; in a sixth hardly anything goes well.
-fn rates(dice: &mut Dice) -> Rates {
+/// A third of all ordinary worlds have engines that never fail to answer; in a sixth hardly anything goes well.
+fn rates(dice: &mut Dice, is_dense: bool) -> Rates {
     let times = match dice.below(6) {
+        0 | 1 if is_dense => 2,
         0 | 1 => return Rates::default(),
         2..5 => 1,
         _ => 4,

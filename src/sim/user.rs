@@ -48,10 +48,11 @@ impl User {
         }
     }
 
-    pub(super) async fn live(mut self) {
+    /// Carries out between 4 and 13 actions for each round.
+    pub(super) async fn live(mut self, rounds: u64) {
         // Services go on by themselves, which takes as long as some more actions.
         let most = if self.has_services { 6 } else { 10 };
-        for _ in 0..4 + self.dice.below(most) {
+        for _ in 0..rounds * (4 + self.dice.below(most)) {
             self.until_served().await;
             self.act().await;
             if self.dice.below(2) == 0 {
