@@ -138,7 +138,7 @@ fn bound(
         return Vec::new();
     }
     // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
-    if view.runs_in_removed_network(container) {
+    if view.must_revert_start(container) {
         return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
     }
     // It keeps what it needs to run again, here or with its volumes.

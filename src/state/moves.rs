@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{BlobId, NodeId, Original, Placement, Realm, RequestId};
+use crate::model::{BlobId, NodeId, Original, Placement, PortOrigin, Realm, RequestId};
 
 use super::MOVES;
 use super::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
@@ -37,6 +37,13 @@ impl Reservation {
             spec: volume.spec.clone(),
             made: false,
         });
+        // It does not wait for a port there: the scheduler has chosen a node on which the port is free.
+        let mut ports = replaced.ports.clone();
+        for claim in &mut ports {
+            if claim.origin == PortOrigin::Waiting {
+                claim.origin = PortOrigin::Asked;
+            }
+        }
         Self {
             request,
             name: replaced.name.clone(),
@@ -44,7 +51,7 @@ impl Reservation {
             owner: replaced.owner.clone(),
             claim: replaced.claim,
             generic: replaced.generic.clone(),
-            ports: replaced.ports.clone(),
+            ports,
             networks: replaced.networks.clone(),
             volumes: replaced.volumes.clone(),
             new_volumes: new_volumes.collect(),

@@ -6,7 +6,7 @@ use api_compat::create::{Create, Need, NeedKind};
 
 use super::View;
 use crate::inventory::{Container, Found, RunState};
-use crate::model::{NodeId, Placement};
+use crate::model::{NodeId, Placement, PortOrigin};
 
 impl View<'_> {
     /// Returns true if the container of a placement runs and is not unhealthy.
@@ -19,6 +19,35 @@ impl View<'_> {
     pub fn has_begun(&self, placement: &Placement) -> bool {
         let container = placement.container.and_then(|id| self.inventory.get(&id));
         container.is_some_and(|container| container.state != RunState::Created)
+    }
+
+    /// A replacement that is about to be started with a host port that this container publishes too.
+    pub fn replacement_needing_port(&self, container: &Container) -> Option<&Arc<Placement>> {
+        let own = self.cluster.placement_of(container.id)?;
+        let claims = own
+            .ports
+            .iter()
+            .filter(|claim| claim.origin != PortOrigin::Exposed);
+        let holds =
+            claims.filter_map(|claim| self.cluster.ports().holder_on(own.node, &claim.port));
+        let mut holders = holds.filter_map(|hold| self.cluster.placement(hold.request));
+        holders.find(|holder| {
+            holder.request != own.request
+                && holder.is_made_anew()
+                && holder.is_meant_to_run()
+                && !self.has_begun(holder)
+        })
+    }
+
+    /// Returns true if the container runs although the cluster would have refused its start, and it cannot stay so: its network
+    /// was removed, or it has taken the port of a replacement without a reservation.
+    pub fn must_revert_start(&self, container: &Container) -> bool {
+        let placement = self.cluster.placement_of(container.id);
+        let is_unreserved = placement.is_some_and(|it| !it.holds_resources);
+        self.runs_in_removed_network(container)
+            || (is_unreserved
+                && container.state.is_up()
+                && self.replacement_needing_port(container).is_some())
     }
 
     /// Returns true if the former container must be gone before this one starts: two would write to the same volume, have the

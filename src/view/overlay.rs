@@ -411,7 +411,15 @@ impl View<'_> {
             let network = self.cluster.network(its.network)?;
             self.why_not_at(network, its.chosen?, container)
         });
-        taken.or_else(|| self.port_of_a_service(container))
+        let reserved = || {
+            let name = &self.replacement_needing_port(container)?.name;
+            Some(format!(
+                "a host port of this container is reserved for container {name}, which is being rescheduled"
+            ))
+        };
+        taken
+            .or_else(|| self.port_of_a_service(container))
+            .or_else(reserved)
     }
 }
 

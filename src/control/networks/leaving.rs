@@ -45,12 +45,12 @@ impl Manager {
         cut_off.is_ok()
     }
 
-    /// Stops a container that runs in a removed network. Its start would have failed on a single engine. Returns false if
-    /// another attempt is needed.
+    /// Stops a container that runs in a removed network or with the port of a replacement. Its start would have been refused.
+    /// Returns false if another attempt is needed.
     pub(in crate::control) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
         let is_due = || {
             let container = self.fleet.inventory.get(&id);
-            container.filter(|it| self.view(|view| view.runs_in_removed_network(it)))
+            container.filter(|it| self.view(|view| view.must_revert_start(it)))
         };
         // The removal may not be committed yet.
         let Some(container) = is_due() else {
@@ -60,7 +60,7 @@ impl Manager {
         if self.stays_stopped(&container, &caller).await.is_err() {
             return false;
         }
-        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a removed network");
+        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a removed network or with a reserved port");
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;

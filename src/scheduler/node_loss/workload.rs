@@ -153,7 +153,9 @@ impl Scheduler {
                     false => Wishes::default(),
                 },
                 ports: match is_running {
-                    true => of_origin(PortOrigin::Asked),
+                    true => [PortOrigin::Asked, PortOrigin::Waiting]
+                        .map(of_origin)
+                        .concat(),
                     false => Vec::new(),
                 },
                 platform: engine.map(|engine| engine.platform.clone()),
