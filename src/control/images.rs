@@ -139,14 +139,14 @@ impl Manager {
         Ok(())
     }
 
-    /// The record of a tag before it is moved, for [`Self::restore_tag`].
+    /// The record of a tag before it is moved.
     pub fn tag_before(&self, tag: &str) -> Option<Arc<Tag>> {
         let cluster = self.cluster();
         cluster.tag(Realm::DEFAULT, &tag_name(tag)?).cloned()
     }
 
     /// Undoes the move of a tag after a failure.
-    pub async fn restore_tag(
+    pub(super) async fn restore_tag(
         &self,
         tag: &str,
         before: Option<Arc<Tag>>,
@@ -225,7 +225,11 @@ impl Manager {
         if image.is_meant_on(&host.images(), reference) {
             return Ok(None);
         }
-        if let Some(tag) = &image.tag {
+        if let Some(tag) = image
+            .tag
+            .as_ref()
+            .filter(|tag| !self.may_be_out_of_sight(tag, &image))
+        {
             self.point_tag(tag, &image.id, caller).await?;
         }
         let id = match image.id_on(&host.images()) {
@@ -238,6 +242,19 @@ impl Manager {
         let images = host.images();
         let is_known = images.find(reference).is_some_and(|image| image.id == id);
         Ok((!is_known).then_some(id))
+    }
+
+    /// Returns true if the tag's record names another image than `resolved`, which a node that is down may still have. The tag
+    /// resolves to that image again once the node is back.
+    fn may_be_out_of_sight(&self, tag: &str, resolved: &Image) -> bool {
+        let is_away = |host: &Arc<Host>| !host.is_up() || !host.is_synced();
+        self.is_substitute(tag, resolved) && self.fleet.hosts().values().any(is_away)
+    }
+
+    /// Returns true if the tag's record names another image than `resolved`, because no node that is up lists that one.
+    pub fn is_substitute(&self, tag: &str, resolved: &Image) -> bool {
+        let record = self.tag_before(tag);
+        record.is_some_and(|record| !resolved.ids.contains(&record.image))
     }
 
     /// Returns true if the engine has created a container from another image than its tag resolves to, either `before` the create

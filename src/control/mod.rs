@@ -112,6 +112,7 @@ pub use create::Created;
 pub use engine_tls::FilesInState;
 pub use error::Error;
 pub use jobs::is_at_it;
+pub use moved_tags::TagMove;
 pub use networks::{Joining, Lent, NewNetwork};
 pub use new_node::Member;
 pub use node_change::NodeChange;

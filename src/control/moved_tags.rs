@@ -15,8 +15,9 @@
 //! since. Images that a user has just built, and images that differ between nodes, stay untouched. So does a tag that
 //! a create on the node is using.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api_compat::image_ref::ImageRef;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use futures_util::future::join_all;
 use http::HeaderValue;
+use parking_lot::Mutex;
 
 use super::term::Term;
 use super::under_way::{Mark, UnderWay};
@@ -48,6 +50,17 @@ pub(super) struct Turns {
     turns: DashMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
     /// The tags that running creates use.
     making: UnderWay<(NodeId, String)>,
+    /// The tags that clients are moving, each with the flag that its [`TagMove`]s share.
+    moving: Mutex<BTreeMap<String, Weak<AtomicBool>>>,
+}
+
+/// A client's move of a tag that is in progress.
+#[derive(Debug)]
+pub struct TagMove {
+    /// The tag's record before the move.
+    pub before: Option<Arc<Tag>>,
+    /// Set once two moves of the tag have overlapped.
+    is_contended: Arc<AtomicBool>,
 }
 
 /// The next step for a stale tag.
@@ -87,6 +100,37 @@ impl Turns {
 }
 
 impl Manager {
+    /// Begins the move of a tag that may have to be undone.
+    pub fn begin_tag_move(&self, tag: &str) -> TagMove {
+        let mut moving = self.tag_turns.moving.lock();
+        moving.retain(|_, flag| flag.strong_count() > 0);
+        let shared = moving.entry(tag_name(tag).unwrap_or_default()).or_default();
+        let other = shared.upgrade();
+        let other = other.inspect(|flag| flag.store(true, Ordering::Relaxed));
+        let is_contended = other.unwrap_or_default();
+        *shared = Arc::downgrade(&is_contended);
+        TagMove {
+            before: self.tag_before(tag),
+            is_contended,
+        }
+    }
+
+    /// Undoes the move of a tag to `image` after a failure, unless that could undo another request's move too.
+    pub async fn undo_tag_move(
+        &self,
+        tag: &str,
+        image: &str,
+        moved: TagMove,
+        caller: &Caller,
+    ) -> Result<(), Error> {
+        let now = self.tag_before(tag);
+        let is_unchanged = now.is_some_and(|now| now.ids().any(|id| id == image));
+        if !is_unchanged || moved.is_contended.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.restore_tag(tag, moved.before, caller).await
+    }
+
     /// [`Self::point_tag`] at the image that an engine now has under the tag. Removes the tag from its former image
     /// on all nodes.
     pub async fn move_tag(&self, tag: &str, image: &str, caller: &Caller) -> Result<(), Error> {

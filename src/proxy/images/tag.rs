@@ -1,6 +1,6 @@
 //! `POST /images/{name}/tag`: moves a tag in the cluster, and on every node that has the image.
 //!
-//! **Invariant**: if no engine moves the tag, the cluster's record is restored.
+//! **Invariant**: if no engine moves the tag, the cluster's record is restored, unless another request has moved it too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let query = exchange.query()?;
     let name = joined(query.text("repo"), query.text("tag"));
     let caller = exchange.peer.caller.clone();
-    let before = proxy.manager.tag_before(&name);
+    let moved = proxy.manager.begin_tag_move(&name);
     let pointed = proxy.manager.point_tag_at(&name, &found, &caller).await;
     pointed.map_err(from_manager)?;
     let outcome = tag_on_holders(proxy, &found, &reference, exchange).await;
@@ -38,10 +38,12 @@ pub(super) async fn tag(proxy: &Proxy, exchange: Exchange) -> Outcome {
         .as_ref()
         .is_ok_and(|reply| reply.status().is_success())
     {
-        let restored = proxy.manager.restore_tag(&name, before, &caller).await;
-        restored.map_err(from_manager)?;
+        let restored = proxy
+            .manager
+            .undo_tag_move(&name, &found.id, moved, &caller);
+        restored.await.map_err(from_manager)?;
     } else {
-        proxy.manager.untag_former(&name, before).await;
+        proxy.manager.untag_former(&name, moved.before).await;
     }
     outcome
 }

@@ -18,7 +18,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Asks the engines for an image that none of them lists, if the reference may be an id. The nodes that have it are then
 /// recorded as its holders.
 pub(in crate::proxy) async fn look_for(proxy: &Proxy, reference: &str) {
-    if proxy.manager.image(reference).is_none() {
+    let resolved = proxy.manager.image(reference);
+    if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;
     }
     if !proxy.manager.is_alone() && proxy.manager.view(|view| view.is_tag_ahead(reference)) {
