@@ -502,11 +502,9 @@ impl Proxy {
         let made_anew = || self.manager.made_anew(reference);
         let has_new_id = || self.fleet.inventory.get(&made_anew()?.container?);
         let Some(container) = found.or_else(has_new_id).or_else(by_alias) else {
-            if let Some((host, placement)) = self.manager.last_known(reference) {
+            if let Some((host, _)) = self.manager.last_known(reference) {
                 host.ready().map_err(reply::from_engine)?;
-                if placement.container.is_some() {
-                    return Err(not_listed_yet(host.info.name.as_str()));
-                }
+                return Err(not_listed_yet(host.info.name.as_str()));
             }
             let not_met = |view: &View<'_>| view.node_not_met(reference).map(not_listed_yet);
             if let Some(not_met) = self.manager.view(not_met) {
@@ -525,10 +523,15 @@ impl Proxy {
         Ok((host, container))
     }
 
-    /// Waits for nodes that have not listed their containers yet, if there seems to be no such container.
+    /// Waits for nodes that have not listed their containers yet, if there seems to be no such container, or only its
+    /// reservation is known.
     async fn until_container_listed(&self, reference: &str) {
+        let is_reserved = || {
+            let last_known = self.manager.last_known(reference);
+            last_known.is_some_and(|(host, it)| host.is_up() && it.container.is_none())
+        };
         let found = self.container(reference);
-        if found.is_err_and(|error| error.status == StatusCode::NOT_FOUND) {
+        if found.is_err_and(|error| error.status == StatusCode::NOT_FOUND || is_reserved()) {
             self.fleet.until_listed().await;
         }
     }
