@@ -17,7 +17,7 @@ use super::term::Term;
 use crate::engine::{self, Host, ListKind};
 use crate::inventory::RunState;
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId};
-use crate::reconcile::{Job, is_late_create, is_orphaned, is_volume_recorded_on};
+use crate::reconcile::{Job, has_lasting_user, is_late_create, is_orphaned, is_volume_recorded_on};
 use crate::state::{Cause, Command, DeferredJob, Tombstone};
 use crate::view::View;
 
@@ -98,11 +98,13 @@ impl Manager {
                 if !self.remove_kept_users(host, name).await {
                     return false;
                 }
-                let has_orphans = self.view(|view| has_orphans(view, node));
                 let docker = host.docker();
                 let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
                 let removed = host.answer(DISK_PATIENCE, removal).await;
-                let is_done = is_final(host, name, removed, has_orphans);
+                // The container that mounts it may be a late create that the inventory does not show yet.
+                let is_in_use = matches!(&removed, Err(engine::Error::Refused { status, .. }) if *status == StatusCode::CONFLICT);
+                let may_pass = is_in_use && !self.view(|view| has_lasting_user(view, node, name));
+                let is_done = is_final(host, name, removed, may_pass);
                 host.reread(ListKind::Volumes).await;
                 is_done
             }
@@ -322,19 +324,14 @@ fn has_orphans(view: &View<'_>, node: NodeId) -> bool {
 }
 
 /// Judges the removal of a volume or an image. Returns true if no further attempt makes sense: the object is gone, or
-/// the engine refuses to remove it.
-fn is_final<T>(
-    host: &Host,
-    what: &str,
-    removed: Result<T, engine::Error>,
-    has_orphans: bool,
-) -> bool {
+/// the engine refuses to remove it. `may_pass` is true if the reason for a refusal may be temporary.
+fn is_final<T>(host: &Host, what: &str, removed: Result<T, engine::Error>, may_pass: bool) -> bool {
     match removed {
         Err(error) if !error.is_not_found() => {
             tracing::warn!(what, node = %host.info.name, %error, "what was removed while the node was down is still there");
             let is_refused =
                 matches!(error, engine::Error::Refused { status, .. } if status.is_client_error());
-            is_refused && !has_orphans
+            is_refused && !may_pass
         }
         _ => true,
     }

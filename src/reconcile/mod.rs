@@ -44,7 +44,7 @@ pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
 pub use node::engine_facts;
 pub use service::failed_task;
-pub use stray_volume::{StrayVerdict, replaced_stray, stray_verdict};
+pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};
 pub use volume::{is_volume_recorded_on, missing_volumes};
 
 /// The time after which a container is looked at again that waits for the one that it replaces.

@@ -56,12 +56,16 @@ fn action(view: &View<'_>, known: &Node, name: &str, watch: VolumeWatch) -> Opti
     if !is_plain {
         return Some(unwatch());
     }
-    let users = view.inventory.mounting(&node, name);
-    if users.is_empty() {
+    if view.inventory.mounting(&node, name).is_empty() {
         return Some(Action::Run(node, Job::RemoveStrayVolume(name.to_owned())));
     }
-    let is_in_use = users.iter().any(|user| !is_being_removed(view, user));
-    is_in_use.then(unwatch)
+    has_lasting_user(view, node, name).then(unwatch)
+}
+
+/// Returns true if the node lists a container that mounts the volume and that the cluster is not about to remove.
+pub fn has_lasting_user(view: &View<'_>, node: NodeId, name: &str) -> bool {
+    let users = view.inventory.mounting(&node, name);
+    users.iter().any(|user| !is_being_removed(view, user))
 }
 
 /// The spec of a volume that a user has created where the node may have had a stray of that name. An earlier leader's request to
