@@ -82,6 +82,20 @@ impl Manager {
         network: &Network,
         _turn: &Turn,
     ) -> Result<OwnNetwork, Error> {
+        // A delayed removal would leave a new container with the id of a network that is gone. It cannot hit a new copy.
+        if let Some(own) = host.info.networks.of(network.id)
+            && host.info.networks.is_being_removed(&own)
+            && self
+                .fleet
+                .inventory
+                .joined(&host.info.id, own.id)
+                .is_empty()
+        {
+            match remove_copy(host, &own).await {
+                Ok(()) | Err(engine::Error::Refused { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         if let Some(own) = host.info.networks.of(network.id) {
             return Ok(own);
         }
@@ -232,21 +246,29 @@ impl Manager {
         if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
             return false;
         }
-        let (docker, id) = (host.docker(), own.engine_id.to_string());
-        match host.answer(PATIENCE, docker.remove_network(&id)).await {
-            Err(error) if !error.is_not_found() => {
-                tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
-                if !matches!(error, crate::engine::Error::Refused { .. }) {
-                    // It may be gone all the same, and whoever needs it next must know that.
-                    let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
-                }
-                false
+        remove_copy(host, own).await.is_ok()
+    }
+}
+
+/// Removes an engine's copy of a network, and lists its networks again.
+async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), engine::Error> {
+    let (docker, id) = (host.docker(), own.engine_id.to_string());
+    host.info.networks.begin_removal(own);
+    match host.answer(PATIENCE, docker.remove_network(&id)).await {
+        Err(error) if !error.is_not_found() => {
+            tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
+            if matches!(error, engine::Error::Refused { .. }) {
+                host.info.networks.removal_refused(own);
+            } else {
+                // It may be gone all the same, and whoever needs it next must know that.
+                let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
             }
-            _ => {
-                tracing::info!(network = own.name, node = %host.info.name, "network removed");
-                host.reread(ListKind::Networks).await;
-                true
-            }
+            Err(error)
+        }
+        _ => {
+            tracing::info!(network = own.name, node = %host.info.name, "network removed");
+            host.reread(ListKind::Networks).await;
+            Ok(())
         }
     }
 }
