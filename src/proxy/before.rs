@@ -1,7 +1,7 @@
 //! Keeps what a manager knew of an object before it passed a change on. If the change is repeated and refused, `verdict.rs`
 //! decides by this whether an earlier leader has made it.
 //!
-//! **Invariant**: only a refusal is ever replaced.
+//! **Invariant**: of a leader's responses, only a refusal is ever replaced.
 
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use crate::model::{ContainerId, RequestId};
 
 /// The time in which this manager observes that a container is gone.
 const UNTIL_GONE: Duration = Duration::from_secs(1);
+/// The time for which a request waits for a rename that an earlier leader may have sent to the engine.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The object of a change, before that is made.
 #[derive(Debug, Default)]
@@ -33,6 +35,8 @@ pub(super) struct Before {
     container: Option<ContainerId>,
     /// The placement of that container, if it has one.
     request: Option<RequestId>,
+    /// The version of that placement, if the change is a rename.
+    version: Option<u64>,
     /// The id of the network that is to be removed.
     network: Option<String>,
     rollback: Option<services::Rollback>,
@@ -73,16 +77,19 @@ impl Before {
         };
     }
 
-    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Returns
-    /// false if the leader has changed meanwhile.
+    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Also before a rename is
+    /// repeated, which an earlier leader may have begun. Returns false if the attempt has to wait.
     pub(super) async fn catch_up(
         &mut self,
         proxy: &Proxy,
         operation: Operation,
+        is_repeated: bool,
         leader: Leader,
     ) -> bool {
         let is_follower = matches!(leader, Leader::Other(_));
-        if self.was_due || !is_follower || !removes_from_the_state(operation) {
+        let may_be_behind = !self.was_due && is_follower && removes_from_the_state(operation);
+        let repeats_rename = self.version.is_some() && is_repeated && leader != Leader::Nobody;
+        if !may_be_behind && !repeats_rename {
             return true;
         }
         let manager = &proxy.manager;
@@ -91,8 +98,46 @@ impl Before {
             () = manager.until_not_led_by(leader) => return false,
             caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()) => caught_up,
         };
+        if repeats_rename {
+            return caught_up == Ok(true);
+        }
         self.was_behind |= caught_up != Ok(true);
         true
+    }
+
+    /// Returns true if an earlier attempt at a rename may have reserved the name, and so may have been sent to the engine.
+    pub(super) fn is_rename_begun(&self, proxy: &Proxy, exchange: &Exchange) -> bool {
+        let versions = self.version.zip(self.current_version(proxy));
+        exchange.attempt.is_repeated && versions.is_some_and(|(before, now)| before != now)
+    }
+
+    /// Waits for the outcome of a rename that has begun. It is not sent again: the first request could arrive after the second was
+    /// acknowledged, and undo a later rename.
+    pub(super) async fn wait_for_rename(self, proxy: &Proxy, exchange: Exchange) -> Outcome {
+        let request = self.request;
+        let query = exchange.query()?;
+        let new = query.text("name").trim_start_matches('/');
+        let is_renamed = || {
+            let cluster = proxy.manager.cluster();
+            let placement = request.and_then(|request| cluster.placement(request));
+            placement.is_some_and(|placement| placement.name == new)
+        };
+        let renamed = async {
+            while !is_renamed() {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            proxy.manager.refresh_named(new).await
+        };
+        match tokio::time::timeout(RENAME_TIMEOUT, renamed).await {
+            Ok(Ok(())) => Ok(reply::status(StatusCode::NO_CONTENT)),
+            _ => Err(ApiError::unavailable(
+                "the leader changed during this rename, which may still take effect",
+            )),
+        }
+    }
+
+    fn current_version(&self, proxy: &Proxy) -> Option<u64> {
+        Some(proxy.manager.cluster().placement(self.request?)?.version)
     }
 
     /// Notes the container. Returns true if the operation has something to do there.
@@ -108,6 +153,9 @@ impl Before {
         };
         self.container = Some(container.id);
         self.request = proxy.manager.promised_for(&container);
+        if operation == Operation::ContainerRename {
+            self.version = self.current_version(proxy);
+        }
         match operation {
             Operation::ContainerPause => !container.state.is_paused(),
             Operation::ContainerUnpause => container.state.is_paused(),

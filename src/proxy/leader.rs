@@ -70,12 +70,16 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         let operation = attempt.route.operation;
         before.look(proxy, &exchange, &body);
         let leader = proxy.manager.leader();
-        if !before.catch_up(proxy, operation, leader).await {
+        let is_repeated = exchange.attempt.is_repeated;
+        if !before.catch_up(proxy, operation, is_repeated, leader).await {
             patience.wait(leader).await?;
             continue;
         }
         before.look(proxy, &exchange, &body);
         reuse.check(proxy, &exchange)?;
+        if leader != Leader::Nobody && before.is_rename_begun(proxy, &exchange) {
+            return before.wait_for_rename(proxy, exchange).await;
+        }
         let outcome = match leader {
             _ if before.is_name_reused(proxy, &exchange) => {
                 let message = format!("No such container: {}", exchange.name());
