@@ -532,11 +532,16 @@ impl Play {
         for host in &self.world.hosts {
             // The managers may still be electing a leader.
             let activating = async {
-                while !operator
-                    .set_availability(&host.name, "active")
-                    .await
-                    .is(200)
-                {
+                loop {
+                    let answer = operator.set_availability(&host.name, "active").await;
+                    if answer.is(200) {
+                        break;
+                    }
+                    // An engine that has not joined before the second manager did must be added by an operator.
+                    let is_unused = host.engine.containers().is_empty();
+                    if answer.is(404) && is_unused && self.world.managers() > 1 {
+                        operator.add_node(&host.endpoint().to_string()).await;
+                    }
                     tokio::time::sleep(MOMENT).await;
                 }
             };
