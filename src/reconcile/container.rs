@@ -283,7 +283,8 @@ pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
     let is_second_of_task = || {
         tombstone.container != Some(container.id) && container.label(labels::SERVICE_ID).is_some()
     };
-    (tombstone.cause == Cause::Released || is_second_of_task())
+    // A reservation that ends on a node that is down has a deferred removal, whether or not it had a container.
+    (tombstone.container.is_none() || is_second_of_task())
         && container.state == RunState::Created
         && tombstone.node == container.host.id
         && container.names.iter().any(|name| **name == *tombstone.name)

@@ -379,6 +379,21 @@ fn what_comes_of_a_create_that_was_given_up_is_removed() {
 }
 
 #[test]
+fn a_late_create_is_removed_while_its_removal_is_deferred() {
+    let mut world = World::new();
+    world.reserve(1, "web", &[]);
+    world.apply(Command::MarkNodeDown {
+        node: node(1),
+        reason: String::new(),
+    });
+    world.apply(Command::Remove {
+        request: request(1),
+    });
+    world.lists(1, "web", "created", &[]);
+    assert_eq!(world.follows(Key::Container(container(1))), "RemoveOrphan");
+}
+
+#[test]
 fn a_node_takes_work_once_all_it_has_is_counted() {
     let key = Key::Node(node(1));
     let mut world = World::new();
