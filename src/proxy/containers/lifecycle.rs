@@ -179,7 +179,12 @@ async fn start(
                     Ok(reply::status(StatusCode::NO_CONTENT))
                 }
                 Err(error) => {
-                    if error.status != StatusCode::SERVICE_UNAVAILABLE {
+                    // After these the start may still succeed: on the engine, or repeated at the next leader.
+                    let is_undecided = matches!(
+                        error.status,
+                        StatusCode::SERVICE_UNAVAILABLE | StatusCode::MISDIRECTED_REQUEST
+                    );
+                    if !is_undecided {
                         let stays = proxy.manager.stays_stopped(&container, &caller).await;
                         stays.map_err(from_manager)?;
                     }
