@@ -193,7 +193,8 @@ fn runs_unreserved(
     ))
 }
 
-/// A container that has reserved one of this placement's ports, has never run, and is not about to be started.
+/// A container that has reserved one of this placement's ports, has never run, and is not about to be started. Tasks do not count: one
+/// that waits for its restart delay would never start without its reservation.
 fn idle_port_holder<'a>(
     view: &View<'a>,
     progress: &Progress<'_>,
@@ -211,6 +212,7 @@ fn idle_port_holder<'a>(
         seen.is_some_and(|seen| seen.state == RunState::Created)
             && holder.holds_resources
             && !holder.is_meant_to_run()
+            && !holder.is_of_task()
             && !(progress.is_busy)(holder.request)
     });
     idle.map(AsRef::as_ref)
