@@ -109,7 +109,7 @@ impl Manager {
         self.check_former_gone(request)?;
         self.note_back(container.host.id).await?;
         self.settle_removals(container, request, caller).await?;
-        self.refresh_removed_networks(request).await;
+        self.refresh_missing_networks(container).await?;
         let gone = |view: &View<'_>| {
             let runs_on = container.state.is_up() && !view.runs_in_removed_network(container);
             view.stale_network(container).filter(|_| !runs_on)

@@ -103,6 +103,8 @@ pub struct Cluster {
     nodes: OrdMap<NodeId, Arc<Node>>,
     placements: OrdMap<RequestId, Arc<Placement>>,
     networks: OrdMap<NetworkId, Arc<Network>>,
+    /// The times at which the last networks were removed. A delayed create may still bring one back on an engine.
+    removed_networks: OrdMap<NetworkId, Timestamp>,
     /// The images of tags that the cluster has changed.
     tags: OrdMap<(Realm, String), Arc<Tag>>,
     volumes: OrdMap<Name, Arc<Volume>>,

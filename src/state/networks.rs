@@ -23,6 +23,8 @@ use super::{Cluster, DeferredJob, SAFE_MOVES};
 
 /// The number of disconnects that a placement remembers.
 const DISCONNECTS_KEPT: usize = 16;
+/// The number of removed networks that the cluster remembers.
+const REMOVALS_KEPT: usize = 64;
 
 /// The arguments of a new network.
 pub(super) struct NewNetwork {
@@ -308,7 +310,28 @@ impl Cluster {
         };
         self.index.remove_network(&network);
         self.networks.remove(&id);
+        if is_remembered {
+            self.remember_removal(id);
+        }
         Ok(Change::NetworkRemoved(id))
+    }
+
+    fn remember_removal(&mut self, id: NetworkId) {
+        let oldest = self.removed_networks.iter().min_by_key(|(_, at)| **at);
+        if let Some(oldest) = oldest.map(|(id, _)| *id)
+            && self.removed_networks.len() >= REMOVALS_KEPT
+        {
+            self.removed_networks.remove(&oldest);
+        }
+        self.removed_networks.insert(id, self.now);
+    }
+
+    /// Returns true if the network is known to have been removed while the container did not run, or before it was created.
+    pub fn is_removed_for(&self, placement: &Placement, id: NetworkId) -> bool {
+        let removed = self.removed_networks.get(&id);
+        let is_earlier = removed.is_some_and(|removed| *removed <= placement.at)
+            && !placement.former_networks.contains(&id);
+        !self.networks.contains_key(&id) && (is_earlier || placement.removed_networks.contains(&id))
     }
 
     /// Returns an error if a placement on `node` may not join the network.

@@ -121,6 +121,8 @@ impl Cluster {
             .filter(|claim| is_held(claim, holds_resources));
         self.check_ports_free(reservation.node, request, held)?;
         self.take_back_replaced(reservation.node, request, container);
+        // The container is older than its placement, and may depend on a network that was removed while its node was away.
+        self.removed_networks.clear();
         self.hold(realm, reservation, Some(container), holds_resources);
         Ok(Change::Placement(request))
     }

@@ -17,7 +17,7 @@ use super::services::ServiceRecords;
 use super::tombstones::Tombstones;
 use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
 use crate::model::{
-    BlobId, ClientCertificate, Network, Node, NodeId, Placement, Tag, Volume, VolumeMove,
+    BlobId, ClientCertificate, Network, NetworkId, Node, NodeId, Placement, Tag, Volume, VolumeMove,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -31,6 +31,8 @@ struct Written<'a> {
     nodes: Vec<&'a Node>,
     placements: Vec<&'a Placement>,
     networks: Vec<&'a Network>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    removed_networks: Vec<(&'a NetworkId, &'a Timestamp)>,
     tags: Vec<&'a Tag>,
     volumes: Vec<&'a Volume>,
     volume_moves: Vec<&'a VolumeMove>,
@@ -55,6 +57,8 @@ struct Read {
     nodes: Vec<Node>,
     placements: Vec<Placement>,
     networks: Vec<Network>,
+    #[serde(default)]
+    removed_networks: Vec<(NetworkId, Timestamp)>,
     tags: Vec<Tag>,
     volumes: Vec<Volume>,
     #[serde(default)]
@@ -107,6 +111,7 @@ impl Cluster {
             nodes: self.nodes.values().map(Arc::as_ref).collect(),
             placements: self.placements.values().map(Arc::as_ref).collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
+            removed_networks: self.removed_networks.iter().collect(),
             tags: self.tags.values().map(Arc::as_ref).collect(),
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
@@ -163,6 +168,7 @@ impl Cluster {
                 .into_iter()
                 .map(|n| (n.id, Arc::new(n)))
                 .collect(),
+            removed_networks: read.removed_networks.into_iter().collect(),
             tags: read
                 .tags
                 .into_iter()

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api_compat::container_item::Head;
 use api_compat::create::{Create, Joined};
+use api_compat::network_list::is_builtin;
 use api_compat::{ApiVersion, json_view};
 
 use super::View;
@@ -220,24 +222,38 @@ impl View<'_> {
         // The engine may have created its copy after it last listed the container, which then has only the name.
         let is_joined = |own: &OwnNetwork| {
             container.networks.contains(&own.id)
-                || (container.state == RunState::Created && lacks_id_of(container, &own.name))
+                || (!container.state.is_up() && lacks_id_of(container, &own.name))
         };
         let mut copies = container.host.networks.here().into_iter();
         copies.find(|own| is_stale(own) && is_joined(own))
     }
 
-    /// Returns true if the container runs in a network that was removed while it did not run. No other network without a record
+    /// Returns true if the container was started in a network that had been removed. No other network without a record
     /// counts: that record may have been lost.
     pub fn runs_in_removed_network(&self, container: &Container) -> bool {
         let Some(placement) = self.placement_of(container) else {
             return false;
         };
         let is_in_it = |id: &NetworkId| {
-            container.networks.contains(id)
-                && container.host.networks.of(*id).is_some()
-                && self.cluster.network(*id).is_none()
+            self.cluster.is_removed_for(placement, *id) && container.host.networks.of(*id).is_some()
         };
-        container.state.is_up() && placement.removed_networks.iter().any(is_in_it)
+        container.state.is_up() && container.networks.iter().any(is_in_it)
+    }
+
+    /// Returns true if the container refers to a network that its node has not listed.
+    pub fn refers_to_missing_network(&self, container: &Container) -> bool {
+        let Some(node) = self.inventory.node(container.host.id) else {
+            return false;
+        };
+        let mut item = Vec::new();
+        container.render(&mut item, ApiVersion::MAX, "", "");
+        let own = node.info.networks.here();
+        let is_listed = |name: &str| {
+            is_builtin(name)
+                || node.networks.has_unmanaged(name)
+                || own.iter().any(|own| own.name == name)
+        };
+        Head::parse(&item).is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
     }
 
     /// Returns true if any placement or observed container joins the network.

@@ -15,8 +15,8 @@ use http::StatusCode;
 use super::{PATIENCE, Turn};
 use crate::control::{Error, Manager};
 use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
-use crate::inventory::OwnNetwork;
-use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised, RequestId};
+use crate::inventory::{Container, OwnNetwork};
+use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
 use crate::state::{Command, DeferredJob};
 use crate::view::Joins;
 
@@ -213,16 +213,23 @@ impl Manager {
         silent
     }
 
-    /// Lists the networks of a container's node again if one of the container's networks was removed. A delayed create may have
-    /// brought it back there.
-    pub(in crate::control) async fn refresh_removed_networks(&self, request: RequestId) {
-        let cluster = self.cluster();
-        let placement = cluster.placement(request);
-        let placement = placement.filter(|it| !it.removed_networks.is_empty());
-        let host = placement.and_then(|placement| self.fleet.host(&placement.node));
-        if let Some(host) = host.filter(|host| host.is_up()) {
-            let _ = tokio::time::timeout(REFRESH_TIMEOUT, host.reread(ListKind::Networks)).await;
+    /// Lists the networks of a container's node again if one that the container refers to seems to be missing. A delayed create may
+    /// have brought back a removed network of that name, in which the container must not start.
+    pub(in crate::control) async fn refresh_missing_networks(
+        &self,
+        container: &Container,
+    ) -> Result<(), Error> {
+        let Some(host) = self.fleet.host(&container.host.id) else {
+            return Ok(());
+        };
+        if !host.is_up() || !self.view(|view| view.refers_to_missing_network(container)) {
+            return Ok(());
         }
+        let reread = async {
+            host.reread(ListKind::Networks).await;
+            Ok(())
+        };
+        host.within(REFRESH_TIMEOUT, reread).await
     }
 
     async fn refresh_members_on(&self, host: &Host, own: OwnNetwork) -> Result<(), engine::Error> {
