@@ -25,7 +25,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// The next task of a slot that has none. `None` if it gets none.
 pub(super) fn next_in(scene: &Scene<'_>, slot: Slot, tasks: &[Seen<'_>]) -> Option<TaskStep> {
     let last = tasks.last().map(|seen| seen.task);
-    let over = last.filter(|last| scene.is_current(last) && !last.is_live());
+    // A slot that was scaled away starts afresh, even if its former tasks are still being removed.
+    let has_history = tasks
+        .iter()
+        .any(|seen| seen.task.desired < TaskState::Remove);
+    let over = last.filter(|last| has_history && scene.is_current(last) && !last.is_live());
     let (not_before, attempts) = match over {
         Some(last) => after_end(scene, last, tasks)?,
         None => (None, Attempts::default()),
