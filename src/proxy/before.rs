@@ -23,8 +23,10 @@ use crate::model::{ContainerId, RequestId};
 
 /// The time in which this manager observes that a container is gone.
 const UNTIL_GONE: Duration = Duration::from_secs(1);
-/// The time for which a request waits for a rename that an earlier leader may have sent to the engine.
-const RENAME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which a request waits to observe a rename or removal that an earlier leader may have sent to the engine.
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which it checks whether a removed object is gone.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The object of a change, before that is made.
 #[derive(Debug, Default)]
@@ -128,7 +130,7 @@ impl Before {
             }
             proxy.manager.refresh_named(new).await
         };
-        match tokio::time::timeout(RENAME_TIMEOUT, renamed).await {
+        match tokio::time::timeout(OUTCOME_TIMEOUT, renamed).await {
             Ok(Ok(())) => Ok(reply::status(StatusCode::NO_CONTENT)),
             _ => Err(ApiError::unavailable(
                 "the leader changed during this rename, which may still take effect",
@@ -216,7 +218,22 @@ impl Before {
             is_shown,
         };
         let unknown = || Err(unknown_outcome(message));
-        match (lost_status(operation, refused), operation) {
+        let lost_status = lost_status(operation, refused);
+        if lost_status.is_some() {
+            let name = exchange.name().to_owned();
+            let removed = async {
+                while self.remains(proxy, operation, &name) {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            if tokio::time::timeout(OUTCOME_TIMEOUT, removed)
+                .await
+                .is_err()
+            {
+                return unknown();
+            }
+        }
+        match (lost_status, operation) {
             (None, _) if is_inconclusive(operation, refused) => unknown(),
             (Some(_), Operation::ContainerRename) if self.lacks_new_name(proxy, &exchange) => {
                 unknown()
@@ -232,6 +249,23 @@ impl Before {
                 Ok(reply::json(status, r#"{"Warnings":[]}"#))
             }
             (Some(status), _) => Ok(reply::status(status)),
+        }
+    }
+
+    /// Returns true if this manager still lists the object of a removal. The leader's 404 proves nothing then: unless the object
+    /// is in the state, a leader knows it only from its node's lists, which it may not have read.
+    fn remains(&self, proxy: &Proxy, operation: Operation, name: &str) -> bool {
+        match operation {
+            Operation::NetworkRemove => {
+                networks::is_known(proxy, self.network.as_deref().unwrap_or(name))
+            }
+            Operation::VolumeRemove => volumes::is_known(proxy, name),
+            Operation::ImageRemove => images::would_remove(proxy, name).is_some(),
+            Operation::ContainerRemove => {
+                let unmanaged = self.container.filter(|_| self.request.is_none());
+                unmanaged.is_some_and(|id| proxy.fleet.inventory.get(&id).is_some())
+            }
+            _ => false,
         }
     }
 

@@ -32,7 +32,12 @@ pub(super) use members::membership_of;
 
 /// Answers requests about networks.
 pub(super) async fn handle(proxy: &Proxy, exchange: Exchange) -> Outcome {
-    if proxy.fleet.only().is_none() {
+    // These resolve a reference from the lists, even if there is only one node.
+    let needs_lists = matches!(
+        exchange.route.operation,
+        Operation::NetworkRemove | Operation::NetworkConnect | Operation::NetworkDisconnect
+    );
+    if needs_lists || proxy.fleet.only().is_none() {
         proxy.fleet.until_listed().await;
     }
     match exchange.route.operation {
