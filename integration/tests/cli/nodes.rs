@@ -404,7 +404,10 @@ fn constraints(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=seen -e constraint:zone==a -e A=b busybox sleep 600")?;
     let seen = pool.inspect("seen")?;
     let env = &seen["Config"]["Env"];
-    ensure!(env[0] == "constraint:zone==a" && env[1] == "A=b", "{env}");
+    // The docker CLI sends its `-e` options in random order. The image's variables follow them.
+    let mut sent = [env[0].as_str(), env[1].as_str()];
+    sent.sort_unstable();
+    ensure!(sent == [Some("A=b"), Some("constraint:zone==a")], "{env}");
     let inside = pool.ok("exec seen env")?;
     ensure!(!inside.contains("constraint"), "{inside}");
     ensure!(
