@@ -39,7 +39,11 @@ pub(crate) async fn upgrade(
     guard: impl Send + 'static,
 ) -> Outcome {
     let client_side = hyper::upgrade::on(&mut exchange.request);
-    let answer = ask(host, target, exchange).await.map_err(from_engine)?;
+    let answer = ask(host, target, exchange).await.map_err(from_engine);
+    // The docker CLI shows only the status of a refused upgrade.
+    let answer = answer.inspect_err(|error| {
+        tracing::warn!(error = error.message, "cannot open a stream to the engine");
+    })?;
     Ok(take_over(host, answer, client_side, guard))
 }
 

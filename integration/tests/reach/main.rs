@@ -48,6 +48,7 @@ fn cases() -> Vec<Case> {
         case("a_node_known_by_name_shows_its_ip_address", known_by_name),
         case("a_node_outlasts_its_dns_record", without_dns_record),
         case("many_at_once_share_a_few_logins", many_at_once),
+        case("a_slow_additional_login_fails_no_request", slow_login),
         case("an_engine_that_restarts_is_taken_back", restarts),
         case("a_login_that_was_killed_is_made_anew", login_killed),
         case("a_login_that_hangs_is_given_up", login_hangs),
@@ -171,24 +172,42 @@ fn ends(lab: &Lab) -> Result<()> {
     wait::until_true("the end of all ssh", SOON, || Ok(lab.ssh()?.count() == 0))
 }
 
-fn many_at_once(lab: &Lab) -> Result<()> {
-    const MANY: usize = 24;
-    let mut pool = pool(lab)?;
-    let names = one_each(lab, &pool)?;
-    let line = format!("exec {} sh -c 'sleep 1; echo hi'", names[SSH]);
+/// Runs `count` commands in a container at the same time, each for `seconds`.
+fn exec_at_once(pool: &Pool, name: &str, count: usize, seconds: u32) -> Result<()> {
+    let line = format!("exec {name} sh -c 'sleep {seconds}; echo hi'");
     std::thread::scope(|scope| {
-        let all: Vec<_> = (0..MANY)
+        let all: Vec<_> = (0..count)
             .map(|_| scope.spawn(|| pool.says(&line, "hi")))
             .collect();
         all.into_iter()
             .try_for_each(|one| one.join().expect("no panic"))
-    })?;
+    })
+}
+
+fn many_at_once(lab: &Lab) -> Result<()> {
+    const MANY: usize = 24;
+    let mut pool = pool(lab)?;
+    let names = one_each(lab, &pool)?;
+    exec_at_once(&pool, &names[SSH], MANY, 1)?;
     // Idle connections stay open for a while, so there are more of them than commands.
     let logins = lab.ssh()?.count_logins();
     ensure!(logins <= MANY / 2, "{logins} logins");
     ensure!(pool.manager.zombies() == 0, "ended ssh was not waited for");
     pool.manager.stop()?;
     ends(lab)
+}
+
+fn slow_login(lab: &Lab) -> Result<()> {
+    let (address, ssh) = (lab.host(SSH).address(), lab.ssh()?);
+    ssh.put_settings(&format!("Host slow\n  HostName {address}"))?;
+    let pool = Pool::behind(manager(lab, &["ssh://slow".to_owned()])?, 1)?;
+    pool.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
+    // `ssh` runs this command at least once for each new login, and never for a connection that shares one.
+    ssh.put_settings("Host slow\n  KnownHostsCommand /bin/sleep 5")?;
+    // The first login has no room for all of these.
+    exec_at_once(&pool, "web", 9, 4)?;
+    ensure!(ssh.count_logins() > 1, "no additional login was needed");
+    Ok(())
 }
 
 fn restarts(lab: &Lab) -> Result<()> {

@@ -24,7 +24,8 @@ use crate::tasks::spawn_stream;
 
 /// Time limit for a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time limit for a connection that waits for its login.
+/// Time limit for a connection that waits for its login while no other login to the host works. It is shorter than the
+/// first contact with an engine may take, so that the error is about ssh.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause between checks for the socket by which `ssh` shows that it has logged in.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -46,6 +47,8 @@ static LINKS: Mutex<BTreeMap<SshTarget, Vec<Weak<Link>>>> = Mutex::new(BTreeMap:
 /// One login to one host.
 pub(super) struct Link {
     target: SshTarget,
+    /// How long a connection waits for this login.
+    dial_timeout: Duration,
     login: watch::Sender<Login>,
     traffic: Mutex<Traffic>,
 }
@@ -78,8 +81,15 @@ impl Link {
             link.traffic().dialled(now);
             return link;
         }
+        // A burst of requests needs further logins just when both machines are busy and logins are slow.
+        let mut others = links.iter().filter_map(Weak::upgrade);
+        let dial_timeout = match others.any(|link| link.works(now)) {
+            true => LOGIN_TIMEOUT,
+            false => DIAL_TIMEOUT,
+        };
         let link = Arc::new(Self {
             target: target.clone(),
+            dial_timeout,
             login: watch::Sender::new(Login::Begun),
             traffic: Mutex::new(Traffic::new(now)),
         });
@@ -87,6 +97,11 @@ impl Link {
         let span = tracing::debug_span!("ssh", host = target.host);
         spawn_stream(span, log_in(Arc::clone(&link)));
         link
+    }
+
+    fn works(&self, now: Instant) -> bool {
+        let has_logged_in = matches!(*self.login.borrow(), Login::There(_) | Login::Useless);
+        has_logged_in && !self.traffic().is_stuck(now)
     }
 
     fn takes_one_more(self: &Arc<Self>, now: Instant) -> bool {
@@ -106,10 +121,10 @@ impl Link {
         let mut login = self.login.subscribe();
         let known = login.wait_for(|login| !matches!(login, Login::Begun));
         // The sender cannot be gone, since `self` holds it.
-        match tokio::time::timeout(DIAL_TIMEOUT, known).await {
+        match tokio::time::timeout(self.dial_timeout, known).await {
             Ok(Ok(login)) => login.socket(),
             Ok(Err(_)) | Err(_) => {
-                let words = advice::of_slow_login(&self.target, DIAL_TIMEOUT);
+                let words = advice::of_slow_login(&self.target, self.dial_timeout);
                 Err(io::Error::new(io::ErrorKind::TimedOut, words))
             }
         }
