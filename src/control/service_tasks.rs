@@ -132,6 +132,9 @@ impl Manager {
         match self.assign(term, &waiting).await {
             Ok(()) => Tried::Placed,
             Err(NotPlaced::Rejected(why)) => {
+                let Some(waiting) = waiting.refreshed(&term.log.expected()) else {
+                    return Tried::Placed;
+                };
                 let state = TaskState::Rejected;
                 match self.end_task(term, &waiting.task, state, why).await {
                     true => Tried::Placed,
@@ -168,13 +171,12 @@ impl Manager {
         draft.map_err(|why| NotPlaced::Rejected(why.to_string()))?;
         let request = RequestId::from_bytes(clock::random_bytes());
         let decided = term.log.decide(|cluster| {
-            let is_waiting = Waiting::find(cluster, waiting.service.id, waiting.task.id);
-            if is_waiting.is_none() {
+            let Some(waiting) = waiting.refreshed(cluster) else {
                 return Err(Error::Conflict(
                     "the task needs no node any more".to_owned(),
                 ));
-            }
-            Ok((self.assignment(term, cluster, waiting, request)?, ()))
+            };
+            Ok((self.assignment(term, cluster, &waiting, request)?, ()))
         });
         decided.await.map(drop).map_err(NotPlaced::Later)
     }

@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    FileId, NetworkId, NodeId, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot, TaskId,
+    FileId, NetworkId, NodeId, Owner, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot, TaskId,
 };
 
 /// The number of ended tasks that each slot keeps by default.
@@ -350,6 +350,17 @@ impl Task {
     /// Returns true if it should run or get ready for that.
     pub fn is_wanted(&self) -> bool {
         self.desired <= TaskState::Complete
+    }
+
+    /// The owner that the placement of its container records.
+    pub const fn owner(&self) -> Owner {
+        Owner::Task {
+            service: self.service,
+            task: self.id,
+            slot: self.slot,
+            spec_version: self.spec_version,
+            job_iteration: self.job_iteration,
+        }
     }
 
     /// The node to which the task's slot may return after a loss.

@@ -19,7 +19,7 @@ use api_compat::swarm::task_state::TaskState;
 use super::task_volumes::with_own_volumes;
 use super::{CreateOrder, Pin, Random, Scheduler, Unplaceable, constraints};
 use crate::model::{
-    Caller, IfLost, NodeId, Owner, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
+    Caller, IfLost, NodeId, RequestId, Service, ServiceId, Slot, Strategy, Task, TaskId,
 };
 use crate::state::{Cluster, Reservation};
 use crate::view::{Image, View, with_ingress_network};
@@ -115,6 +115,13 @@ impl Waiting {
         })
     }
 
+    /// The task that has this one's id now, if it needs a node and has the same spec. It may belong to another slot: a task
+    /// whose commit fails passes its id to the next one of its service.
+    pub fn refreshed(&self, cluster: &Cluster) -> Option<Self> {
+        let now = Self::find(cluster, self.service.id, self.task.id);
+        now.filter(|now| now.text == self.text)
+    }
+
     /// The body of the create before a node is known. Fails if the task can never run.
     pub fn draft(&self) -> Result<Vec<u8>, Unplaceable> {
         self.body(NodeFacts::default())
@@ -132,16 +139,6 @@ impl Waiting {
                 let scaling = self.service.spec.autoscaled();
                 task.attempts.all > 0 || scaling.is_some_and(|scaling| !scaling.why.is_empty())
             }
-        }
-    }
-
-    fn owner(&self) -> Owner {
-        Owner::Task {
-            service: self.service.id,
-            task: self.task.id,
-            slot: self.task.slot,
-            spec_version: self.task.spec_version,
-            job_iteration: self.task.job_iteration,
         }
     }
 
@@ -227,7 +224,7 @@ impl Waiting {
         let volumes = there.volumes.iter();
         reserved.volumes = volumes.map(|one| one.name.to_string()).collect();
         reserved.new_volumes = view.new_volumes(&there, reserved.node);
-        reserved.owner = self.owner();
+        reserved.owner = self.task.owner();
         reserved.if_lost = IfLost::default();
         Ok((reserved, body))
     }

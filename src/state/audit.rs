@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::model::{
-    Name, NameHolder, Network, Node, NodeId, Overlay, Owner, Placement, Realised, Residence, Task,
-    Volume, VolumeOrigin,
+    Name, NameHolder, Network, Node, NodeId, Overlay, Placement, Realised, Residence, Task, Volume,
+    VolumeOrigin,
 };
 use crate::overlay::Division;
 
@@ -337,8 +337,7 @@ fn audit_task(cluster: &Cluster, task: &Task, say: &mut impl FnMut(String)) {
         say(format!("task {id} has no spec"));
     }
     let placement = task.request.and_then(|request| cluster.placement(request));
-    let is_its = |owner: &Owner| matches!(owner, Owner::Task { task, .. } if task == id);
-    if placement.is_some_and(|placement| !is_its(&placement.owner)) {
+    if placement.is_some_and(|placement| placement.owner != task.owner()) {
         say(format!("task {id} has the container of somebody else"));
     }
     if placement.is_some_and(|placement| task.has_ended() && placement.is_meant_to_run()) {

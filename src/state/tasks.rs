@@ -17,9 +17,9 @@ use crate::model::{
     Task, TaskId, TaskMove, Update, UpdateState,
 };
 
-use super::Cluster;
 use super::command::Reservation;
 use super::refusal::{Change, Refusal};
+use super::{Cluster, SAFE_MOVES};
 
 /// A step of one task, or of the update that replaces tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ pub enum TaskStep {
 }
 
 impl TaskStep {
-    /// Returns true if the step needs the feature level [`SAFE_MOVES`](super::SAFE_MOVES).
+    /// Returns true if the step needs the feature level [`SAFE_MOVES`].
     pub(super) const fn needs_safe_moves(&self) -> bool {
         matches!(
             self,
@@ -318,7 +318,10 @@ impl Cluster {
             return self.reserve(realm, reservation);
         }
         let known = self.task(service, task).cloned();
-        let waiting = known.filter(|task| task.is_waiting());
+        // If the reservation was decided for a task whose commit failed, another task may have that id.
+        let is_same =
+            |task: &Task| task.owner() == reservation.owner || self.feature_level() < SAFE_MOVES;
+        let waiting = known.filter(|task| task.is_waiting() && is_same(task));
         let task = waiting.ok_or(Refusal::StaleTasks { service })?;
         let node = reservation.node;
         let change = self.reserve(realm, reservation)?;

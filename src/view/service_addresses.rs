@@ -170,13 +170,7 @@ mod tests {
                 ContainerId::from_bytes([number; 32]),
             );
             self.apply(Command::Reserve(Reservation {
-                owner: Owner::Task {
-                    service: web(),
-                    task: task.id,
-                    slot: task.slot,
-                    spec_version: task.spec_version,
-                    job_iteration: 0,
-                },
+                owner: task.owner(),
                 ..reservation(number, number, &format!("web.{number}"), &[1], &[])
             }));
             self.apply(Command::Bind { request, container });

@@ -3,7 +3,7 @@
 use api_compat::swarm::task_state::TaskState;
 
 use super::*;
-use crate::model::{Attempts, ServicePort, Slot};
+use crate::model::{Attempts, ServicePort, Slot, Task};
 
 pub(super) fn service(number: u8) -> ServiceId {
     ServiceId::from_number(number.into())
@@ -86,17 +86,43 @@ impl World {
         let tasks = self.cluster.tasks_of(service(1));
         let task = tasks.max_by_key(|task| task.number).expect("added").clone();
         self.ok(Command::Reserve(Reservation {
-            owner: Owner::Task {
-                service: task.service,
-                task: task.id,
-                slot: task.slot,
-                spec_version: task.spec_version,
-                job_iteration: 0,
-            },
+            owner: task.owner(),
             ..reservation(number, &format!("web.{number}"), 1)
         }));
         task.id
     }
+}
+
+#[test]
+fn a_reservation_for_another_slot_is_refused() {
+    let mut world = World::with_swarm();
+    world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.ok(add(1, "web", 80));
+    world.steps(vec![TaskStep::Add {
+        slot: Slot::Replica(1),
+        desired: TaskState::Running,
+        not_before: None,
+        attempts: Attempts::default(),
+        moved: None,
+    }]);
+    let task = world.cluster.tasks_of(service(1)).next().expect("added");
+    let task = Task::clone(task);
+    let reserve = |slot| {
+        let slot = Slot::Replica(slot);
+        Command::Reserve(Reservation {
+            owner: Task {
+                slot,
+                ..task.clone()
+            }
+            .owner(),
+            ..reservation(1, "web.1", 1)
+        })
+    };
+    let stale = Refusal::StaleTasks {
+        service: service(1),
+    };
+    assert_eq!(world.apply(reserve(2)), Err(stale));
+    world.ok(reserve(1));
 }
 
 #[test]
