@@ -19,7 +19,7 @@ use crate::reconcile::{
 };
 use crate::state::{Cluster, Command, Refusal};
 use crate::tasks::Stopping;
-use crate::view::View;
+use crate::view::{Sight, View};
 
 /// The interval between checks of all objects.
 const ALL_AGAIN: Duration = Duration::from_secs(180);
@@ -91,7 +91,9 @@ impl Manager {
                 continue;
             };
             let actions = self.actions(term, key);
-            if !actions.iter().any(Action::trusts_observation) {
+            if !actions.iter().any(Action::trusts_observation)
+                && !self.view(|view| is_unstarted_and_unwanted(view, id))
+            {
                 continue;
             }
             let Some((request, node)) = self.view(|view| request_and_node(view, id)) else {
@@ -283,6 +285,16 @@ impl Manager {
         self.confirm_leadership().await?;
         Ok(!Arc::ptr_eq(&before, &self.cluster()))
     }
+}
+
+/// Returns true if a task is to stop and its container is shown as never started. Its service would free its slot at once.
+fn is_unstarted_and_unwanted(view: &View<'_>, id: ContainerId) -> bool {
+    view.cluster.task_in(id).is_some_and(|task| {
+        let placement = view.placement_of_task(task);
+        !task.is_live()
+            && placement.is_some_and(|placement| placement.holds_resources)
+            && view.sight(task) == Sight::Made
+    })
 }
 
 /// The request and the node of a container, unless the container is known to be gone.

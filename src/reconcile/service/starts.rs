@@ -40,7 +40,11 @@ pub(super) fn due(scene: &Scene<'_>, next: &mut Next) {
 /// Returns true if a task before this one in the slot still runs, and is to stop first.
 fn has_to_wait(scene: &Scene<'_>, former: &[Seen<'_>]) -> bool {
     let mut live = former.iter().filter(|seen| seen.is_live());
-    live.any(|seen| seen.sight.may_run()) && update::stops_first(scene, former)
+    // A new leader may have missed the event of a start that the state has recorded.
+    let may_run = |seen: &Seen<'_>| {
+        seen.sight.may_run() || (seen.sight == Sight::Made && seen.task.ran_at.is_some())
+    };
+    live.any(may_run) && update::stops_first(scene, former)
 }
 
 /// The tasks that need a node now. One whose predecessor could not be made waits for its time first.
@@ -79,9 +83,10 @@ fn is_clear(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
     }
     let grace = scene.spec.task.container.stop_grace.unwrap_or_default() + scene.spec.drain();
     let leaving = tasks.iter().filter(|seen| {
-        // A container that was only created may have a start in progress.
+        // A container that is shown as created may have a start in progress, or one whose event was missed.
         let is_unknown = matches!(seen.sight, Sight::Unseen | Sight::Made);
-        let may_run = seen.sight.is_up() || (is_unknown && !seen.task.has_ended());
+        let is_unsettled = !seen.task.has_ended() || seen.holds_resources;
+        let may_run = seen.sight.is_up() || (is_unknown && is_unsettled);
         !seen.is_live() && (may_run || seen.may_linger())
     });
     let mut is_clear = true;
