@@ -12,6 +12,7 @@ mod disk;
 pub mod engine;
 mod exposed;
 mod faults;
+mod focus;
 mod history;
 mod host;
 mod link;

@@ -15,6 +15,7 @@ use raft_store::sim::Dice;
 use self::steady::{LATENCY, Steady};
 use super::client::{Answer, Client, Wanted};
 use super::faults::Effect;
+use super::focus::{Focus, Frequent};
 use super::host::Rates;
 use super::link::Condition;
 use super::steps::Crash;
@@ -70,10 +71,12 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
     let mut dice = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
     let crosses_hosts = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
+    let has_services = seed % 8 == 1 || is_steady;
+    let focus = Focus::of(seed, has_services);
     let engines = 1 + dice.below(3) + u64::from(is_steady);
     let world = World::new(Shape {
         seed,
-        engines: engines.max(1 + u64::from(crosses_hosts)),
+        engines: engines.max(1 + u64::from(crosses_hosts || focus.is_some())),
         cpus: 2 + dice.below(3),
         managers,
     });
@@ -83,12 +86,13 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
     }
     let play = Play {
         world: Arc::clone(&world),
-        has_services: seed % 8 == 1 || is_steady,
+        has_services,
         has_rivals: seed % 4 == 2,
         crosses_hosts: crosses_hosts || seed % 32 == 15,
         is_steady,
         has_bad_network: seed % 5 == 3,
         is_dense: seed >= FIRST_DENSE_SEED,
+        focus,
         keep_replaced: [None, Some("20s"), Some("0s")]
             [usize::try_from(seed % 3).unwrap_or_default()],
     };
@@ -161,6 +165,8 @@ struct Play {
     has_bad_network: bool,
     /// See [`FIRST_DENSE_SEED`].
     is_dense: bool,
+    /// A focused world is dense too.
+    focus: Option<Focus>,
     /// The time for which replaced containers are kept, unless it is the default.
     keep_replaced: Option<&'static str>,
 }
@@ -197,7 +203,10 @@ impl Play {
 
     /// Clients change everything while anything may fail.
     async fn churn(&self, dice: &mut Dice) {
-        let rates = rates(dice, self.is_dense);
+        let rates = match self.focus {
+            Some(focus) => focus.raise(rates(dice, false), dice),
+            None => rates(dice, self.is_dense),
+        };
         self.world
             .hosts
             .iter()
@@ -211,9 +220,10 @@ impl Play {
                 };
                 let dice = Dice::new(dice.roll());
                 User::new(client, dice, self.has_services, self.crosses_hosts)
+                    .with_focus(self.focus)
             })
             .collect();
-        let rounds = if self.is_dense { 2 } else { 1 };
+        let rounds = 1 + u64::from(self.is_dense) + u64::from(self.focus.is_some());
         let users = join_all(clients.into_iter().map(|user| user.live(rounds)));
         let mut mishaps = Dice::new(dice.roll());
         let mut further = Dice::new(dice.roll());
@@ -243,6 +253,15 @@ impl Play {
     fn count(&self, dice: &mut Dice, limit: u64) -> u64 {
         let least = if self.is_dense { limit / 2 } else { 0 };
         least + dice.below(limit - least)
+    }
+
+    /// Like [`Self::count`], and three times as many if the fault is frequent in this world.
+    fn count_of(&self, fault: Frequent, dice: &mut Dice, limit: u64) -> u64 {
+        self.count(dice, limit) * if self.is_frequent(fault) { 3 } else { 1 }
+    }
+
+    fn is_frequent(&self, fault: Frequent) -> bool {
+        self.focus.is_some_and(|focus| focus.has(fault))
     }
 
     /// Waits for less than `limit` milliseconds before a fault. In a dense world it is half as long.
@@ -302,7 +321,7 @@ impl Play {
 
     /// In every third world a second machine may fail while the first one is away.
     async fn further(&self, dice: &mut Dice) {
-        if dice.below(3) == 0 {
+        if dice.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
             self.mishaps(dice).await;
         }
     }
@@ -436,7 +455,7 @@ impl Play {
 
     /// When terms of leadership end, notes of changes are lost, and the disk is full.
     async fn terms(&self, dice: &mut Dice) {
-        for _ in 0..self.count(dice, 6) {
+        for _ in 0..self.count_of(Frequent::LeaderFaults, dice, 6) {
             self.pause(dice, 4000).await;
             match dice.below(5) {
                 0..2 => self.world.begin_term().await,
@@ -491,7 +510,7 @@ impl Play {
     /// How a manager dies.
     async fn deaths(&self, dice: &mut Dice) {
         let flips = dice.below(25) == 0 && self.world.managers() == 1;
-        for _ in 0..self.count(dice, 6) {
+        for _ in 0..self.count_of(Frequent::ManagerCrashes, dice, 6) {
             self.pause(dice, 6000).await;
             let crash = if dice.below(2) == 0 {
                 Crash::Kill

@@ -10,6 +10,7 @@ use futures_util::future::join;
 use raft_store::sim::Dice;
 
 use super::client::{Client, Wanted};
+use super::focus::{self, Focus, Subject};
 use super::seed::millis;
 
 /// The names that clients give to containers: few, so that they collide.
@@ -24,6 +25,8 @@ pub(super) const PORTS: [u16; 2] = [8080, 8081];
 pub(super) const IMAGES: [&str; 2] = ["app:1", "app:2"];
 /// The name that means one of them, or none.
 const TAG: &str = "app:now";
+/// The actions with a lower number are about containers.
+const CONTAINER_ACTIONS: u64 = 16;
 
 /// Somebody who does this and that.
 pub(super) struct User {
@@ -35,6 +38,8 @@ pub(super) struct User {
     has_services: bool,
     /// Whether each of their containers is to be in a network.
     has_networks: bool,
+    /// The focus of their world.
+    focus: Option<Focus>,
 }
 
 impl User {
@@ -45,7 +50,17 @@ impl User {
             mine: Vec::new(),
             has_services,
             has_networks,
+            focus: None,
         }
+    }
+
+    /// Has the user keep to the subject and the names of a focus.
+    pub(super) fn with_focus(self, focus: Option<Focus>) -> Self {
+        Self { focus, ..self }
+    }
+
+    fn is_about(&self, subject: Subject) -> bool {
+        self.focus.is_some_and(|focus| focus.subject == subject)
     }
 
     /// Carries out between 4 and 13 actions for each round.
@@ -89,8 +104,26 @@ impl User {
     }
 
     async fn act(&mut self) {
-        let kinds = if self.has_services { 40 } else { 26 };
-        match self.dice.below(kinds) {
+        let Some(focus) = self.focus else {
+            let kinds = if self.has_services { 40 } else { 26 };
+            let kind = self.dice.below(kinds);
+            return self.act_on(kind).await;
+        };
+        let is_for_subject = self.dice.below(5) < 2;
+        match focus.subject {
+            Subject::Networks if is_for_subject => self.use_a_network().await,
+            Subject::Volumes if is_for_subject => self.use_a_volume().await,
+            Subject::Images if is_for_subject => self.use_an_image().await,
+            Subject::Services if self.dice.below(5) > 0 => self.use_a_service().await,
+            _ => {
+                let kind = self.dice.below(CONTAINER_ACTIONS);
+                self.act_on(kind).await;
+            }
+        }
+    }
+
+    async fn act_on(&mut self, kind: u64) {
+        match kind {
             0..5 => self.create().await,
             5 => self.run_once().await,
             6..8 => {
@@ -126,7 +159,7 @@ impl User {
                     self.client.inspect(&id).await;
                 }
             }
-            16..21 => self.use_a_network().await,
+            CONTAINER_ACTIONS..21 => self.use_a_network().await,
             21..24 => self.use_a_volume().await,
             24..26 => self.use_an_image().await,
             _ => self.use_a_service().await,
@@ -134,7 +167,7 @@ impl User {
     }
 
     async fn use_a_network(&mut self) {
-        let network = self.one_of(&NETWORKS);
+        let network = self.one_name(&NETWORKS);
         match self.dice.below(6) {
             0..2 => drop(self.client.create_network(network).await),
             2 => drop(self.client.remove_network(network).await),
@@ -153,7 +186,7 @@ impl User {
     }
 
     async fn use_a_volume(&mut self) {
-        let volume = self.one_of(&VOLUMES);
+        let volume = self.one_name(&VOLUMES);
         if self.dice.below(2) == 0 {
             self.client.create_volume(volume).await;
         } else {
@@ -175,11 +208,11 @@ impl User {
     }
 
     async fn create(&mut self) {
-        let restarts = self.dice.below(3) == 0;
+        let restarts = self.dice.below(if self.focus.is_some() { 2 } else { 3 }) == 0;
         let long = restarts || self.dice.below(4) > 0;
-        let mut networks = self.some_of(&NETWORKS);
+        let mut networks = self.some_of(&NETWORKS, Subject::Networks);
         if self.has_networks && networks.is_empty() {
-            networks = vec![self.one_of(&NETWORKS).to_owned()];
+            networks = vec![self.one_name(&NETWORKS).to_owned()];
         }
         let mut ports = match self.dice.below(6) {
             0 => vec![0],
@@ -203,11 +236,12 @@ impl User {
             memory_gib: 0,
             gpus: self.one_of(&[0, 0, 0, 1, 2]),
             networks,
-            volumes: self.some_of(&VOLUMES),
+            volumes: self.some_of(&VOLUMES, Subject::Volumes),
             ports,
             image: match self.dice.below(8) {
                 0 => Some(self.one_of(&IMAGES).to_owned()),
                 1 => Some(TAG.to_owned()),
+                2..7 if self.is_about(Subject::Images) => Some(TAG.to_owned()),
                 _ => None,
             },
         };
@@ -279,16 +313,17 @@ impl User {
     }
 
     fn name(&mut self) -> String {
-        self.one_of(&NAMES).to_owned()
+        self.one_name(&NAMES).to_owned()
     }
 
     fn cpus(&mut self) -> f64 {
         self.one_of(&[0.0, 0.5, 1.0])
     }
 
-    /// Mostly none, else one or two of them.
-    fn some_of(&mut self, names: &[&str; 2]) -> Vec<String> {
+    /// Mostly none, else one or two of them. If they are the focus's subject, it is mostly the one in focus.
+    fn some_of(&mut self, names: &[&'static str; 2], subject: Subject) -> Vec<String> {
         let some = match self.dice.below(8) {
+            0..6 if self.is_about(subject) => &[self.one_name(names)],
             0..4 => &names[..0],
             4..6 => &names[..1],
             6 => &names[1..],
@@ -298,7 +333,14 @@ impl User {
     }
 
     fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
-        let number = self.dice.below(all.len() as u64);
-        all[usize::try_from(number).unwrap_or_default()]
+        focus::one_of(&mut self.dice, all)
+    }
+
+    /// One of these names. Under a focus it is one of a few.
+    fn one_name(&mut self, all: &[&'static str]) -> &'static str {
+        match self.focus {
+            Some(focus) => self.one_of(&all[focus.names(all.len())]),
+            None => self.one_of(all),
+        }
     }
 }

@@ -12,7 +12,7 @@ const SERVICES: [&str; 7] = ["api", "api", "web", "db", "log", "batch", "tidy"];
 
 impl User {
     pub(super) async fn use_a_service(&mut self) {
-        let name = self.one_of(&SERVICES);
+        let name = self.one_name(&SERVICES);
         if self.client.find_service(name).await.is_none() {
             return self.create_service(name).await;
         }
