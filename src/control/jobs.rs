@@ -76,6 +76,7 @@ impl Manager {
             Job::RemoveSwitchImage => self.remove_switch_image(host).await,
             Job::ConfirmVolumes => self.confirm_volumes(host).await,
             Job::RemoveStrayVolume(name) => self.remove_stray_volume(host, name).await,
+            Job::KeepStrayVolume(name) => self.keep_stray_volume(host, name).await,
             Job::Untag(stale) => self.untag(term, host, stale).await,
             Job::MoveVolumes(id) => self.move_volumes(term, host, *id).await,
         }

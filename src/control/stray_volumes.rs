@@ -1,4 +1,4 @@
-//! Removes the volumes that engines created for abandoned creates.
+//! Removes or keeps the volumes that engines created for abandoned creates.
 //!
 //! **Invariant**: a volume is removed only if its engine reports it as new, empty and unused, and the state still considers it
 //! a stray while no create can mount it.
@@ -9,11 +9,14 @@ use bollard::query_parameters::RemoveVolumeOptions;
 
 use super::{Error, Manager};
 use crate::engine::{self, EngineCall, Host, ListKind};
+use crate::inventory::Volumes;
 use crate::reconcile::{StrayVerdict, stray_verdict};
 use crate::state::Command;
 
 /// Time limit for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time limit for listing volumes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for removing an empty volume.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -40,14 +43,46 @@ impl Manager {
                 Ok(true)
             }
             StrayVerdict::InUse => Ok(false),
-            StrayVerdict::Keep => {
-                let (name, kept) = (name.to_owned(), true);
-                self.commit(Command::UnwatchVolume { node, name, kept })
-                    .await?;
-                Ok(true)
-            }
+            StrayVerdict::Keep => Ok(self.keep_stray_volume(host, name).await),
             StrayVerdict::Remove => Ok(self.remove_if_still_stray(host, name).await?),
         }
+    }
+
+    /// Keeps a stray volume for good. Returns false if another attempt is needed.
+    pub(super) async fn keep_stray_volume(&self, host: &Host, name: &str) -> bool {
+        let outcome = self.try_keep_stray_volume(host, name).await;
+        outcome.unwrap_or_else(|error| {
+            tracing::warn!(volume = name, node = %host.info.name, %error, "failed to record a stray volume");
+            false
+        })
+    }
+
+    /// Asks the engine while no volume can be removed there, because the inventory may still list one that a client has removed.
+    async fn try_keep_stray_volume(&self, host: &Host, name: &str) -> Result<bool, Error> {
+        let node = host.info.id;
+        let _turn = self.volume_turns.to_make(node).await;
+        let listed = host.ask(EngineCall::get("/volumes"));
+        let listed = host.within(LIST_TIMEOUT, listed).await?;
+        let Ok(listed) = Volumes::read(&listed.body) else {
+            return Ok(false);
+        };
+        if !listed.has(name) {
+            host.reread(ListKind::Volumes).await;
+            return Ok(true);
+        }
+        if !self.term().log.expected().is_stray_volume(node, name) {
+            return Ok(true);
+        }
+        // A record would hide an unmanaged volume of this name on another node.
+        let is_unique = self.view(|view| view.volume_holders(name).is_empty());
+        let keep = Command::UnwatchVolume {
+            node,
+            name: name.to_owned(),
+            kept: true,
+            spec: listed.spec(name).filter(|_| is_unique),
+        };
+        self.commit(keep).await?;
+        Ok(true)
     }
 
     async fn remove_if_still_stray(&self, host: &Host, name: &str) -> Result<bool, engine::Error> {

@@ -144,6 +144,8 @@ pub enum Job {
     ConfirmVolumes,
     /// Removes a volume that the engine created for an abandoned create, unless it may hold data.
     RemoveStrayVolume(String),
+    /// Keeps such a volume for good, if the engine still has it.
+    KeepStrayVolume(String),
     /// Removes a tag from its former image.
     Untag(StaleTag),
     /// Stops the container of a task that is to run no longer.

@@ -38,28 +38,29 @@ pub(super) fn actions(view: &View<'_>, node: &Node) -> Vec<Action> {
 fn action(view: &View<'_>, known: &Node, name: &str, watch: VolumeWatch) -> Option<Action> {
     let node = known.id;
     let listed = &view.inventory.node(node)?.volumes;
-    let kept = listed.has(name) && view.cluster.is_stray_volume(node, name);
-    let unwatch = || {
-        let name = name.to_owned();
-        Action::Commit(Command::UnwatchVolume { node, name, kept })
-    };
-    if view.now.duration_since(watch.abandoned.max(known.since)) >= WATCH_PERIOD {
-        return Some(unwatch());
+    let has_expired = view.now.duration_since(watch.abandoned.max(known.since)) >= WATCH_PERIOD;
+    if !listed.has(name) || !view.cluster.is_stray_volume(node, name) {
+        return has_expired.then(|| {
+            Action::Commit(Command::UnwatchVolume {
+                node,
+                name: name.to_owned(),
+                kept: false,
+                spec: None,
+            })
+        });
     }
-    if !kept {
-        return None;
-    }
+    let keep = || Action::Run(node, Job::KeepStrayVolume(name.to_owned()));
     // The storage of a plugin or a mounted device may be older than the volume, and engines do not measure it.
     let is_plain = listed.spec(name).is_some_and(|spec| {
         spec.driver == LOCAL_DRIVER && spec.options.is_none_or(|options| options.is_empty())
     });
-    if !is_plain {
-        return Some(unwatch());
+    if has_expired || !is_plain {
+        return Some(keep());
     }
     if view.inventory.mounting(&node, name).is_empty() {
         return Some(Action::Run(node, Job::RemoveStrayVolume(name.to_owned())));
     }
-    has_lasting_user(view, node, name).then(unwatch)
+    has_lasting_user(view, node, name).then(keep)
 }
 
 /// Returns true if the node lists a container that mounts the volume and that the cluster is not about to remove.

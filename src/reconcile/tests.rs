@@ -779,9 +779,9 @@ fn a_stray_volume_is_removed_until_its_watch_expires() {
     assert_eq!(list(&mut world, "local", json!(null)), "");
     let request = request(1);
     world.apply(Command::Release { request });
-    assert_eq!(list(&mut world, "rexray", json!(null)), "UnwatchVolume");
+    assert_eq!(list(&mut world, "rexray", json!(null)), "KeepStrayVolume");
     let bind = json!({"device": "/srv"});
-    assert_eq!(list(&mut world, "local", bind), "UnwatchVolume");
+    assert_eq!(list(&mut world, "local", bind), "KeepStrayVolume");
     assert_eq!(list(&mut world, "local", json!({})), "RemoveStrayVolume");
     world.sees(1, |node| node.volumes = Arc::default());
     assert_eq!(world.follows(key), "");

@@ -116,11 +116,20 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
 }
 
 /// The volumes that nodes are known to have now, and were not before: nodes and names. That includes those of newly bound
-/// containers: if a recorded volume was missing, the engine has created it again with the container.
+/// containers: if a recorded volume was missing, the engine has created it again with the container. Strays that are kept
+/// are left out, so that the checker still judges whether they had to be kept.
 pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, String)> {
+    let is_kept_stray = |volume: &Volume| {
+        let name = &volume.spec.name;
+        volume.residence.bound().is_some_and(|node| {
+            before.is_stray_volume(node, name) && now.volume_watch(node, name).is_none()
+        })
+    };
     let is_new = |volume: &&Arc<Volume>| {
         let known = before.volume(volume.realm, &volume.spec.name);
-        is_made(volume) && known.is_none_or(|known| known.residence != volume.residence)
+        is_made(volume)
+            && known.is_none_or(|known| known.residence != volume.residence)
+            && !is_kept_stray(volume)
     };
     let is_newly_bound = |placement: &&Arc<Placement>| {
         let known = before.placement(placement.request);

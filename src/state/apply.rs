@@ -217,9 +217,12 @@ impl Cluster {
             Command::AddVolume { spec, on, made } => self.add_volume(realm, spec, on, made),
             Command::RemoveVolume { name, on, due } => self.remove_volume(realm, name, on, due),
             Command::SupersedeVolumes { node, names } => self.supersede_volumes(node, names),
-            Command::UnwatchVolume { node, name, kept } => {
-                Ok(self.unwatch_volume(node, name, kept))
-            }
+            Command::UnwatchVolume {
+                node,
+                name,
+                kept,
+                spec,
+            } => Ok(self.unwatch_volume(node, name, kept, spec)),
             Command::SetSwarm { spec, version } => self.set_swarm(spec, version),
             Command::LeaveSwarm { force } => self.leave_swarm(force),
             Command::AddService {

@@ -479,6 +479,9 @@ pub enum Command {
         name: String,
         /// True if the node has the volume and keeps it, because it may hold data.
         kept: bool,
+        /// The kept volume as its engine reports it. With this, it gets a record if no node has its name yet.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        spec: Option<VolumeSpec>,
     },
     /// Has the cluster answer as a swarm and take services, or changes its spec.
     SetSwarm {

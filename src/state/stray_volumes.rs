@@ -9,9 +9,10 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::command::NewVolume;
 use super::refusal::Change;
 use super::{Cluster, DeferredJob, SAFE_MOVES};
-use crate::model::{NodeId, Placement, Realm};
+use crate::model::{NodeId, Placement, Realm, Residence, VolumeSpec};
 
 /// The period in which abandoned creates had reserved a volume on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,13 +70,28 @@ impl Cluster {
         }
     }
 
-    /// Ends a watch. A stray that is kept becomes an unmanaged volume, or a superseded one if its name belongs to a volume
-    /// on another node.
-    pub(super) fn unwatch_volume(&mut self, node: NodeId, name: String, kept: bool) -> Change {
-        let record = self.volume(Realm::DEFAULT, &name);
-        let is_bound = record.is_some_and(|it| it.residence.bound().is_some());
-        if kept && is_bound && self.is_stray_volume(node, &name) {
-            self.superseded_volumes.insert((node, name.clone()));
+    /// Ends a watch. A stray that is kept is superseded if its name belongs to a volume on another node. Otherwise it is
+    /// recorded with `spec`, so that the name is not bound elsewhere while nobody can list the node.
+    pub(super) fn unwatch_volume(
+        &mut self,
+        node: NodeId,
+        name: String,
+        kept: bool,
+        spec: Option<VolumeSpec>,
+    ) -> Change {
+        if kept && self.is_stray_volume(node, &name) {
+            let record = self.volume(Realm::DEFAULT, &name);
+            match (record.map(|it| &it.residence), spec) {
+                (Some(Residence::On { .. }), _) => {
+                    self.superseded_volumes.insert((node, name.clone()));
+                }
+                (None | Some(Residence::Unbound), Some(spec)) => {
+                    let found = NewVolume { spec, made: true };
+                    self.mount(Realm::DEFAULT, &name, node, &[found]);
+                }
+                (None | Some(Residence::Unbound), None)
+                | (Some(Residence::Shared { .. } | Residence::PerNode { .. }), _) => {}
+            }
         }
         self.watched_volumes.remove(&(node, name));
         Change::Node(node)

@@ -116,7 +116,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             request, container: container(number), node, name: "c0".to_owned()
         }),
         1 => (on(), 0u8..3, any::<bool>()).prop_map(|(node, name, kept)| Command::UnwatchVolume {
-            node, name: format!("v{name}"), kept
+            node, name: format!("v{name}"), kept, spec: kept.then(|| crate::model::VolumeSpec::plain(&format!("v{name}")))
         }),
         1 => (on(), 0u8..3).prop_map(|(node, name)| Command::SupersedeVolumes {
             node, names: vec![format!("v{name}")]

@@ -246,7 +246,34 @@ fn an_abandoned_create_makes_unrecorded_volumes_strays() {
         node: node(1),
         name: "data".to_owned(),
         kept: true,
+        spec: Some(VolumeSpec::plain("data")),
     });
     assert!(!is_stray(&world));
     assert!(world.cluster.is_superseded_volume(node(1), "data"));
+}
+
+#[test]
+fn a_kept_stray_is_recorded_if_its_name_is_free() {
+    let residence_after = |spec: Option<VolumeSpec>| {
+        let mut world = World::new();
+        world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+        world.ok(mounting(1, 1, &["data"]));
+        world.ok(Command::Release {
+            request: request(1),
+        });
+        world.ok(Command::UnwatchVolume {
+            node: node(1),
+            name: "data".to_owned(),
+            kept: true,
+            spec,
+        });
+        let record = world.cluster.volume(Realm::DEFAULT, "data");
+        record.map(|record| record.residence.clone())
+    };
+    let made = Residence::On {
+        node: node(1),
+        made: true,
+    };
+    assert_eq!(residence_after(Some(VolumeSpec::plain("data"))), Some(made));
+    assert_eq!(residence_after(None), None);
 }
