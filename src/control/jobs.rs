@@ -16,10 +16,10 @@ use super::name_in_use::Presence;
 use super::term::Term;
 use crate::engine::{self, Host, ListKind};
 use crate::inventory::RunState;
-use crate::model::{ContainerId, NetworkId, NodeId, RequestId};
+use crate::model::{ContainerId, NetworkId, NodeId, RequestId, VolumeKind};
 use crate::reconcile::{Job, has_lasting_user, is_late_create, is_orphaned, is_volume_recorded_on};
 use crate::state::{Cause, Command, DeferredJob, Tombstone};
-use crate::view::View;
+use crate::view::{View, is_anonymous};
 
 /// Time limit for the removal of a container.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ impl Manager {
                 let may_pass = is_in_use && !self.view(|view| has_lasting_user(view, node, name));
                 let is_done = is_final(host, name, removed, may_pass);
                 host.reread(ListKind::Volumes).await;
-                is_done
+                is_done && (!is_in_use || self.supersede_removed_volume(host, name).await)
             }
             DeferredJob::RemoveImage { image, removal } => {
                 let options = RemoveImageOptionsBuilder::new().force(removal.force);
@@ -128,6 +128,21 @@ impl Manager {
         let done = self.commit(Command::JobDone { node, job }).await;
         let is_committed = done.is_ok();
         self.log_failure(done);
+        is_committed
+    }
+
+    /// Keeps the name of a removed volume from resolving to data that an unmanaged container still mounts. With a single node
+    /// the name could then not be used at all. Returns false if the commit fails.
+    async fn supersede_removed_volume(&self, host: &Host, name: &str) -> bool {
+        let spec = host.volumes().spec(name);
+        let is_everywhere = spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode);
+        if is_everywhere || is_anonymous(name) || self.fleet.only().is_some() {
+            return true;
+        }
+        let (node, names) = (host.info.id, vec![name.to_owned()]);
+        let superseded = self.commit(Command::SupersedeVolumes { node, names }).await;
+        let is_committed = superseded.is_ok();
+        self.log_failure(superseded);
         is_committed
     }
 
