@@ -15,7 +15,7 @@ use super::Manager;
 use super::name_in_use::Presence;
 use super::term::Term;
 use crate::engine::{self, Host, ListKind};
-use crate::inventory::RunState;
+use crate::inventory::{Found, RunState};
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId, VolumeKind};
 use crate::reconcile::{Job, has_lasting_user, is_late_create, is_orphaned, is_volume_recorded_on};
 use crate::state::{Cause, Command, DeferredJob, Tombstone};
@@ -112,11 +112,15 @@ impl Manager {
             DeferredJob::RemoveImage { image, removal } => {
                 let options = RemoveImageOptionsBuilder::new().force(removal.force);
                 let options = options.noprune(removal.noprune).build();
-                let has_orphans = self.view(|view| has_orphans(view, node));
                 let docker = host.docker();
                 let removal = docker.remove_image(image, Some(options), None);
                 let removed = host.answer(DISK_PATIENCE, removal).await;
-                let is_done = is_final(host, image, removed, has_orphans);
+                let user = match &removed {
+                    Err(engine::Error::Refused { message, .. }) => blocking_container(message),
+                    _ => None,
+                };
+                let may_pass = user.is_some_and(|id| self.view(|view| may_be_orphan(view, id)));
+                let is_done = is_final(host, image, removed, may_pass);
                 host.reread(ListKind::Images).await;
                 is_done
             }
@@ -328,15 +332,20 @@ pub fn is_at_it(status: StatusCode, message: &str) -> bool {
     status == StatusCode::CONFLICT && message.contains("is already in progress")
 }
 
-/// Returns true if the node has containers that are about to be removed: its engine carried out their creates late.
-/// Until then it refuses to remove what they use.
-fn has_orphans(view: &View<'_>, node: NodeId) -> bool {
-    view.inventory.on_node(&node).any(|container| {
-        let stone = container
-            .request
-            .and_then(|request| view.cluster.tombstone(request));
-        stone.is_some_and(|stone| is_late_create(container, stone))
-    })
+/// The short ID of the container that an engine names as the reason why it does not remove an image.
+fn blocking_container(message: &str) -> Option<&str> {
+    let (_, rest) = message.rsplit_once(" container ")?;
+    let id = rest.split_whitespace().next()?;
+    (id.len() >= 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(id)
+}
+
+/// Returns true if the container is a late create that is about to be removed, or is not in the inventory and so may be one.
+fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
+    let Found::One(container) = view.inventory.find(id) else {
+        return true;
+    };
+    let stone = container.request.and_then(|it| view.cluster.tombstone(it));
+    stone.is_some_and(|stone| is_late_create(&container, stone))
 }
 
 /// Judges the removal of a volume or an image. Returns true if no further attempt makes sense: the object is gone, or
@@ -356,6 +365,28 @@ fn is_final<T>(host: &Host, what: &str, removed: Result<T, engine::Error>, may_p
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_image_removal_names_its_container() {
+        let id = Some("c0e16b163a85");
+        for (reason, expected) in [
+            (
+                "(must force) - container c0e16b163a85 is using its referenced image 513ed856b6b2",
+                id,
+            ),
+            (
+                "(must be forced) - image is being used by stopped container c0e16b163a85",
+                id,
+            ),
+            (
+                "(cannot be forced) - image has dependent child images",
+                None,
+            ),
+            ("(must force) - container is unknown", None),
+        ] {
+            assert_eq!(blocking_container(reason), expected, "{reason}");
+        }
+    }
 
     #[test]
     fn an_engine_that_is_at_it_says_so() {
