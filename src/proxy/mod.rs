@@ -545,7 +545,6 @@ impl Proxy {
         self.until_container_listed(reference).await;
         let refreshed = self.manager.refresh_named(reference).await;
         refreshed.map_err(reply::from_manager)?;
-        self.until_replacement_checked(reference).await?;
         let found = self.current_container(reference).await?;
         let confirmed = self.manager.confirm_move_of(&found.1).await;
         if confirmed.map_err(reply::from_manager)? {
@@ -574,6 +573,7 @@ impl Proxy {
         &self,
         reference: &str,
     ) -> Result<(Arc<Host>, Arc<Container>), ApiError> {
+        self.until_replacement_checked(reference).await?;
         let found = self.container(reference)?;
         let replacement = self.replacement(&found.1).await?;
         Ok(replacement.unwrap_or(found))
