@@ -30,7 +30,11 @@ impl World {
         let known = known_networks(&seen);
         wrong.extend(networks::check(&history, &known, &placements, &contents));
         wrong.extend(crossing::check(&contents));
-        wrong.extend(volumes::check(&history, &known_volumes(&seen), &contents));
+        wrong.extend(volumes::check(
+            &history,
+            &known_volumes(self, &seen),
+            &contents,
+        ));
         wrong.extend(checker::images::check(
             &self.before_loss(history),
             &contents,
@@ -140,6 +144,7 @@ impl World {
                     let key = (engine.name().to_owned(), volume.name, volume.created_nanos);
                     let (is_meant, is_removed) = self.was_meant_and_removed(&key);
                     volumes::Made {
+                        first_seen: self.volume_first_seen(&key),
                         name: key.1,
                         is_meant,
                         is_removed,
@@ -254,7 +259,7 @@ fn known_networks(seen: &Cluster) -> Vec<networks::Known> {
     known.collect()
 }
 
-fn known_volumes(seen: &Cluster) -> Vec<volumes::Known> {
+fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::Known> {
     let all = seen.volumes().map(Arc::as_ref);
     let known = all.map(|volume| {
         let node = volume.residence.bound();
@@ -262,6 +267,7 @@ fn known_volumes(seen: &Cluster) -> Vec<volumes::Known> {
             name: volume.spec.name.clone(),
             node: node.map(|node| watching::node_name(seen, node)),
             is_made: watching::is_made(volume),
+            confirmed: world.volume_confirmed(&volume.spec.name),
         }
     });
     known.collect()

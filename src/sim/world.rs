@@ -33,7 +33,7 @@ use crate::balance::{EntryPoint, Scope};
 use crate::clock;
 use crate::control::{self, Leader, Manager, Member};
 use crate::engine::{Connection, Fleet};
-use crate::model::{ClusterId, ManagerId, ServiceId, Task};
+use crate::model::{ClusterId, ManagerId, Realm, ServiceId, Task};
 use crate::proxy::{self, Proxy};
 use crate::scheduler::PullTo;
 use crate::seal::{KEY_BYTES, Seal};
@@ -108,6 +108,10 @@ struct State {
     meant: BTreeSet<VolumeKey>,
     /// The volumes of engines that were removed, as clients were told.
     removed: BTreeSet<VolumeKey>,
+    /// The position in the history at which each volume of an engine was first seen.
+    first_seen: BTreeMap<VolumeKey, u64>,
+    /// The position in the history at which the state last confirmed a volume on its node, as long as that record lasts.
+    confirmed: BTreeMap<String, u64>,
     /// The position in the history at which a node was first down.
     first_down: Option<u64>,
     /// The containers that must not be restarted unless their hosts fail.
@@ -592,11 +596,38 @@ impl World {
 
     /// Notes which volumes of engines the state means now.
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
+        let is_made = |name: &str| {
+            now.volume(Realm::DEFAULT, name)
+                .is_some_and(|it| watching::is_made(it))
+        };
+        self.lock().confirmed.retain(|name, _| is_made(name));
+        let position = self.history.position();
         for (node, name) in watching::new_volumes(before, now) {
             let all = self.volumes_called(&name).into_iter();
             let meant = all.filter(|(at, ..)| *at == node);
             self.lock().meant.extend(meant);
+            self.lock().confirmed.insert(name, position);
         }
+    }
+
+    /// The position in the history at which the state last confirmed that the volume is on its node.
+    pub(super) fn volume_confirmed(&self, name: &str) -> Option<u64> {
+        self.lock().confirmed.get(name).copied()
+    }
+
+    /// Notes that these volumes exist before a removal begins.
+    pub(super) fn note_seen(&self, volumes: &[VolumeKey]) {
+        let position = self.history.position();
+        let mut state = self.lock();
+        for volume in volumes {
+            state.first_seen.entry(volume.clone()).or_insert(position);
+        }
+    }
+
+    /// The position in the history at which a removal first found this very volume, or the end of the history.
+    pub(super) fn volume_first_seen(&self, volume: &VolumeKey) -> u64 {
+        let seen = self.lock().first_seen.get(volume).copied();
+        seen.unwrap_or(u64::MAX)
     }
 
     /// Says whether the state ever meant this very volume, and whether a client was told that it is removed.

@@ -31,6 +31,8 @@ pub struct Known {
     pub node: Option<String>,
     /// Set once that node is known to have it.
     pub is_made: bool,
+    /// The position in the history at which the cluster last confirmed that. `None` for a stray that was kept.
+    pub confirmed: Option<u64>,
 }
 
 /// A volume of an engine.
@@ -44,6 +46,8 @@ pub struct Made {
     pub is_removed: bool,
     /// Set if a container has run with it, or was renamed with it. Either makes the container of an abandoned create a user's.
     pub was_used: bool,
+    /// The position in the history at which this very volume was first seen. Removals that began later did not precede it.
+    pub first_seen: u64,
 }
 
 /// Lists what is wrong, in sentences; nothing if all is well.
@@ -63,7 +67,7 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
             if volume.was_used || users.any(|user| user.volumes.contains(&volume.name)) {
                 taken_into_use.insert(name);
             } else if !may_be_requested(history, name)
-                && !took_over_record(history, known, node, name)
+                && !took_over_record(history, known, node, volume)
             {
                 leaked.push(format!("volume {name} is left over on {node}"));
             }
@@ -88,6 +92,7 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
         name,
         node,
         is_made,
+        ..
     } in known
     {
         let Some(node) = node else { continue };
@@ -119,14 +124,19 @@ fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
 
 /// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before its record
 /// goes. If a late create brings it back in between, the record stays, and clients can list, mount and remove the volume.
-fn took_over_record(history: &[Operation], known: &[Known], node: &str, wanted: &str) -> bool {
+/// The removal must lie between the last confirmation of the record and the creation of this volume.
+fn took_over_record(history: &[Operation], known: &[Known], node: &str, volume: &Made) -> bool {
     let is_record =
-        |it: &Known| it.name == wanted && it.is_made && it.node.as_deref() == Some(node);
-    known.iter().any(is_record)
-        && history.iter().any(|operation| {
-            matches!(&operation.action, Action::Volume(Asked::Remove { name }) if name == wanted)
-                && operation.may_be_done()
-        })
+        |it: &&Known| it.name == volume.name && it.is_made && it.node.as_deref() == Some(node);
+    let Some(confirmed) = known.iter().find(is_record).and_then(|it| it.confirmed) else {
+        return false;
+    };
+    history.iter().any(|operation| {
+        matches!(&operation.action, Action::Volume(Asked::Remove { name }) if *name == volume.name)
+            && operation.may_be_done()
+            && operation.ended > confirmed
+            && operation.begun <= volume.first_seen
+    })
 }
 
 /// Checks that each volume is there until a client removes it, and not after that. `taken_into_use` names the volumes of late
@@ -192,6 +202,7 @@ mod tests {
     /// `history`: `create data`, `remove data`, `run web data`, followed by `?` if it was not answered and `5` if it failed; all at once if they are
     /// joined by `&`. `known`: `data@n1`, `data@-`, or with `?` if it is not made. `engines`: `n1: data web+data`, with `data!` for one
     /// that the cluster never meant, `data*` for such a one that a container has run with, and `data-` for one that was removed.
+    /// Records are confirmed by the first step of the history that is a `run`, and volumes appear after the second step.
     fn check_that(history: &str, known: &str, engines: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();
@@ -228,6 +239,10 @@ mod tests {
                 });
             }
         }
+        let mut runs = operations
+            .iter()
+            .filter(|it| matches!(it.action, Action::Create { .. }));
+        let confirmed = runs.next().map(|run| run.ended);
         let records = known.split_whitespace().map(|text| {
             let (name, node) = text.split_once('@').expect("@node");
             let (node, is_made) = match node.strip_suffix('?') {
@@ -238,6 +253,7 @@ mod tests {
                 name: name.to_owned(),
                 node: Some(node.to_owned()).filter(|node| node != "-"),
                 is_made,
+                confirmed,
             }
         });
         let contents = engines
@@ -266,6 +282,7 @@ mod tests {
                             is_meant: !name.ends_with(['!', '*']),
                             was_used: name.ends_with('*'),
                             is_removed: name.ends_with('-'),
+                            first_seen: 5,
                         })
                         .collect(),
                     ..Contents::default()
@@ -314,6 +331,14 @@ mod tests {
         check_that("run web data5, remove data5", "data@n2", "n2: data!", "");
         check_that("run web data5, remove data5", "", "n2: data!", leaked);
         check_that("run web data5", "data@n2", "n2: data!", leaked);
+        check_that(
+            "remove data5, run web data5",
+            "data@n2",
+            "n2: data!",
+            leaked,
+        );
+        let afterwards = "run web data5, run db data5, remove data5";
+        check_that(afterwards, "data@n2", "n2: data!", leaked);
         let twice = "volume data is on n1 and on n2";
         check_that("create data", "data@n1", "n1: data; n2: data!", twice);
         check_that("", "data@n1", "n1: data; n2: data*", twice);

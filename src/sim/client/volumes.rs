@@ -21,6 +21,7 @@ impl Client {
     pub(in crate::sim) async fn remove_volume(&self, name: &str, force: bool) -> Answer {
         let target = format!("/volumes/{name}?force={force}");
         let (what, there) = (format!("volume rm {name}"), self.world.volumes_called(name));
+        self.world.note_seen(&there);
         let name = name.to_owned();
         let action = Action::Volume(Asked::Remove { name });
         let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
