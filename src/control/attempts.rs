@@ -94,6 +94,8 @@ impl Attempts {
         // its engine can never remove must not keep the node out for ever.
         let enough = match job {
             Job::Deferred(DeferredJob::RemoveContainer { .. }) => 3,
+            // A start that has failed for half a minute may never succeed.
+            Job::Start(_) | Job::Restart { .. } => 6,
             _ => 1,
         };
         attempt.is_some_and(|attempt| !attempt.is_running && attempt.times >= enough)

@@ -141,6 +141,9 @@ fn bound(
     if view.must_revert_start(container) {
         return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
     }
+    if let Some(command) = failed_connect(view, progress, container, placement) {
+        return vec![Action::Commit(command)];
+    }
     // It keeps what it needs to run again, here or with its volumes.
     if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
         return Vec::new();
@@ -156,6 +159,25 @@ fn bound(
                 .then(|| listed(view, container, placement))?
         });
     action.into_iter().collect()
+}
+
+/// Releases the network of a failed connect if the cluster keeps failing to start the container. Otherwise [`joined`] does that after
+/// the start: a delayed connect to a copy that was removed meanwhile would prevent it.
+fn failed_connect(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<Command> {
+    if container.state.is_up() || !view.is_in_sight(placement.node) {
+        return None;
+    }
+    let network = view.unconnected_network(container, placement)?;
+    let (request, container, run) = (placement.request, container.id, placement.run);
+    let starts = [Job::Start(container), Job::Restart { container, run }];
+    let keeps_failing = |job| (progress.was_tried)(placement.node, job);
+    let is_stuck = starts.iter().any(keeps_failing);
+    is_stuck.then_some(Command::LeaveNetwork { request, network })
 }
 
 /// Frees the resources of a container that has ended, unless the cluster starts it again.

@@ -210,6 +210,20 @@ impl View<'_> {
         placement.is_some_and(|placement| is_about_to_start(container, placement))
     }
 
+    /// A network of the placement that the container is not in, and would not join by name when it starts.
+    pub fn unconnected_network(
+        &self,
+        container: &Container,
+        placement: &Placement,
+    ) -> Option<NetworkId> {
+        let is_named = |id: NetworkId| {
+            let network = self.cluster.network(id);
+            network.is_some_and(|network| lacks_id_of(container, &network.name))
+        };
+        let mut reserved = placement.networks.iter().copied();
+        reserved.find(|id| !container.networks.contains(id) && !is_named(*id))
+    }
+
     /// A network that was removed or is bound to another node, but that the container's engine still has and would start the
     /// container in. One that the container is about to be disconnected from does not count.
     pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
