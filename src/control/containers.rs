@@ -111,7 +111,7 @@ impl Manager {
         self.settle_removals(container, request, caller).await?;
         self.refresh_missing_networks(container).await?;
         let gone = |view: &View<'_>| {
-            let runs_on = container.state.is_up() && !view.runs_in_removed_network(container);
+            let runs_on = container.state.is_up() && !view.runs_in_stale_network(container);
             view.stale_network(container).filter(|_| !runs_on)
         };
         if let Some(network) = self.view_of(&term.log.expected(), gone) {

@@ -51,10 +51,9 @@ pub struct Placement {
     /// The networks that it left most recently, oldest first. Its engine may still carry out a delayed connect to one of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_networks: Vec<NetworkId>,
-    /// The networks that were removed while it was in them and did not run, oldest first. Its engine may still carry out a
-    /// delayed start in one of them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub removed_networks: Vec<NetworkId>,
+    /// True if the container is older than this placement, and may depend on a network that was removed earlier.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub predates_removals: bool,
     /// The names that it got when it joined networks as an existing container. Those of its create are in its labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<NetworkId, Vec<String>>,

@@ -124,7 +124,7 @@ pub enum Job {
     RemoveOrphan(ContainerId),
     /// Gives a container its former name back, because another container has the new one.
     RevertRename(ContainerId),
-    /// Stops a container that its engine has started in a network that was removed, or with the port of a replacement.
+    /// Stops a container that its engine has started in a network that was removed or is on another node, or with the port of a replacement.
     RevertStart(ContainerId),
     /// Renames a superseded container to a name that says so.
     NameSuperseded(ContainerId),

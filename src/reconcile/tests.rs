@@ -593,6 +593,25 @@ fn a_late_start_in_a_removed_network_is_reverted() {
 }
 
 #[test]
+fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
+    let mut world = with_networks();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    let (network, at_rest) = (network(2), BTreeSet::new());
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    world.has(1, "web", &[]);
+    world.lists(2, "db", "running", &[2]);
+    world.settle(Key::Container(container(2)));
+    assert!(world.cluster.placement(request(2)).is_some());
+    world.lists(1, "web", "running", &[2]);
+    let stops = |number| {
+        let follows = world.follows(Key::Container(container(number)));
+        follows.contains("RevertStart")
+    };
+    assert!(stops(1));
+    assert!(!stops(2));
+}
+
+#[test]
 fn a_node_loses_the_networks_that_nothing_needs_there() {
     let mut world = with_networks();
     let check = |world: &World, number: u8, expected: bool| {

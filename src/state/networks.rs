@@ -24,7 +24,7 @@ use super::{Cluster, DeferredJob, SAFE_MOVES};
 /// The number of disconnects that a placement remembers.
 const DISCONNECTS_KEPT: usize = 16;
 /// The number of removed networks that the cluster remembers.
-const REMOVALS_KEPT: usize = 64;
+const REMOVALS_KEPT: usize = 256;
 
 /// The arguments of a new network.
 pub(super) struct NewNetwork {
@@ -187,7 +187,6 @@ impl Cluster {
         self.change_networks(request, |placement| {
             add(&mut placement.networks, id);
             placement.former_networks.retain(|former| *former != id);
-            placement.removed_networks.retain(|removed| *removed != id);
             let former = placement.former_aliases.remove(&id);
             let aliases = former.filter(|_| observed).unwrap_or(aliases);
             if !aliases.is_empty() {
@@ -293,15 +292,10 @@ impl Cluster {
                 users,
             });
         }
-        // Nobody has asked to disconnect these containers, so their recipes keep the network's name. A delayed start may still
-        // put them into a copy of the network.
-        let is_remembered = self.feature_level() >= SAFE_MOVES;
+        // Nobody has asked to disconnect these containers, so their recipes keep the network's name.
         for request in at_rest {
             self.change_networks(request, |placement| {
                 take(placement, id);
-                if is_remembered {
-                    remember(&mut placement.removed_networks, id);
-                }
             })?;
         }
         // The last placement that left has unbound the network.
@@ -310,7 +304,7 @@ impl Cluster {
         };
         self.index.remove_network(&network);
         self.networks.remove(&id);
-        if is_remembered {
+        if self.feature_level() >= SAFE_MOVES {
             self.remember_removal(id);
         }
         Ok(Change::NetworkRemoved(id))
@@ -326,12 +320,22 @@ impl Cluster {
         self.removed_networks.insert(id, self.now);
     }
 
-    /// Returns true if the network is known to have been removed while the container did not run, or before it was created.
-    pub fn is_removed_for(&self, placement: &Placement, id: NetworkId) -> bool {
-        let removed = self.removed_networks.get(&id);
-        let is_earlier = removed.is_some_and(|removed| *removed <= placement.at)
-            && !placement.former_networks.contains(&id);
-        !self.networks.contains_key(&id) && (is_earlier || placement.removed_networks.contains(&id))
+    /// Returns true if only a delayed start can have put the container into its node's copy of the network: the network was
+    /// removed, or it was created after the container and is bound to another node. A network that the container has left does not
+    /// count, because a delayed connect is undone by a disconnect.
+    pub fn is_stale_for(&self, placement: &Placement, id: NetworkId) -> bool {
+        let is_stale = match self.networks.get(&id) {
+            Some(network) => {
+                network.created > placement.at
+                    && network.node().is_some_and(|bound| bound != placement.node)
+                    && self.feature_level() >= SAFE_MOVES
+            }
+            None => self
+                .removed_networks
+                .get(&id)
+                .is_some_and(|removed| !placement.predates_removals || *removed > placement.at),
+        };
+        is_stale && !placement.former_networks.contains(&id) && !self.is_leaving(placement, id)
     }
 
     /// Returns an error if a placement on `node` may not join the network.

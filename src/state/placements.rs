@@ -121,9 +121,13 @@ impl Cluster {
             .filter(|claim| is_held(claim, holds_resources));
         self.check_ports_free(reservation.node, request, held)?;
         self.take_back_replaced(reservation.node, request, container);
-        // The container is older than its placement, and may depend on a network that was removed while its node was away.
-        self.removed_networks.clear();
         self.hold(realm, reservation, Some(container), holds_resources);
+        if !self.removed_networks.is_empty() {
+            self.put(Placement {
+                predates_removals: true,
+                ..self.expect_placement(request)?.clone()
+            });
+        }
         Ok(Change::Placement(request))
     }
 
@@ -373,7 +377,7 @@ impl Cluster {
             ports,
             networks,
             former_networks: Vec::new(),
-            removed_networks: Vec::new(),
+            predates_removals: false,
             former_aliases: Default::default(),
             aliases: BTreeMap::new(),
             volumes,

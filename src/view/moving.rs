@@ -40,11 +40,11 @@ impl View<'_> {
     }
 
     /// Returns true if the container runs although the cluster would have refused its start, and it cannot stay so: its network
-    /// was removed, or it has taken the port of a replacement without a reservation.
+    /// was removed or is on another node, or it has taken the port of a replacement without a reservation.
     pub fn must_revert_start(&self, container: &Container) -> bool {
         let placement = self.cluster.placement_of(container.id);
         let is_unreserved = placement.is_some_and(|it| !it.holds_resources);
-        self.runs_in_removed_network(container)
+        self.runs_in_stale_network(container)
             || (is_unreserved
                 && container.state.is_up()
                 && self.replacement_needing_port(container).is_some())

@@ -242,14 +242,14 @@ impl View<'_> {
         copies.find(|own| is_stale(own) && is_joined(own))
     }
 
-    /// Returns true if the container was started in a network that had been removed. No other network without a record
-    /// counts: that record may have been lost.
-    pub fn runs_in_removed_network(&self, container: &Container) -> bool {
+    /// Returns true if the container was started in a network that had been removed or bound to another node. No other network
+    /// without a record counts: that record may have been lost.
+    pub fn runs_in_stale_network(&self, container: &Container) -> bool {
         let Some(placement) = self.placement_of(container) else {
             return false;
         };
         let is_in_it = |id: &NetworkId| {
-            self.cluster.is_removed_for(placement, *id) && container.host.networks.of(*id).is_some()
+            self.cluster.is_stale_for(placement, *id) && container.host.networks.of(*id).is_some()
         };
         container.state.is_up() && container.networks.iter().any(is_in_it)
     }

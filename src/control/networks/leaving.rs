@@ -45,7 +45,7 @@ impl Manager {
         cut_off.is_ok()
     }
 
-    /// Stops a container that runs in a removed network or with the port of a replacement. Its start would have been refused.
+    /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
     /// Returns false if another attempt is needed.
     pub(in crate::control) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
         let is_due = || {
@@ -60,7 +60,7 @@ impl Manager {
         if self.stays_stopped(&container, &caller).await.is_err() {
             return false;
         }
-        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a removed network or with a reserved port");
+        tracing::warn!(container = %id, node = %host.info.name, "stopping a container that was started in a network that is not available on its node, or with a reserved port");
         let change = host.change(id).await;
         stop(host, id).await;
         change.finish(None).await;
