@@ -5,7 +5,7 @@
 //! **Invariant**: clients never see the engine's id of a cluster network, from its create event to its destroy event.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use api_compat::inspect::with_our_ids;
@@ -41,8 +41,6 @@ struct Known {
     /// Networks being created, by name: the event may come before the engine's answer.
     expected: BTreeMap<String, NetworkId>,
     gone: VecDeque<OwnNetwork>,
-    /// The engine's ids of networks whose removal it has not answered.
-    removing: BTreeSet<NetworkId>,
 }
 
 impl OwnNetworks {
@@ -127,21 +125,6 @@ impl OwnNetworks {
         }
     }
 
-    /// Notes that the engine is asked to remove a network.
-    pub fn begin_removal(&self, own: &OwnNetwork) {
-        self.write().removing.insert(own.engine_id);
-    }
-
-    /// Notes that the engine has refused to remove a network.
-    pub fn removal_refused(&self, own: &OwnNetwork) {
-        self.write().removing.remove(&own.engine_id);
-    }
-
-    /// Returns true if the engine may still carry out a removal of the network.
-    pub fn is_being_removed(&self, own: &OwnNetwork) -> bool {
-        self.read().removing.contains(&own.engine_id)
-    }
-
     /// The cluster's id for the network of an event.
     pub fn told(&self, action: &str, engine_id: &str, name: &str) -> Option<NetworkId> {
         let known = self.our_id(engine_id);
@@ -162,8 +145,6 @@ impl OwnNetworks {
     /// Replaces the networks by the engine's latest list.
     pub fn listed(&self, here: Vec<OwnNetwork>) {
         let mut known = self.write();
-        let is_listed = |id: &NetworkId| here.iter().any(|own| own.engine_id == *id);
-        known.removing.retain(is_listed);
         let before = std::mem::replace(&mut known.here, here);
         for own in before {
             if !known.here.contains(&own) {

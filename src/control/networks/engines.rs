@@ -18,7 +18,7 @@ use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
 use crate::inventory::{Container, OwnNetwork};
 use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
 use crate::state::{Command, DeferredJob};
-use crate::view::Joins;
+use crate::view::{Joins, View};
 
 /// Time limit for reading the containers of a network from an engine.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,14 +82,9 @@ impl Manager {
         network: &Network,
         _turn: &Turn,
     ) -> Result<OwnNetwork, Error> {
-        // A delayed removal would leave a new container with the id of a network that is gone. It cannot hit a new copy.
+        // A delayed removal would leave a new container without its network. It cannot hit a new copy.
         if let Some(own) = host.info.networks.of(network.id)
-            && host.info.networks.is_being_removed(&own)
-            && self
-                .fleet
-                .inventory
-                .joined(&host.info.id, own.id)
-                .is_empty()
+            && self.view(|view| may_have_been_orphaned(view, network, host.info.id, &own))
         {
             match remove_copy(host, &own).await {
                 Ok(()) | Err(engine::Error::Refused { .. }) => {}
@@ -260,13 +255,10 @@ impl Manager {
 /// Removes an engine's copy of a network, and lists its networks again.
 async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), engine::Error> {
     let (docker, id) = (host.docker(), own.engine_id.to_string());
-    host.info.networks.begin_removal(own);
     match host.answer(PATIENCE, docker.remove_network(&id)).await {
         Err(error) if !error.is_not_found() => {
             tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
-            if matches!(error, engine::Error::Refused { .. }) {
-                host.info.networks.removal_refused(own);
-            } else {
+            if !matches!(error, engine::Error::Refused { .. }) {
                 // It may be gone all the same, and whoever needs it next must know that.
                 let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
             }
@@ -364,6 +356,20 @@ fn is_silence(error: &engine::Error) -> bool {
         | engine::Error::InvalidResponse { .. }
         | engine::Error::Incompatible { .. } => false,
     }
+}
+
+/// Returns true if this or an earlier leader may have asked the engine to remove its copy. The state forgets the id of a copy before
+/// that is removed, and an overlay network loses its switch first.
+fn may_have_been_orphaned(
+    view: &View<'_>,
+    network: &Network,
+    node: NodeId,
+    own: &OwnNetwork,
+) -> bool {
+    !is_recorded(network, node, own)
+        && view.inventory.switches.of(node, own.id).is_none()
+        && view.is_listed(node)
+        && view.inventory.joined(&node, own.id).is_empty()
 }
 
 /// Returns true if the state has the id of the engine's network.
