@@ -245,7 +245,8 @@ impl Manager {
         let must_wait = matches!(job, Job::Start(_) | Job::RemoveTask(_));
         let basis = term.log.basis();
         tasks.spawn(span, async move {
-            let is_decided = !must_wait || term.log.are_committed(basis).await;
+            let is_decided = (!must_wait || term.log.are_committed(basis).await)
+                && (!job.may_undo_next_leader() || manager.confirm_leadership().await.is_ok());
             let is_done = match manager.fleet.host(&node).filter(|_| is_decided) {
                 Some(host) => tokio::select! {
                     biased;

@@ -158,6 +158,23 @@ pub enum Job {
     MoveVolumes(RequestId),
 }
 
+impl Job {
+    /// Returns true if the job removes or reverts what the state does not account for. To a leader that has been replaced without
+    /// knowing it, the work of the next one looks like that.
+    pub const fn may_undo_next_leader(&self) -> bool {
+        matches!(
+            self,
+            Self::RevertRename(_)
+                | Self::RevertStart(_)
+                | Self::StopSuperseded(_)
+                | Self::RemoveNetwork(_)
+                | Self::RemoveStrayVolume(_)
+                | Self::RemoveFiles(_)
+                | Self::Untag(_)
+        )
+    }
+}
+
 /// The leader's current work, which no view shows.
 pub struct Progress<'a> {
     /// Returns true while the leader works on a create or its container. Other actions wait until it is done.

@@ -210,6 +210,8 @@ impl Manager {
 
     /// Removes a network that no service needs and in which no container runs. A node that is down removes its copy once it is back.
     pub async fn remove_network(&self, id: NetworkId, caller: &Caller) -> Result<(), Error> {
+        // A leader that has been replaced would take a copy that the next one has created for an orphan.
+        self.confirm_leadership().await?;
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
         let silent = self.refresh_members(id).await;
