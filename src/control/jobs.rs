@@ -135,12 +135,12 @@ impl Manager {
         is_committed
     }
 
-    /// Keeps the name of a removed volume from resolving to data that an unmanaged container still mounts. With a single node
-    /// the name could then not be used at all. Returns false if the commit fails.
+    /// Keeps the name of a removed volume from resolving to data that an unmanaged container still mounts. Returns false if the
+    /// commit fails.
     async fn supersede_removed_volume(&self, host: &Host, name: &str) -> bool {
         let spec = host.volumes().spec(name);
         let is_everywhere = spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode);
-        if is_everywhere || is_anonymous(name) || self.fleet.only().is_some() {
+        if is_everywhere || is_anonymous(name) {
             return true;
         }
         let (node, names) = (host.info.id, vec![name.to_owned()]);

@@ -633,6 +633,16 @@ impl Play {
         tokio::time::sleep(TIDYING).await;
     }
 
+    /// A superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node can take a new one.
+    fn superseded_holder(&self, name: &str) -> Option<String> {
+        let seen = self.world.seen();
+        let is_everywhere = seen
+            .nodes()
+            .all(|node| seen.is_superseded_volume(node.id, name));
+        let node = seen.nodes().next().filter(|_| is_everywhere)?;
+        Some(format!("{}/{name}", node.name))
+    }
+
     /// Each name can be had: at once if nobody has it, else once its holder is removed. So can each port.
     async fn try_all_names(&self) {
         let client = self.client("last");
@@ -662,9 +672,15 @@ impl Play {
                 {
                     stuck(network, &removed);
                 }
-                let removed = client.remove_volume(volume, true).await;
-                if !removed.is(204) {
-                    stuck(volume, &removed);
+                for volume in self
+                    .superseded_holder(volume)
+                    .into_iter()
+                    .chain([volume.to_owned()])
+                {
+                    let removed = client.remove_volume(&volume, true).await;
+                    if !removed.is(204) {
+                        stuck(&volume, &removed);
+                    }
                 }
                 let made = client.create_network(network).await;
                 if !made.is(201) {
