@@ -660,7 +660,14 @@ impl Host {
         if let Some(place) = place
             && let Some(planned) = state.planned.remove(place)
         {
-            return (Some(planned.fault), pause);
+            return match planned.fault {
+                Fault::Slow(Duration::ZERO, Duration::ZERO) => (None, Duration::ZERO),
+                fault @ (Fault::Slow(..)
+                | Fault::Late(_)
+                | Fault::Long(_)
+                | Fault::ResetBefore
+                | Fault::ReplyLost) => (Some(fault), pause),
+            };
         }
         let rates = state.rates;
         let roll = state.dice.below(1000);

@@ -21,10 +21,10 @@
 //! | `confirm-lost n1` | an operator says that its machine is off |
 //! | `node-rm n1`, `node-add n1` | an operator takes a node out by force, and adds it again |
 //! | `GET /networks -> Name Driver`, `POST /volumes/create {"Name":"data"}` | any request to the manager; after `->` the fields to show of each element of the answer, or `.` for all |
-//! | `begin create web` | any of these, not waited for |
+//! | `begin create web`, `begin as admin create web` | any of these, not waited for |
 //! | `as admin inspect web` | any of these, by a client with this name; of three managers, `admin` asks the third |
 //! | `advance 5s` | time passes |
-//! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s`, `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
+//! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s` (`slow 0s 0s` takes no time at all), `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
 //! | `stop-engine n1`, `start-engine`, `hang`, `go-on`, `cut`, `heal`, `break-events`, `hide-events` (their stream stays open), `tell-events` | what happens to a host |
 //! | `shut-down-engine n1` | an engine stops its containers, which exit with 0, and ends |
 //! | `renumber n1` | a host is no longer reached at `tcp://n1:2375`, only at `tcp://n1-new:2375` |
@@ -239,7 +239,14 @@ impl Stage {
             [] => {}
             [comment, ..] if comment.starts_with('#') => {}
             ["begin", rest @ ..] => {
-                let (stage, rest) = (self.clone(), rest.join(" "));
+                let mut stage = self.clone();
+                let rest = match rest {
+                    ["as", name, rest @ ..] => {
+                        stage.client.name = (*name).to_owned();
+                        rest.join(" ")
+                    }
+                    _ => rest.join(" "),
+                };
                 let steps = Arc::clone(&world.steps);
                 world.spawn(async move {
                     if let Err(why) = stage.ask(&rest).await {
