@@ -540,9 +540,9 @@ impl Manager {
 }
 
 fn has_moved(name: &str) -> Error {
-    Error::Conflict(format!(
-        "container {name} has just changed its node: try again"
-    ))
+    Error::Rescheduled {
+        name: name.to_owned(),
+    }
 }
 
 fn is_back(host: &Host) -> Error {

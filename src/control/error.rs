@@ -29,6 +29,12 @@ pub enum Error {
         /// The node.
         node: NodeName,
     },
+    /// The container was rescheduled while a client changed it, so its replacement lacks the change.
+    #[error("container {name} has been rescheduled: run the command again for its replacement")]
+    Rescheduled {
+        /// The container's name.
+        name: String,
+    },
     /// The data of a secret or a config cannot be read.
     #[error("the data of {kind} {name} cannot be read: {why}")]
     Unreadable {

@@ -113,7 +113,9 @@ pub(crate) fn from_manager(error: control::Error) -> ApiError {
         control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
         }
-        control::Error::NoRoomToGrow { .. } => ApiError::conflict(error.to_string()),
+        control::Error::NoRoomToGrow { .. } | control::Error::Rescheduled { .. } => {
+            ApiError::conflict(error.to_string())
+        }
         control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
         control::Error::Engine(error) => from_engine(error),
         control::Error::Certificate(AuthorityError::Request(_)) => {

@@ -135,12 +135,17 @@ async fn stop(
 
 /// The error for a start or stop that the engine has carried out, but that a rescheduling of the container would undo.
 fn not_recorded(container: &Container, done: &str, error: control::Error) -> ApiError {
+    let (name, node) = (container.name(), &container.host.name);
+    if matches!(error, control::Error::Rescheduled { .. }) {
+        return ApiError::unavailable(format!(
+            "container {name} was {done} on node {node}, but has been rescheduled meanwhile: run the command again for its replacement"
+        ));
+    }
     let error = from_manager(error);
     // The request is repeated at the next leader.
     if error.status == StatusCode::MISDIRECTED_REQUEST {
         return error;
     }
-    let (name, node) = (container.name(), &container.host.name);
     ApiError::unavailable(format!(
         "container {name} was {done} on node {node}, but {}",
         error.message
