@@ -18,7 +18,7 @@ use super::{Error, Manager};
 use crate::engine::Host;
 use crate::inventory::Container;
 use crate::model::{Caller, ContainerId, Placement, RequestId};
-use crate::state::{Command, Refusal, RestartStep};
+use crate::state::{Command, MOVES, Refusal, RestartStep};
 
 impl Manager {
     /// The restart policy that a client asked for, of a container that the cluster restarts. `None` for any other.
@@ -47,6 +47,21 @@ impl Manager {
             .await
     }
 
+    /// Like [`Self::stays_stopped`], for a request that ends the container. With several managers it is recorded for other
+    /// containers too, so that the request is not repeated at the next leader while it may still be on its way to the engine.
+    pub async fn begin_stop(&self, container: &Container, caller: &Caller) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let may_be_repeated = !self.is_alone() && cluster.feature_level() >= MOVES;
+        let placement = cluster.placement_of(container.id);
+        match placement.filter(|it| may_be_repeated && it.holds_resources && !it.is_of_task()) {
+            Some(placement) => {
+                self.commit_step(placement, RestartStep::Stopped, caller)
+                    .await
+            }
+            None => self.stays_stopped(container, caller).await,
+        }
+    }
+
     async fn record_step(
         &self,
         container: &Container,
@@ -55,9 +70,18 @@ impl Manager {
     ) -> Result<(), Error> {
         let cluster = self.cluster();
         let placement = container.request.and_then(|id| cluster.placement(id));
-        let Some(placement) = placement.filter(|one| one.if_lost.exclusive.is_some()) else {
-            return Ok(());
-        };
+        match placement.filter(|one| one.if_lost.exclusive.is_some()) {
+            Some(placement) => self.commit_step(placement, step, caller).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn commit_step(
+        &self,
+        placement: &Placement,
+        step: RestartStep,
+        caller: &Caller,
+    ) -> Result<(), Error> {
         let (request, run) = (placement.request, placement.run);
         let command = Command::Restart { request, run, step };
         match self.commit_for(request, caller.clone(), command).await {

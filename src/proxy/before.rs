@@ -23,9 +23,11 @@ use crate::model::{ContainerId, RequestId};
 
 /// The time in which this manager observes that a container is gone.
 const UNTIL_GONE: Duration = Duration::from_secs(1);
-/// The time for which a request waits to observe a rename or removal that an earlier leader may have sent to the engine.
+/// The time for which a request waits to observe a rename, stop or removal that an earlier leader may have sent to the engine.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which it checks whether a removed object is gone.
+/// The time after which an engine kills a container that does not stop, unless another one is set.
+const DEFAULT_STOP_SECONDS: u32 = 10;
+/// The interval at which a request checks whether a removal or stop has taken effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The object of a change, before that is made.
@@ -79,8 +81,8 @@ impl Before {
         };
     }
 
-    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Also before a rename is
-    /// repeated, which an earlier leader may have begun. Returns false if the attempt has to wait.
+    /// Catches up with the leader before an unknown object is removed: it may be unknown only here. Also before a rename or
+    /// stop is repeated, which an earlier leader may have begun. Returns false if the attempt has to wait.
     pub(super) async fn catch_up(
         &mut self,
         proxy: &Proxy,
@@ -90,8 +92,9 @@ impl Before {
     ) -> bool {
         let is_follower = matches!(leader, Leader::Other(_));
         let may_be_behind = !self.was_due && is_follower && removes_from_the_state(operation);
-        let repeats_rename = self.version.is_some() && is_repeated && leader != Leader::Nobody;
-        if !may_be_behind && !repeats_rename {
+        let is_recorded = self.version.is_some() || self.stopped_placement(operation).is_some();
+        let may_have_begun = is_recorded && is_repeated && leader != Leader::Nobody;
+        if !may_be_behind && !may_have_begun {
             return true;
         }
         let manager = &proxy.manager;
@@ -100,7 +103,7 @@ impl Before {
             () = manager.until_not_led_by(leader) => return false,
             caught_up = tokio::time::timeout(UNTIL_FOUND, manager.has_caught_up()) => caught_up,
         };
-        if repeats_rename {
+        if may_have_begun {
             return caught_up == Ok(true);
         }
         self.was_behind |= caught_up != Ok(true);
@@ -136,6 +139,44 @@ impl Before {
                 "the leader changed during this rename, which may still take effect",
             )),
         }
+    }
+
+    /// Returns true if an earlier attempt at a stop or kill may have been sent to the engine, and has not taken effect yet.
+    pub(super) fn is_stop_pending(&self, proxy: &Proxy, operation: Operation) -> bool {
+        let cluster = proxy.manager.cluster();
+        let request = self.stopped_placement(operation);
+        let placement = request.and_then(|request| cluster.placement(request));
+        placement.is_some_and(|placement| placement.restarts.is_stopped)
+    }
+
+    /// Waits until a pending stop has taken effect. It must not be repeated before: the first request could arrive after the second
+    /// was acknowledged, and undo a later start. `requested` is the client's stop timeout in seconds.
+    pub(super) async fn wait_for_stop(
+        &self,
+        proxy: &Proxy,
+        operation: Operation,
+        requested: Option<u32>,
+    ) -> Result<(), ApiError> {
+        let container = self.container.and_then(|id| proxy.fleet.inventory.get(&id));
+        let configured = container.and_then(|it| it.details.as_ref()?.stop_timeout);
+        let seconds = requested.or(configured).unwrap_or(DEFAULT_STOP_SECONDS);
+        let timeout = Duration::from_secs(seconds.into()) + OUTCOME_TIMEOUT;
+        let stopped = async {
+            while self.is_stop_pending(proxy, operation) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(timeout, stopped).await.map_err(|_| {
+            ApiError::unavailable(
+                "the leader changed during this stop, which may still take effect: try again",
+            )
+        })
+    }
+
+    fn stopped_placement(&self, operation: Operation) -> Option<RequestId> {
+        use Operation as O;
+        self.request
+            .filter(|_| matches!(operation, O::ContainerStop | O::ContainerKill))
     }
 
     fn current_version(&self, proxy: &Proxy) -> Option<u64> {

@@ -80,6 +80,11 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         if leader != Leader::Nobody && before.is_rename_begun(proxy, &exchange) {
             return before.wait_for_rename(proxy, exchange).await;
         }
+        if is_repeated && leader != Leader::Nobody && before.is_stop_pending(proxy, operation) {
+            let timeout = exchange.query()?.text("t").parse().ok();
+            before.wait_for_stop(proxy, operation, timeout).await?;
+            continue;
+        }
         let outcome = match leader {
             _ if before.is_name_reused(proxy, &exchange) => {
                 let message = format!("No such container: {}", exchange.name());

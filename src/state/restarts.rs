@@ -20,7 +20,7 @@ pub enum RestartStep {
     Ended,
     /// It runs again.
     RunsAgain,
-    /// A client stops it. It does not start again by itself.
+    /// A client stops it. It does not start again by itself. Several managers record this for other containers too.
     Stopped,
     /// A client has changed its restart policy.
     Policy(RestartPolicy),

@@ -86,7 +86,10 @@ pub(super) async fn change(proxy: &Proxy, exchange: Exchange) -> Outcome {
         let stays = proxy.manager.expect_volumes_stay(&container);
         stays.map_err(from_manager)?;
         let caller = &exchange.peer.caller;
-        let recorded = proxy.manager.stays_stopped(&container, caller).await;
+        let recorded = match operation == Operation::ContainerStop || is_deadly(&signal) {
+            true => proxy.manager.begin_stop(&container, caller).await,
+            false => proxy.manager.stays_stopped(&container, caller).await,
+        };
         recorded.map_err(from_manager)?;
     }
     match operation {
