@@ -15,9 +15,11 @@ use super::Manager;
 use super::name_in_use::Presence;
 use super::term::Term;
 use crate::engine::{self, Host, ListKind};
-use crate::inventory::{Found, RunState};
+use crate::inventory::Found;
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId, VolumeKind};
-use crate::reconcile::{Job, has_lasting_user, is_late_create, is_orphaned, is_volume_recorded_on};
+use crate::reconcile::{
+    Job, has_lasting_user, is_late_create, is_orphaned, is_removed_unbound, is_volume_recorded_on,
+};
 use crate::state::{Cause, Command, DeferredJob, Tombstone};
 use crate::view::{View, is_anonymous};
 
@@ -196,11 +198,7 @@ impl Manager {
     /// had created it.
     fn made_unseen(&self, tombstone: &Tombstone) -> Option<ContainerId> {
         let named = self.fleet.inventory.named(&tombstone.name);
-        let made = named.iter().find(|container| {
-            container.request == Some(tombstone.request)
-                && container.host.id == tombstone.node
-                && container.state == RunState::Created
-        });
+        let made = named.iter().find(|it| is_removed_unbound(it, tombstone));
         made.map(|container| container.id)
     }
 

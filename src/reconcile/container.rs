@@ -295,6 +295,7 @@ fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
                 Job::RemoveOrphan(container.id),
             )]
         }
+        _ if is_removed_unbound(container, tombstone) => Vec::new(),
         Cause::RemovalDeferred | Cause::Released | Cause::Removed | Cause::Superseded => {
             vec![Action::MarkUnmanaged(container.id)]
         }
@@ -310,7 +311,20 @@ pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
     // A reservation that ends on a node that is down has a deferred removal, whether or not it had a container.
     (tombstone.container.is_none() || is_second_of_task())
         && container.state == RunState::Created
-        && tombstone.node == container.host.id
+        && has_node_and_name(container, tombstone)
+}
+
+/// Returns true if the container was removed or rescheduled before its binding was committed, so that a deferred job has to remove
+/// it. It may be running, because a start does not wait for the binding.
+pub fn is_removed_unbound(container: &Container, tombstone: &Tombstone) -> bool {
+    tombstone.cause == Cause::RemovalDeferred
+        && tombstone.container.is_none()
+        && container.request == Some(tombstone.request)
+        && has_node_and_name(container, tombstone)
+}
+
+fn has_node_and_name(container: &Container, tombstone: &Tombstone) -> bool {
+    tombstone.node == container.host.id
         && container.names.iter().any(|name| **name == *tombstone.name)
 }
 

@@ -38,7 +38,8 @@ use crate::state::{Cluster, Command, DeferredJob, MoveReason};
 use crate::view::View;
 
 pub use container::{
-    after_start, after_stop, end_of_rename, is_late_create, is_made_for, unchecked_replacement,
+    after_start, after_stop, end_of_rename, is_late_create, is_made_for, is_removed_unbound,
+    unchecked_replacement,
 };
 pub use image::StaleTag;
 pub use network::{is_orphaned, is_switch_image_unused};
