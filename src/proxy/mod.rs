@@ -513,6 +513,14 @@ impl Proxy {
             if let Some(placement) = made_anew() {
                 return Err(self.is_being_made_anew(&placement));
             }
+            // A single manager acknowledges a create before it has committed the container's ID.
+            let unlisted =
+                |view: &View<'_>| view.node_with_unknown_ids(reference).map(not_listed_yet);
+            if self.manager.is_alone()
+                && let Some(unlisted) = self.manager.view(unlisted)
+            {
+                return Err(unlisted);
+            }
             return Err(ApiError::not_found(format!(
                 "No such container: {reference}"
             )));

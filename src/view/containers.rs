@@ -6,6 +6,9 @@ use super::View;
 use crate::inventory::{Container, Node};
 use crate::model::{Placement, PortOrigin, PublishedPort, Realm, Resources};
 
+/// The length of a container ID as the Docker CLI prints it.
+const SHORT_ID_LENGTH: usize = 12;
+
 impl View<'_> {
     /// The container's placement. A container that only carries copies of another one's labels has none.
     pub fn placement_of(&self, container: &Container) -> Option<&Arc<Placement>> {
@@ -82,6 +85,20 @@ impl View<'_> {
         let is_met = self.inventory.node(node).is_some();
         let known = self.cluster.node(node).filter(|_| !is_met)?;
         Some(known.name.as_str())
+    }
+
+    /// A node that is about to list its containers, if an unknown ID may belong to an unbound reservation on it.
+    pub fn node_with_unknown_ids(&self, reference: &str) -> Option<&str> {
+        if reference.len() < SHORT_ID_LENGTH || !reference.bytes().all(|it| it.is_ascii_hexdigit())
+        {
+            return None;
+        }
+        let unbound = self.cluster.unbound_requests();
+        let mut unbound = unbound.filter_map(|request| self.cluster.placement(request));
+        let unlisted = unbound.find(|it| {
+            !it.is_made_by_cluster() && self.is_up(it.node) && !self.is_listed(it.node)
+        })?;
+        Some(self.cluster.node(unlisted.node)?.name.as_str())
     }
 
     /// Finds the placement that a name, `node/name`, an id or a prefix of one means.
