@@ -181,7 +181,8 @@ impl Cluster {
         let Some(placement) = self.placements.get(&request) else {
             return Ok(self.removed(request));
         };
-        let node = placement.node;
+        let (node, placement) = (placement.node, placement.clone());
+        self.keep_volumes_of_replacement(&placement);
         let is_down = self.nodes.get(&node).is_some_and(|node| node.is_down());
         if is_down {
             self.end(request, Cause::RemovalDeferred);

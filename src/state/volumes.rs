@@ -16,7 +16,7 @@ use crate::model::{
 
 use super::command::NewVolume;
 use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob};
+use super::{Cluster, DeferredJob, SAFE_MOVES};
 
 impl Cluster {
     pub(super) fn add_volume(
@@ -155,6 +155,24 @@ impl Cluster {
             let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
             if let Some(volume) = volume {
                 self.put_volume(placed(volume, placement.node, true));
+            }
+        }
+    }
+
+    /// Lets the new volumes of a replacement outlive its removal although no engine has created them, as if a user had. Its
+    /// original had volumes of these names, and removing a container removes no volume.
+    pub(super) fn keep_volumes_of_replacement(&mut self, placement: &Placement) {
+        if !placement.is_made_anew() || placement.is_of_task() || self.feature_level() < SAFE_MOVES
+        {
+            return;
+        }
+        for name in &placement.volumes {
+            let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
+            let is_pending =
+                |it: &Volume| matches!(it.residence, Residence::On { made: false, .. });
+            if let Some(volume) = volume.filter(is_pending) {
+                let origin = VolumeOrigin::Asked;
+                self.put_volume(Volume { origin, ..volume });
             }
         }
     }
