@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::model::{Node, NodeId, NodeStatus, Placement, Residence, Volume};
+use crate::model::{Node, NodeId, NodeStatus, Placement, Residence, Volume, VolumeOrigin};
 use crate::state::{Cause, Cluster, Tombstone, audit};
 
 /// What changed, a line each.
@@ -121,9 +121,12 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
 pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, String)> {
     let is_kept_stray = |volume: &Volume| {
         let name = &volume.spec.name;
-        volume.residence.bound().is_some_and(|node| {
-            before.is_stray_volume(node, name) && now.volume_watch(node, name).is_none()
-        })
+        let is_requested =
+            volume.origin == VolumeOrigin::Asked && before.volume(volume.realm, name).is_none();
+        let node = volume.residence.bound();
+        node.is_some_and(|node| before.is_stray_volume(node, name))
+            && now.volume_users(volume.realm, name) == 0
+            && !is_requested
     };
     let is_new = |volume: &&Arc<Volume>| {
         let known = before.volume(volume.realm, &volume.spec.name);

@@ -479,7 +479,7 @@ pub enum Command {
         name: String,
         /// True if the node has the volume and keeps it, because it may hold data.
         kept: bool,
-        /// The kept volume as its engine reports it. With this, it gets a record if no node has its name yet.
+        /// The kept volume as its engine reports it. With this, it gets a record if no node has its name yet, and stays watched.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<VolumeSpec>,
     },

@@ -71,7 +71,8 @@ impl Cluster {
     }
 
     /// Ends a watch. A stray that is kept is superseded if its name belongs to a volume on another node. Otherwise it is
-    /// recorded with `spec`, so that the name is not bound elsewhere while nobody can list the node.
+    /// recorded with `spec`, so that the name is not bound elsewhere while nobody can list the node. The watch then goes on:
+    /// another late create may bring the volume back after a user has removed it.
     pub(super) fn unwatch_volume(
         &mut self,
         node: NodeId,
@@ -79,6 +80,7 @@ impl Cluster {
         kept: bool,
         spec: Option<VolumeSpec>,
     ) -> Change {
+        let is_confirmed = spec.is_some();
         if kept && self.is_stray_volume(node, &name) {
             let record = self.volume(Realm::DEFAULT, &name);
             match (record.map(|it| &it.residence), spec) {
@@ -93,7 +95,9 @@ impl Cluster {
                 | (Some(Residence::Shared { .. } | Residence::PerNode { .. }), _) => {}
             }
         }
-        self.watched_volumes.remove(&(node, name));
+        if !is_confirmed || self.is_stray_volume(node, &name) {
+            self.watched_volumes.remove(&(node, name));
+        }
         Change::Node(node)
     }
 
