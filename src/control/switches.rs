@@ -123,6 +123,8 @@ impl Manager {
     /// Tells switches, and points containers at them, until the term ends. None of them waits for another one.
     pub(super) async fn tell_switches(self: Arc<Self>, term: Arc<Term>) {
         let mut told = SwitchesTold::default();
+        // A configuration of an earlier term may still arrive, and the state's time does not advance without a commit.
+        let first_revision = u64::try_from(clock::now().as_millisecond()).unwrap_or_default();
         let permits = Semaphore::new(CONCURRENT_REDIRECTS);
         let (mut under_way, mut rewriting) = (FuturesUnordered::new(), FuturesUnordered::new());
         let retry = |network| {
@@ -139,7 +141,7 @@ impl Manager {
                     for id in self.known_networks(&term, &mut round, &due) {
                         for mut one in self.view(|view| round.updates(view, id)) {
                             let Some(host) = self.fleet.host(&one.node) else { continue };
-                            let revision = one.configuration.revision;
+                            let revision = one.configuration.revision.max(first_revision);
                             if let Some(revision) = told.begin(one.switch, one.content, revision) {
                                 one.configuration.revision = revision;
                                 term.switches.begin(id);
