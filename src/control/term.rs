@@ -7,7 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store};
 
@@ -20,6 +22,7 @@ use super::switches::SwitchesDue;
 use super::tag_pulls::TagPulls;
 use super::under_way::{Mark, UnderWay};
 use super::work_queue::WorkQueue;
+use crate::clock;
 use crate::metrics::Metrics;
 use crate::model::{ContainerId, NetworkId, NodeId, RequestId, ServiceId, TaskId};
 use crate::reconcile::{Key, StaleTag};
@@ -32,6 +35,10 @@ use crate::tasks::Tasks;
 pub(super) struct Term {
     /// Commits the decisions of this term.
     pub(super) log: Log,
+    /// When the term began.
+    pub(super) began: Instant,
+    /// The time of the last command of earlier terms.
+    pub(super) last_earlier_command: Timestamp,
     /// The scheduler's state between decisions.
     pub(super) scheduler: Arc<Mutex<Scheduler>>,
     /// Creates and containers that clients are changing. Reconciliation waits until they are done.
@@ -76,6 +83,8 @@ impl Term {
         let unanswered = store.view().unbound_requests().collect();
         Self {
             unanswered: Mutex::new(unanswered),
+            began: clock::instant(),
+            last_earlier_command: store.view().now(),
             log: Log::new(store, Arc::clone(metrics)),
             scheduler: Arc::default(),
             busy: UnderWay::default(),

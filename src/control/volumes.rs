@@ -29,7 +29,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 use super::{Error, Manager};
 use crate::engine::{EngineCall, EngineReply, Host, ListKind};
-use crate::model::{Caller, NodeId, Realm, RequestId, Volume, VolumeKind, VolumeSpec};
+use crate::model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
 use crate::reconcile::{missing_volumes, replaced_stray};
 use crate::scheduler::is_made_before;
 use crate::state::{Command, Refusal};
@@ -40,6 +40,9 @@ const MAKE_PATIENCE: Duration = Duration::from_secs(60);
 const REMOVE_PATIENCE: Duration = Duration::from_secs(60);
 /// Time limit for listing volumes.
 const LIST_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The time after the start of a term in which an engine may still carry out an earlier leader's removal of a stray volume.
+const STRAY_REMOVAL_GRACE: Duration = Duration::from_secs(5);
 
 /// Locks for the volumes of each node. Creates of containers share a lock; a removal has it alone.
 #[derive(Debug, Default)]
@@ -175,6 +178,7 @@ impl Manager {
         if wanted.volumes.is_empty() {
             return Ok((None, None));
         }
+        self.wait_for_stray_removals(wanted, host.info.id).await?;
         let turn = self.volume_turns.to_make(host.info.id).await;
         let cluster = self.cluster();
         for mounted in &wanted.volumes {
@@ -187,6 +191,29 @@ impl Manager {
             }
         }
         Ok((Some(turn), None))
+    }
+
+    /// Waits if an earlier leader may have asked the engine to remove a stray with the name of one of the container's new volumes.
+    /// The lock for that removal has ended with its term, and the request could remove the new volume with its data.
+    async fn wait_for_stray_removals(
+        &self,
+        wanted: &Create<'_>,
+        node: NodeId,
+    ) -> Result<(), Error> {
+        let (term, cluster) = (self.term(), self.cluster());
+        let until = term.began + STRAY_REMOVAL_GRACE;
+        let is_at_risk = |name: &str| {
+            let watch = cluster.volume_watch(node, name);
+            let record = cluster.volume(Realm::DEFAULT, name);
+            watch.is_some_and(|watch| watch.reserved <= term.last_earlier_command)
+                && record.is_some_and(|it| it.residence == Residence::On { node, made: false })
+        };
+        let mut mounted = wanted.volumes.iter();
+        if crate::clock::instant() >= until || !mounted.any(|volume| is_at_risk(&volume.name)) {
+            return Ok(());
+        }
+        tokio::time::sleep_until(until.into()).await;
+        term.expect_to_last()
     }
 
     /// Creates a volume on an engine. An existing volume stays as it is. Returns the engine's answer if it refuses.
