@@ -225,13 +225,18 @@ impl View<'_> {
     }
 
     /// A network that was removed or is bound to another node, but that the container's engine still has and would start the
-    /// container in. One that the container is about to be disconnected from does not count.
+    /// container in. One that the container is about to be disconnected from does not count. `None` for an unmanaged container,
+    /// unless it is that of a create that was given up.
     pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
-        let placement = self.placement_of(container)?;
+        let placement = self.placement_of(container);
+        let tombstone = self.cluster.tombstone(container.request?);
+        if placement.is_none() && tombstone.is_none_or(|it| it.container.is_some()) {
+            return None;
+        }
         let is_stale = |own: &OwnNetwork| {
             let network = self.cluster.network(own.id);
-            network.is_none_or(|it| it.node().is_some_and(|bound| bound != placement.node))
-                && !self.cluster.is_leaving(placement, own.id)
+            network.is_none_or(|it| it.node().is_some_and(|bound| bound != container.host.id))
+                && placement.is_none_or(|it| !self.cluster.is_leaving(it, own.id))
         };
         // The engine may have created its copy after it last listed the container, which then has only the name.
         let is_joined = |own: &OwnNetwork| {
