@@ -117,7 +117,7 @@ pub use networks::{Joining, Lent, NewNetwork};
 pub use new_node::Member;
 pub use node_change::NodeChange;
 pub use node_reach::REACHED_PATH;
-pub use other_managers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, Managers};
+pub use other_managers::{APPLIED, COMMANDS_PATH, HINTS_PATH, Leader, Managers, as_forwarded};
 pub use ports::PORTS_PATH;
 pub use recipe::{Error as RecipeError, Recipe};
 pub use service_change::ServiceOrder;

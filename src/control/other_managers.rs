@@ -36,6 +36,17 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// Largest answer to a command in bytes.
 const OUTCOME_BYTES: usize = 1 << 20;
 
+tokio::task_local! {
+    /// Set while a change is handled that another manager has forwarded.
+    static FORWARDED: ();
+}
+
+/// Handles a change that another manager has forwarded. That manager repeats it at the next leader, so this one does not pass the
+/// client's commands on if it loses the leadership: they could take effect after the client has its response.
+pub fn as_forwarded<F: Future>(handling: F) -> impl Future<Output = F::Output> {
+    FORWARDED.scope((), handling)
+}
+
 /// Dials the other managers.
 pub trait Managers: fmt::Debug + Send + Sync {
     /// The way to a manager. Both ends prove who they are.
@@ -197,8 +208,13 @@ impl Manager {
         };
         let body = Bytes::from(serde_json::to_vec(&passed_on).map_err(Error::Outcome)?);
         let deadline = clock::deadline(COMMIT_TIMEOUT);
+        let is_forwarded =
+            FORWARDED.try_with(|_| ()).is_ok() && proposal.caller != Caller::manager(self.me);
         loop {
             let outcome = match self.leader() {
+                Leader::Other(_) | Leader::Nobody if is_forwarded => {
+                    return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+                }
                 Leader::Me => match self.term().log.commit(proposal.clone()).await {
                     Err(Error::Commit(ProposeError::NotLeader { .. })) => None,
                     outcome => return outcome,

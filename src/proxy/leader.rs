@@ -27,7 +27,7 @@ use super::reused_name::ReuseGuard;
 use super::{builders, flotilla, is_id_of};
 use crate::api;
 use crate::clock;
-use crate::control::Leader;
+use crate::control::{Leader, as_forwarded};
 use crate::engine::{Body, Change, Host, full};
 use crate::inventory::Container;
 use crate::model::{ContainerId, ManagerId, RequestId};
@@ -59,7 +59,7 @@ pub(super) async fn change(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
         return proxy.handle(exchange).await;
     }
     if exchange.peer.is_manager() {
-        return change_here(proxy, exchange).await;
+        return as_forwarded(Box::pin(change_here(proxy, exchange))).await;
     }
     let body = exchange.read_body().await?;
     let mut reuse = ReuseGuard::default();
