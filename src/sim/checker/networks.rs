@@ -86,7 +86,7 @@ fn acknowledged(history: &[Operation], known: &[Known], engines: &[Contents]) ->
         if removals().any(Operation::is_done) {
             if is_known {
                 wrong.push(format!("{shown} was removed and is known"));
-            } else if let Some(engine) = having.find(|it| !runs_unmanaged_member(it, id)) {
+            } else if let Some(engine) = having.next() {
                 wrong.push(format!("{shown} was removed and is on {}", engine.node));
             }
         } else if !removals().any(Operation::may_be_done) && !is_known && having.next().is_none() {
@@ -94,12 +94,6 @@ fn acknowledged(history: &[Operation], known: &[Known], engines: &[Contents]) ->
         }
     }
     wrong
-}
-
-/// Returns true if an unmanaged container runs in the network. The cluster leaves it alone, so the engine keeps its copy.
-fn runs_unmanaged_member(engine: &Contents, network: &str) -> bool {
-    let mut unmanaged = engine.containers.iter().filter(|it| it.request.is_none());
-    unmanaged.any(|it| it.is_up && it.networks.iter().any(|joined| joined.id == network))
 }
 
 /// Checks that engines have only those networks of the cluster that they need.
@@ -125,10 +119,10 @@ fn left_over(known: &[Known], engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// Checks that all containers of a network are on one node. Unmanaged ones have no reservation, so they do not bind it.
+/// Checks that all containers of a network are on one node.
 fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
-    for (node, container) in containers(engines).filter(|(_, it)| it.request.is_some()) {
+    for (node, container) in containers(engines) {
         let bound = container.networks.iter();
         for network in bound.filter(|network| network.is_ours && !network.crosses_hosts) {
             let of = nodes.entry((&network.id, &network.name));
@@ -287,7 +281,6 @@ mod tests {
                     Existing {
                         id: name.to_owned(),
                         name: name.to_owned(),
-                        request: (name != "unmanaged").then(|| name.to_owned()),
                         is_up: text.contains('+'),
                         networks: Some(network)
                             .into_iter()
@@ -340,10 +333,6 @@ mod tests {
             "n1: front=1 web+1",
             "network front (1) was removed and is on n1",
         );
-        let history = "create front=1, remove 1";
-        check_that(history, "", "", "n1: front=1 unmanaged+1", "");
-        let left = "network front (1) was removed and is on n1; network front is left over on n1";
-        check_that(history, "", "", "n1: front=1 unmanaged-1", left);
     }
 
     #[test]
@@ -361,8 +350,6 @@ mod tests {
             "n1: front=1 web+1; n2: db-1",
             "network front has containers on n1 and n2",
         );
-        let engines = "n1: front=1 web+1; n2: front=1 unmanaged+1";
-        check_that("", "front=1@n1", "", engines, "");
     }
 
     #[test]
