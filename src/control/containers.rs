@@ -13,10 +13,24 @@ use crate::engine::Host;
 use crate::inventory::{Container, RunState};
 use crate::model::generic::Amount;
 use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
-use crate::reconcile::{after_start, after_stop, end_of_rename, is_made_for};
+use crate::reconcile::{after_start, after_stop, end_of_rename, is_late_create, is_made_for};
 use crate::scheduler::Scheduler;
 use crate::state::{Change, Cluster, Command, Refusal};
 use crate::view::{Standing, View};
+
+/// Returns true if the container's create was given up, and it joins a single-node network of the cluster. It would run there without
+/// a reservation, so the network could be removed or bound to another node while its node is out of sight.
+fn is_late_network_member(view: &View<'_>, container: &Container, request: RequestId) -> bool {
+    let stone = view.cluster.tombstone(request);
+    let mut networks = container.networks.iter();
+    view.cluster.placement(request).is_none()
+        && stone.is_some_and(|stone| is_late_create(container, stone))
+        && networks.any(|id| {
+            view.cluster
+                .network(*id)
+                .is_some_and(|it| !it.crosses_hosts())
+        })
+}
 
 /// A start that is in progress. Until this is dropped, the container's networks are not removed.
 #[derive(Debug)]
@@ -118,6 +132,12 @@ impl Manager {
             return Err(Error::NetworkGone {
                 network: network.name,
             });
+        }
+        if self.view(|view| is_late_network_member(view, container, request)) {
+            return Err(Error::Conflict(format!(
+                "container {} is being removed because its create failed: create it again",
+                container.name()
+            )));
         }
         // With its resources reserved, the container would be started on another node.
         if let Some(host) = self.fleet.host(&container.host.id) {
