@@ -230,7 +230,10 @@ impl<'a> View<'a> {
 
 /// Folds the case of field names as Go does: ASCII letters, and the two other characters that fold to one.
 pub(crate) fn fold(key: &str) -> String {
-    folded(key).collect()
+    match key.is_ascii() {
+        true => key.to_ascii_lowercase(),
+        false => folded(key).collect(),
+    }
 }
 
 fn folded(key: &str) -> impl Iterator<Item = char> {

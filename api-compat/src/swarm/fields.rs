@@ -10,12 +10,14 @@ use serde_json::{Map, Value};
 
 use crate::create::{kind_of, syntax_error};
 use crate::error::ApiError;
-use crate::json_view::View;
+use crate::json_view::{Member, View, fold};
 
 /// An object of a spec, or its absence. Knows its place in the body for messages.
 #[derive(Debug, Clone)]
 pub(super) struct Fields<'a> {
     object: Option<View<'a>>,
+    /// The members by their folded names. A spec has many fields, and each lookup in the text would scan all of it.
+    members: BTreeMap<String, View<'a>>,
     place: String,
 }
 
@@ -32,12 +34,19 @@ impl<'a> Fields<'a> {
         if let Some(other) = object.filter(|object| !object.is_object()) {
             return Err(wrong_type(other, &place, "object"));
         }
-        match object.and_then(|object| object.repeated_field()) {
-            Some(field) => Err(ApiError::bad_parameter(format!(
-                "invalid JSON: the field {place}.{field} is given twice"
-            ))),
-            None => Ok(Self { object, place }),
+        let mut members = BTreeMap::new();
+        for Member { key, value, .. } in object.iter().flat_map(View::members) {
+            if members.insert(fold(&key), value).is_some() {
+                return Err(ApiError::bad_parameter(format!(
+                    "invalid JSON: the field {place}.{key} is given twice"
+                )));
+            }
         }
+        Ok(Self {
+            object,
+            members,
+            place,
+        })
     }
 
     /// Returns true if the object is there, empty or not.
@@ -52,7 +61,11 @@ impl<'a> Fields<'a> {
 
     /// The value of a field, whatever it is.
     pub(super) fn value(&self, field: &str) -> Option<View<'a>> {
-        self.object?.get_folded(field)
+        let (_, value) = self
+            .members
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(field))?;
+        (!value.is_null()).then_some(*value)
     }
 
     /// An object within this one.
@@ -150,7 +163,7 @@ impl<'a> Fields<'a> {
     }
 
     fn place_of(&self, field: &str) -> String {
-        format!("{}.{field}", self.place)
+        [&self.place, field].join(".")
     }
 
     fn elements(&self, field: &str) -> Result<Vec<View<'a>>, ApiError> {
