@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use raft_store::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tracing::Instrument as _;
@@ -46,7 +47,7 @@ impl Tasks {
         let task = task.instrument(span);
         match Process::current() {
             None => drop(running.spawn(task)),
-            Some(process) => process.note(running.spawn(process.clone().hold(task))),
+            Some(process) => process.note(running.spawn(process.clone().hold(task.boxed()))),
         }
     }
 
@@ -125,7 +126,7 @@ fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> J
     let Some(process) = Process::current() else {
         return tokio::spawn(task);
     };
-    let handle = tokio::spawn(process.clone().hold(task));
+    let handle = tokio::spawn(process.clone().hold(task.boxed()));
     process.note(handle.abort_handle());
     handle
 }
@@ -163,7 +164,7 @@ impl Process {
         reason = "this is the one home of spawning"
     )]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.note(tokio::spawn(self.clone().hold(task)).abort_handle());
+        self.note(tokio::spawn(self.clone().hold(task.boxed())).abort_handle());
     }
 
     /// Aborts all tasks and returns once they have ended.
@@ -201,7 +202,8 @@ impl Process {
         members.tasks.push(task);
     }
 
-    async fn hold<T>(self, task: impl Future<Output = T>) -> T {
+    /// The task is boxed, so that tokio's code for spawning is not compiled a second time for each kind of task.
+    async fn hold<T>(self, task: BoxFuture<'static, T>) -> T {
         let members = self.clone();
         let ended = AssertUnwindSafe(PROCESS.scope(self, task))
             .catch_unwind()
