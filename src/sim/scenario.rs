@@ -21,7 +21,7 @@
 //! | `confirm-lost n1` | an operator says that its machine is off |
 //! | `node-rm n1`, `node-add n1` | an operator takes a node out by force, and adds it again |
 //! | `GET /networks -> Name Driver`, `POST /volumes/create {"Name":"data"}` | any request to the manager; after `->` the fields to show of each element of the answer, or `.` for all |
-//! | `begin create web`, `begin as admin create web` | any of these, not waited for |
+//! | `begin create web`, `begin as admin create web` | any of these, not waited for; requests joined by `&` begin at the same instant |
 //! | `as admin inspect web` | any of these, by a client with this name; of three managers, `admin` asks the third |
 //! | `advance 5s` | time passes |
 //! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s` (`slow 0s 0s` takes no time at all), `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
@@ -232,6 +232,23 @@ struct Stage {
 }
 
 impl Stage {
+    /// Sends a client's request without waiting for the response.
+    fn begin(&self, words: &[&str]) {
+        let mut stage = self.clone();
+        let request = match words {
+            ["as", name, rest @ ..] => {
+                stage.client.name = (*name).to_owned();
+                rest.join(" ")
+            }
+            _ => words.join(" "),
+        };
+        self.client.world.spawn(async move {
+            if let Err(why) = stage.ask(&request).await {
+                stage.client.world.steps.break_off(why);
+            }
+        });
+    }
+
     async fn perform(&self, line: &str) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let world = &self.client.world;
@@ -239,20 +256,8 @@ impl Stage {
             [] => {}
             [comment, ..] if comment.starts_with('#') => {}
             ["begin", rest @ ..] => {
-                let mut stage = self.clone();
-                let rest = match rest {
-                    ["as", name, rest @ ..] => {
-                        stage.client.name = (*name).to_owned();
-                        rest.join(" ")
-                    }
-                    _ => rest.join(" "),
-                };
-                let steps = Arc::clone(&world.steps);
-                world.spawn(async move {
-                    if let Err(why) = stage.ask(&rest).await {
-                        steps.break_off(why);
-                    }
-                });
+                rest.split(|word| *word == "&")
+                    .for_each(|request| self.begin(request));
                 // It gets as far as it gets without time passing.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
