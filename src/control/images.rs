@@ -117,7 +117,7 @@ impl Manager {
         self.add_alternate_ids(tag, &image.ids, caller).await
     }
 
-    /// Records the alternate ids of a tag's image.
+    /// Records the `ids` of one image with a tag, unless another request has moved the tag to a different image.
     pub async fn add_alternate_ids(
         &self,
         tag: &str,
@@ -127,6 +127,7 @@ impl Manager {
         for alternate_id in ids {
             let cluster = self.cluster();
             let known = tag_name(tag).and_then(|tag| cluster.tag(Realm::DEFAULT, &tag).cloned());
+            let known = known.filter(|known| known.ids().any(|id| ids.iter().any(|it| it == id)));
             if let Some(known) = known.filter(|known| known.ids().all(|id| id != alternate_id)) {
                 let noted = Command::AddAlternateId {
                     tag: known.name.clone(),
