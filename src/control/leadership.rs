@@ -143,6 +143,7 @@ impl Manager {
         let term = self.term();
         loop {
             tokio::select! {
+                biased;
                 () = term.queue.wait() => {}
                 () = self.fleet.inventory.changes().wait() => {}
             }

@@ -135,6 +135,7 @@ impl Manager {
         let mut next = Box::pin(term.switches.next());
         loop {
             tokio::select! {
+                biased;
                 due = &mut next => {
                     next = Box::pin(term.switches.next());
                     let mut round = Round::default();
