@@ -96,10 +96,13 @@ impl NodeInfo {
         }
     }
 
-    /// Sets the IP address that the configured address resolves to.
+    /// Sets the IP address that the configured host name resolves to. A configured IP address is kept: the lookup may have been
+    /// for an earlier address, and only names are looked up again.
     #[must_use]
     pub fn resolved_to(mut self, address: Option<IpAddr>) -> Self {
-        self.address = address.map(|address| address.to_string());
+        if self.is_known_by_name() {
+            self.address = address.map(|address| address.to_string());
+        }
         self
     }
 
@@ -816,15 +819,19 @@ mod tests {
     use super::*;
     use crate::model::{ClusterId, NodeId};
 
-    fn created_at(seconds: i64) -> Container {
-        let tag = Arc::new(NodeInfo::new(
+    fn node_at(address: Option<&str>) -> NodeInfo {
+        NodeInfo::new(
             NodeId::from_bytes([1; 16]),
             "alpha".parse().expect("a name"),
-            None,
+            address.map(str::to_owned),
             "tcp://10.0.0.1:2375".parse().expect("an endpoint"),
             ClusterId::from_bytes([9; 16]),
             false,
-        ));
+        )
+    }
+
+    fn created_at(seconds: i64) -> Container {
+        let tag = Arc::new(node_at(None));
         let item = serde_json::json!({
             "Id": ContainerId::from_bytes([5; 32]),
             "Names": ["/web"],
@@ -833,6 +840,19 @@ mod tests {
             "Status": "Up 2 seconds",
         });
         Container::read(item.to_string().as_bytes(), &tag).expect("reads")
+    }
+
+    #[test]
+    fn an_outdated_lookup_does_not_replace_a_configured_ip_address() {
+        for (configured, resolved, expected) in [
+            ("192.0.2.4", "", "192.0.2.4"),
+            ("192.0.2.4", "192.0.2.9", "192.0.2.4"),
+            ("alpha.test", "192.0.2.9", "192.0.2.9"),
+            ("alpha.test", "", ""),
+        ] {
+            let node = node_at(Some(configured)).resolved_to(resolved.parse().ok());
+            assert_eq!(node.ip(), expected.parse().ok(), "{configured} {resolved}");
+        }
     }
 
     #[test]
