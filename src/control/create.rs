@@ -354,6 +354,7 @@ impl Manager {
                     needs: order.wanted.needed().collect(),
                     dns: dns.map(Arc::new),
                     stop_timeout: None,
+                    auto_remove: order.wanted.auto_remove,
                     outdated: false,
                 },
                 order.wanted.linked().collect(),

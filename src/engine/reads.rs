@@ -52,6 +52,8 @@ pub(super) struct Inspected {
     pub(super) dns: Option<Arc<ContainerDns>>,
     /// The seconds between its stop signal and SIGKILL. `None` if that is unlimited.
     pub(super) stop_timeout: Option<u32>,
+    /// True if its engine removes it when it exits.
+    pub(super) auto_remove: bool,
     /// Its names for other containers.
     pub(super) links: Vec<Link>,
     /// The time of its creation, in nanoseconds since 1970.
@@ -158,6 +160,7 @@ pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, E
         needs: summary.needs.into(),
         dns: ContainerDns::of_inspect(view).map(Arc::new),
         stop_timeout: stop_timeout(view),
+        auto_remove: summary.auto_remove,
         links: summary.links,
         created: nanos(created),
         started: nanos(summary.started_at),

@@ -217,6 +217,8 @@ pub struct Details {
     pub dns: Option<Arc<ContainerDns>>,
     /// The seconds between its stop signal and SIGKILL. `None` if that is unknown or unlimited.
     pub stop_timeout: Option<u32>,
+    /// True if its engine removes it when it exits (`--rm`).
+    pub auto_remove: bool,
     /// True if the container was updated since. The next inspect brings its new resources.
     pub outdated: bool,
 }

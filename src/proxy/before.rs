@@ -37,6 +37,8 @@ pub(super) struct Before {
     /// This manager's state may have been too old to have the object.
     was_behind: bool,
     container: Option<ContainerId>,
+    /// That container has `--rm`, or was not inspected yet. Otherwise its absence is no sign that it has run.
+    may_auto_remove: bool,
     /// The placement of that container, if it has one.
     request: Option<RequestId>,
     /// The version of that placement, if the change is a rename.
@@ -195,6 +197,7 @@ impl Before {
             return operation == Operation::ContainerRemove && self.request.is_some();
         };
         self.container = Some(container.id);
+        self.may_auto_remove = container.details.as_ref().is_none_or(|it| it.auto_remove);
         self.request = proxy.manager.promised_for(&container);
         if operation == Operation::ContainerRename {
             self.version = self.current_version(proxy);
@@ -247,7 +250,11 @@ impl Before {
             return outcome;
         }
         let is_shown = match is_start_or_stop(operation) {
-            true => status == StatusCode::NOT_FOUND && !stays(proxy, self.container).await,
+            true => {
+                status == StatusCode::NOT_FOUND
+                    && self.may_auto_remove
+                    && !stays(proxy, self.container).await
+            }
             false => self.is_shown(proxy, &exchange),
         };
         let message = &message_of(&mut outcome, exchange.max_body).await;

@@ -230,6 +230,7 @@ impl Watcher {
             needs: inspected.needs.clone(),
             dns: inspected.dns.clone(),
             stop_timeout: inspected.stop_timeout,
+            auto_remove: inspected.auto_remove,
             outdated: false,
         });
         container.since = Since {
