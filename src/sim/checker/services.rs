@@ -89,6 +89,8 @@ pub struct Task {
     pub node: String,
     /// Set if it is made from the spec of now.
     pub is_current: bool,
+    /// The CPUs that its own spec reserves.
+    pub cpu_nanos: u64,
     /// What it should be.
     pub desired: TaskState,
     /// What it is.
@@ -468,8 +470,13 @@ impl Scene<'_> {
             .iter()
             .filter(|port| port.mode == PublishMode::Host);
         let is_its_place = !spec.mode.is_global() || task.place == room.id;
+        // A paused update replaces no further task, so an old one needs room for its own spec.
+        let cpu_nanos = match self.service.update.ends_with("paused") && !task.is_current {
+            true => task.cpu_nanos,
+            false => spec.task.resources.reserved_cpu_nanos,
+        };
         is_its_place
-            && spec.task.resources.reserved_cpu_nanos <= room.cpu_nanos
+            && cpu_nanos <= room.cpu_nanos
             && ports
                 .map(|port| port.published)
                 .all(|port| !room.ports.contains(&port))

@@ -321,8 +321,10 @@ fn read_task(
         Duration::try_from(clock::now().duration_since(at)).ok()
     };
     let (id, service) = (text(&shown["ID"]), text(&shown["ServiceID"]));
+    let reserved = &shown["Spec"]["Resources"]["Reservations"];
     Some(Task {
         is_current: current.contains(&id),
+        cpu_nanos: reserved["NanoCPUs"].as_u64().unwrap_or_default(),
         id,
         place: match global.contains(&service) {
             true => text(&shown["NodeID"]),

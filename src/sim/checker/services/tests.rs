@@ -46,6 +46,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
             place: place.to_owned(),
             node: String::new(),
             is_current,
+            cpu_nanos: 1_000_000_000,
             desired: match (is_forgotten, state.is_terminal()) {
                 (true, _) => TaskState::Remove,
                 (_, true) => TaskState::Shutdown,
@@ -253,4 +254,23 @@ fn what_was_removed_is_gone() {
     let leave = |begun| operation(begun, Asked::Leave, None);
     check(&[leave(0), create()], true, "");
     check(&[create(), leave(5)], false, "");
+}
+
+#[test]
+fn an_old_task_of_a_paused_update_needs_room_for_its_own_spec() {
+    // The service's spec reserves two halves of a CPU.
+    let is_wrong = |update, own_halves: u64, free_halves: u64| {
+        let (mut listed, engines) = listed(&replicated(1), update, "1:old-pending=no node fits");
+        listed.tasks[0].cpu_nanos = own_halves * 500_000_000;
+        let room = Room {
+            cpu_nanos: free_halves * 500_000_000,
+            ..Room::default()
+        };
+        let wrong = check(&[], &listed, &[room], &engines);
+        wrong.iter().any(|text| text.contains("has room"))
+    };
+    assert!(!is_wrong("paused", 3, 2));
+    assert!(is_wrong("paused", 1, 1));
+    assert!(is_wrong("updating", 3, 2));
+    assert!(is_wrong("completed", 3, 2));
 }
