@@ -123,6 +123,16 @@ pub enum Error {
         /// The node.
         node: NodeName,
     },
+    /// A node could not confirm that no unmanaged container runs in a network.
+    #[error(
+        "network {network} may have active endpoints on node {node}: try again when the node is reachable, or remove the node"
+    )]
+    NetworkMayBeInUse {
+        /// The network's name.
+        network: String,
+        /// The node.
+        node: NodeName,
+    },
     /// A node fell silent while it created a network with a subnet of its own.
     #[error(
         "{source}; it was to make network {network}, and no other node is asked to, because subnet {subnets} may hold an address \

@@ -35,6 +35,9 @@ pub struct Network {
     pub overlay: Option<Overlay>,
     /// True while it is being removed. No container may join it then.
     pub deleting: bool,
+    /// The nodes on which a client has asked to connect an unmanaged container, each with its engine's id of the network.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unmanaged_use: BTreeMap<NodeId, NetworkId>,
 }
 
 impl Network {

@@ -80,6 +80,7 @@ pub(crate) fn from_manager(error: control::Error) -> ApiError {
         control::Error::LostMakingNetwork { .. }
         | control::Error::NameNotReleased { .. }
         | control::Error::NetworkNotGone { .. }
+        | control::Error::NetworkMayBeInUse { .. }
         | control::Error::NotBrought { .. }
         | control::Error::Late(_) => ApiError::unavailable(error.to_string()),
         control::Error::Refused(Refusal::NameTaken {

@@ -197,6 +197,12 @@ impl Cluster {
             Command::LeaveNetworkLater { request, network } => {
                 self.leave_network_later(request, network)
             }
+            Command::SetUnmanagedUse {
+                network,
+                node,
+                engine_id,
+                in_use,
+            } => self.set_unmanaged_use(network, node, engine_id, in_use),
             Command::RenumberNetwork { network, from, to } => {
                 self.renumber_network(network, from, to)
             }

@@ -358,6 +358,17 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         overlay: Option<Overlay>,
     },
+    /// Records whether unmanaged containers may use an engine's copy of a network.
+    SetUnmanagedUse {
+        /// The network.
+        network: NetworkId,
+        /// The node.
+        node: NodeId,
+        /// The engine's id of the copy.
+        engine_id: NetworkId,
+        /// False once the copy is removed. That does not affect a newer copy.
+        in_use: bool,
+    },
     /// Gives a network that crosses hosts another number on the wire. Changes nothing unless the network has `from` and none has `to`.
     RenumberNetwork {
         /// The network.
@@ -611,7 +622,7 @@ impl Command {
             | Self::LocateManager { .. } => SERVICES,
             Self::Reserve(new) if new.owner != Owner::Plain => SERVICES,
             Self::Reserve(new) if new.if_lost.exclusive.is_some() => MOVES,
-            Self::OutdateRecipe { .. } => SAFE_MOVES,
+            Self::OutdateRecipe { .. } | Self::SetUnmanagedUse { .. } => SAFE_MOVES,
             Self::ShareTlsFiles { .. } => TLS_FILES,
             Self::UnwatchVolume { .. } | Self::SetNodeEndpoint { .. } => SAFE_MOVES,
             Self::AddNetwork {

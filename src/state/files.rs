@@ -8,8 +8,8 @@ use std::sync::Arc;
 use api_compat::swarm::file_spec::Kind;
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
 use super::refusal::{Change, Refusal};
+use super::{Cluster, SAFE_MOVES, removals};
 use crate::model::{BlobId, FileId, ServiceFile};
 
 /// A secret or a config that a client creates.
@@ -68,7 +68,12 @@ impl Cluster {
 /// Changes.
 impl Cluster {
     pub(super) fn add_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
-        self.with_new_data(new, Self::add_new_file)
+        self.with_new_data(new, |cluster, new| {
+            if cluster.removed_files.contains_key(&new.id) {
+                return Ok(Change::File(new.id));
+            }
+            cluster.add_new_file(new)
+        })
     }
 
     /// Makes a change that brings data, and releases the data unless the change has kept it.
@@ -177,6 +182,9 @@ impl Cluster {
 
     pub(super) fn take_file(&mut self, id: FileId) {
         if let Some(file) = self.files.remove(&id) {
+            if self.feature_level() >= SAFE_MOVES {
+                removals::record(&mut self.removed_files, id, self.now);
+            }
             self.index.remove_file(&file);
             self.released.push(file.data);
         }

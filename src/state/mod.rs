@@ -29,6 +29,7 @@ mod nodes;
 mod placements;
 mod ports;
 mod refusal;
+mod removals;
 mod replaced;
 mod restarts;
 mod rotation;
@@ -105,6 +106,10 @@ pub struct Cluster {
     networks: OrdMap<NetworkId, Arc<Network>>,
     /// The times at which the last networks were removed. A delayed create may still bring one back on an engine.
     removed_networks: OrdMap<NetworkId, Timestamp>,
+    /// The times at which the last services were removed. A create that is repeated at a new leader has the same id.
+    removed_services: OrdMap<ServiceId, Timestamp>,
+    /// The same for secrets and configs.
+    removed_files: OrdMap<FileId, Timestamp>,
     /// The images of tags that the cluster has changed.
     tags: OrdMap<(Realm, String), Arc<Tag>>,
     volumes: OrdMap<Name, Arc<Volume>>,

@@ -9,7 +9,7 @@
 //! **Invariant**: all placements that join a single-host network are on the node that it is bound to. No two nodes have the
 //! same number in a network that crosses hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{
     Name, NameHolder, NameKind, Network, NetworkId, NodeId, Overlay, Placement, Realised, Realm,
@@ -19,12 +19,10 @@ use crate::overlay::Division;
 
 use super::node_numbers::{give, next_number};
 use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob, SAFE_MOVES};
+use super::{Cluster, DeferredJob, SAFE_MOVES, removals};
 
 /// The number of disconnects that a placement remembers.
 const DISCONNECTS_KEPT: usize = 16;
-/// The number of removed networks that the cluster remembers.
-const REMOVALS_KEPT: usize = 256;
 
 /// The arguments of a new network.
 pub(super) struct NewNetwork {
@@ -102,6 +100,7 @@ impl Cluster {
             realised,
             overlay,
             deleting: false,
+            unmanaged_use: BTreeMap::new(),
         });
         self.keep_numbers(id, &brought);
         Ok(Change::Network(id))
@@ -166,6 +165,25 @@ impl Cluster {
             realised,
             ..network.clone()
         });
+        Ok(Change::Network(id))
+    }
+
+    pub(super) fn set_unmanaged_use(
+        &mut self,
+        id: NetworkId,
+        node: NodeId,
+        engine_id: NetworkId,
+        in_use: bool,
+    ) -> Result<Change, Refusal> {
+        let mut network = self.expect_network(id)?.clone();
+        let copies = &mut network.unmanaged_use;
+        copies.retain(|node, _| self.node(*node).is_some());
+        if in_use {
+            copies.insert(self.expect_node(node)?.id, engine_id);
+        } else if copies.get(&node) == Some(&engine_id) {
+            copies.remove(&node);
+        }
+        self.put_network(network);
         Ok(Change::Network(id))
     }
 
@@ -305,19 +323,14 @@ impl Cluster {
         self.index.remove_network(&network);
         self.networks.remove(&id);
         if self.feature_level() >= SAFE_MOVES {
-            self.remember_removal(id);
+            removals::record(&mut self.removed_networks, id, self.now);
         }
         Ok(Change::NetworkRemoved(id))
     }
 
-    fn remember_removal(&mut self, id: NetworkId) {
-        let oldest = self.removed_networks.iter().min_by_key(|(_, at)| **at);
-        if let Some(oldest) = oldest.map(|(id, _)| *id)
-            && self.removed_networks.len() >= REMOVALS_KEPT
-        {
-            self.removed_networks.remove(&oldest);
-        }
-        self.removed_networks.insert(id, self.now);
+    /// Returns true if the network is one of the last that were removed.
+    pub fn is_network_removed(&self, id: NetworkId) -> bool {
+        self.removed_networks.contains_key(&id) && !self.networks.contains_key(&id)
     }
 
     /// Returns true if only a delayed start can have put the container into its node's copy of the network: the network was

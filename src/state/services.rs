@@ -17,8 +17,8 @@ use crate::model::{
     ServiceId, ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
 };
 
-use super::Cluster;
 use super::refusal::{Change, Refusal};
+use super::{Cluster, SAFE_MOVES, removals};
 
 /// What a client wants of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,7 +239,7 @@ impl Cluster {
         if self.swarm.is_none() {
             return Err(Refusal::NoSwarm);
         }
-        if self.services.contains_key(&id) {
+        if self.services.contains_key(&id) || self.removed_services.contains_key(&id) {
             return Ok(Change::Service(id));
         }
         if self.service_named(&name).is_some() {
@@ -368,6 +368,9 @@ impl Cluster {
     /// Removes a service. Its tasks are removed once their containers are.
     pub(super) fn remove_service(&mut self, id: ServiceId) -> Change {
         if let Some(service) = self.services.remove(&id) {
+            if self.feature_level() >= SAFE_MOVES {
+                removals::record(&mut self.removed_services, id, self.now);
+            }
             self.index.remove_service(&service);
             self.keep_old_spec(&service);
             let tasks: Vec<_> = self.tasks_of(id).cloned().collect();

@@ -17,7 +17,8 @@ use super::services::ServiceRecords;
 use super::tombstones::Tombstones;
 use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
 use crate::model::{
-    BlobId, ClientCertificate, Network, NetworkId, Node, NodeId, Placement, Tag, Volume, VolumeMove,
+    BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId, Placement, ServiceId, Tag,
+    Volume, VolumeMove,
 };
 
 /// The layout of snapshots that this binary writes.
@@ -33,6 +34,10 @@ struct Written<'a> {
     networks: Vec<&'a Network>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     removed_networks: Vec<(&'a NetworkId, &'a Timestamp)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    removed_services: Vec<(&'a ServiceId, &'a Timestamp)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    removed_files: Vec<(&'a FileId, &'a Timestamp)>,
     tags: Vec<&'a Tag>,
     volumes: Vec<&'a Volume>,
     volume_moves: Vec<&'a VolumeMove>,
@@ -59,6 +64,10 @@ struct Read {
     networks: Vec<Network>,
     #[serde(default)]
     removed_networks: Vec<(NetworkId, Timestamp)>,
+    #[serde(default)]
+    removed_services: Vec<(ServiceId, Timestamp)>,
+    #[serde(default)]
+    removed_files: Vec<(FileId, Timestamp)>,
     tags: Vec<Tag>,
     volumes: Vec<Volume>,
     #[serde(default)]
@@ -112,6 +121,8 @@ impl Cluster {
             placements: self.placements.values().map(Arc::as_ref).collect(),
             networks: self.networks.values().map(Arc::as_ref).collect(),
             removed_networks: self.removed_networks.iter().collect(),
+            removed_services: self.removed_services.iter().collect(),
+            removed_files: self.removed_files.iter().collect(),
             tags: self.tags.values().map(Arc::as_ref).collect(),
             volumes: self.volumes.values().map(Arc::as_ref).collect(),
             volume_moves: self.volume_moves.values().map(Arc::as_ref).collect(),
@@ -169,6 +180,8 @@ impl Cluster {
                 .map(|n| (n.id, Arc::new(n)))
                 .collect(),
             removed_networks: read.removed_networks.into_iter().collect(),
+            removed_services: read.removed_services.into_iter().collect(),
+            removed_files: read.removed_files.into_iter().collect(),
             tags: read
                 .tags
                 .into_iter()

@@ -32,6 +32,10 @@ pub(crate) fn cases() -> Vec<Case> {
             connected_late,
         ),
         case(
+            "an_unmanaged_container_on_a_hung_node_keeps_its_network",
+            unmanaged_member,
+        ),
+        case(
             "a_network_made_again_after_a_hang_is_no_strangers",
             made_again,
         ),
@@ -207,6 +211,31 @@ fn connected_late(lab: &Lab) -> Result<()> {
         holders(lab, "front")?
     );
     pool.ok("rm -f next web db")?;
+    pool.ok("network rm front")?;
+    comes_to_nothing(lab)
+}
+
+fn unmanaged_member(lab: &Lab) -> Result<()> {
+    let mut pool = Pool::over(lab)?;
+    let host = lab.host(1);
+    host.docker(&["run", "-d", "--name=own", "busybox", "sleep", "600"])?;
+    wait::until_true("the container to be listed", SOON, || {
+        Ok(!pool.ok("ps -q --filter name=own")?.is_empty())
+    })?;
+    pool.ok("network create front")?;
+    pool.ok("network connect front own")?;
+    host.hang()?;
+    // After its restart, the manager has never seen the container.
+    pool.manager.kill()?;
+    pool.manager.start_again()?;
+    pool.refuses(
+        "network rm front",
+        "network front may have active endpoints on node host2",
+    )?;
+    host.resume()?;
+    pool.wait_until_ready(3)?;
+    pool.refuses("network rm front", "network front has active endpoints")?;
+    pool.ok("rm -f own")?;
     pool.ok("network rm front")?;
     comes_to_nothing(lab)
 }

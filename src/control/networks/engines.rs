@@ -21,7 +21,7 @@ use crate::state::{Command, DeferredJob};
 use crate::view::{Joins, View};
 
 /// Time limit for reading the containers of a network from an engine.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Manager {
     /// Makes sure that the engine has the networks that a container joins. Returns the engine's names and ids for
@@ -192,7 +192,10 @@ impl Manager {
         let mut refreshes = Vec::new();
         for host in hosts.values() {
             if let Some(own) = host.info.networks.of(id) {
-                let refresh = host.within(REFRESH_TIMEOUT, self.refresh_members_on(host, own));
+                let refresh = host.within(
+                    REFRESH_TIMEOUT,
+                    self.refresh_members_on(host, id, own.engine_id),
+                );
                 refreshes.push(async move { (host.info.id, refresh.await) });
             }
         }
@@ -227,12 +230,17 @@ impl Manager {
         host.within(REFRESH_TIMEOUT, reread).await
     }
 
-    async fn refresh_members_on(&self, host: &Host, own: OwnNetwork) -> Result<(), engine::Error> {
-        let call = EngineCall::get(format!("/networks/{}", own.engine_id));
+    pub(super) async fn refresh_members_on(
+        &self,
+        host: &Host,
+        id: NetworkId,
+        engine_id: NetworkId,
+    ) -> Result<(), engine::Error> {
+        let call = EngineCall::get(format!("/networks/{engine_id}"));
         let reply = host.ask(call).await?;
         for member in members_in(&reply.body) {
             let seen = self.fleet.inventory.get(&member);
-            if !seen.is_some_and(|seen| seen.state.is_up() && seen.networks.contains(&own.id)) {
+            if !seen.is_some_and(|seen| seen.state.is_up() && seen.networks.contains(&id)) {
                 host.change(member).await.finish(None).await;
             }
         }
@@ -248,7 +256,12 @@ impl Manager {
         if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
             return false;
         }
-        remove_copy(host, own).await.is_ok()
+        if remove_copy(host, own).await.is_err() {
+            return false;
+        }
+        let cleared = self.set_unmanaged_use(own.id, host.info.id, own.engine_id, false);
+        self.log_failure(cleared.await);
+        true
     }
 }
 
@@ -432,6 +445,7 @@ mod tests {
                 realised: Realised::Unbound,
                 overlay: None,
                 deleting: false,
+                unmanaged_use: BTreeMap::new(),
             };
             lost(&network, error)
         };

@@ -23,10 +23,12 @@
 //! While the record exists, stopped containers keep it there too. Only one operation at a time creates or removes a
 //! network.
 
+mod creation;
 mod engines;
 mod leaving;
 mod name_servers;
 mod parts;
+mod unmanaged;
 
 pub(super) use name_servers::DefaultOptions;
 
@@ -37,6 +39,8 @@ use std::time::Duration;
 use dashmap::DashMap;
 use tokio::sync::OwnedMutexGuard;
 
+use self::creation::creation;
+use self::unmanaged::Inspected;
 use super::log::Proposal;
 use super::{Error, Manager};
 use crate::clock;
@@ -140,19 +144,22 @@ impl Manager {
         caller: &Caller,
     ) -> Result<NetworkId, Error> {
         let id = id_of_new(request);
-        let node = new.node;
-        if let Some(wanted) = new.overlay {
-            return self.create_overlay(id, new, wanted, caller).await;
-        }
-        let add = Command::AddNetwork {
-            network: id,
-            name: new.name,
-            spec: new.spec,
-            group: new.group,
-            node,
-            overlay: None,
+        let managers = self.manager_addresses();
+        let random = new
+            .overlay
+            .as_ref()
+            .map_or(0, |_| u32::from_le_bytes(clock::random_bytes()));
+        // Addresses are chosen with the commit, so no two networks get the same.
+        let decide = |cluster: &Arc<Cluster>| {
+            let command =
+                self.view_of(cluster, |view| creation(view, id, &new, &managers, random))?;
+            let node = match &command {
+                Command::AddNetwork { node, .. } => *node,
+                _ => None,
+            };
+            Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), command), node))
         };
-        self.commit_for(any_request(), caller.clone(), add).await?;
+        let (_, node) = self.term().log.decide(decide).await?;
         let Some(node) = node else { return Ok(id) };
         let made = match self.fleet.host(&node) {
             Some(host) => self.network_on(&host, id).await.map(drop),
@@ -169,40 +176,6 @@ impl Manager {
         Ok(id)
     }
 
-    /// Creates a network that crosses hosts. Its addresses are chosen with the commit, so no two networks get the same.
-    async fn create_overlay(
-        &self,
-        id: NetworkId,
-        new: NewNetwork,
-        wanted: WantedOverlay,
-        caller: &Caller,
-    ) -> Result<NetworkId, Error> {
-        let random = u32::from_le_bytes(clock::random_bytes());
-        let managers = self.manager_addresses();
-        let decide = |cluster: &Arc<Cluster>| {
-            let overlay =
-                self.view_of(cluster, |view| view.new_overlay(&wanted, &managers, random));
-            let none_left = || {
-                let pool = cluster.policy().overlay_pool;
-                Error::Conflict(format!(
-                    "no subnet of {pool} is free for network {}: choose one with --subnet, or set another `overlay-pool`",
-                    new.name
-                ))
-            };
-            let add = Command::AddNetwork {
-                network: id,
-                name: new.name.clone(),
-                spec: new.spec.clone(),
-                group: new.group.clone(),
-                node: None,
-                overlay: Some(overlay.ok_or_else(none_left)?),
-            };
-            Ok::<_, Error>((Proposal::new(any_request(), caller.clone(), add), ()))
-        };
-        self.term().log.decide(decide).await?;
-        Ok(id)
-    }
-
     /// Fails if a service needs the network.
     pub fn check_no_service_uses(&self, network: NetworkId) -> Result<(), Error> {
         check_no_service_uses(&self.cluster(), network)
@@ -214,10 +187,11 @@ impl Manager {
         self.confirm_leadership().await?;
         // An engine may still carry out a connect that has failed for its client. It cannot once its copy is gone.
         self.remove_unneeded_copies(id).await;
+        let inspected = self.inspect_unmanaged_use(id).await;
         let silent = self.refresh_members(id).await;
         loop {
             self.expect_none_running(id).await?;
-            match self.forget_network(id, &silent, caller).await {
+            match self.forget_network(id, &silent, &inspected, caller).await {
                 Ok(_) => break,
                 // An engine may have removed the containers a moment ago, and the manager does not know it yet.
                 Err(Error::Refused(Refusal::NetworkInUse { .. }))
@@ -228,6 +202,7 @@ impl Manager {
                 Err(error) => return Err(error),
             }
         }
+        drop(inspected);
         self.remove_unneeded_copies(id).await;
         Ok(())
     }
@@ -246,11 +221,13 @@ impl Manager {
         &self,
         id: NetworkId,
         silent: &BTreeSet<NodeId>,
+        inspected: &Inspected,
         caller: &Caller,
     ) -> Result<(), Error> {
         let term = self.term();
         let decide = |cluster: &Arc<Cluster>| {
             check_no_service_uses(cluster, id)?;
+            inspected.check_complete(cluster, id)?;
             let mut at_rest = self.view_of(cluster, |view| view.at_rest_in(id, silent));
             at_rest.retain(|request| !term.starting.contains(request));
             let remove = Command::RemoveNetwork {
@@ -360,7 +337,10 @@ impl Manager {
                 _turn: None,
             });
         }
-        self.join_unpromised(id, host).await
+        let joining = self.join_unpromised(id, host).await?;
+        self.set_unmanaged_use(id, host.info.id, joining.engine_id, true)
+            .await?;
+        Ok(joining)
     }
 
     /// Provides a network for a build on `host`. The containers of its steps have no placements.

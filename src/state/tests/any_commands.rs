@@ -207,6 +207,9 @@ fn any_command() -> impl Strategy<Value = Command> {
             Command::RealiseNetwork { network: id, node, engine_id: network(9) }
         }),
         1 => (net(), 1u32..5, 1u32..5).prop_map(|(network, from, to)| Command::RenumberNetwork { network, from, to }),
+        1 => (net(), on(), net(), any::<bool>()).prop_map(|(network, node, engine_id, in_use)| {
+            Command::SetUnmanagedUse { network, node, engine_id, in_use }
+        }),
         1 => net().prop_map(|network| Command::BeginRemoveNetwork { network }),
         1 => (net(), prop::collection::btree_set(id(), 0..3)).prop_map(|(network, at_rest)| {
             Command::RemoveNetwork { network, at_rest }

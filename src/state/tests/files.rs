@@ -200,3 +200,16 @@ fn a_snapshot_has_them_and_a_swarm_takes_them_along() {
     assert_eq!(world.cluster.files().count(), 0);
     assert_eq!(world.released_blobs(), [blob(1)]);
 }
+
+#[test]
+fn a_repeated_create_does_not_undo_a_removal() {
+    let mut world = World::with_swarm();
+    world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.ok(add(1, Kind::Secret, "key"));
+    world.ok(Command::RemoveFile { file: file(1) });
+    assert_eq!(world.released_blobs(), [blob(1)]);
+    let repeated = world.apply(add(1, Kind::Secret, "key"));
+    assert_eq!(repeated, Ok(Change::File(file(1))));
+    assert!(world.cluster.file_named(Kind::Secret, "key").is_none());
+    assert_eq!(world.released_blobs(), [blob(1)]);
+}

@@ -328,3 +328,17 @@ fn an_unhealthy_task_keeps_its_room_until_it_has_stopped() {
         assert!(!placement.is_meant_to_run());
     }
 }
+
+#[test]
+fn a_repeated_create_does_not_undo_a_removal() {
+    let mut world = World::with_swarm();
+    world.ok(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.ok(add(1, "web", 80));
+    world.ok(Command::RemoveService {
+        service: service(1),
+    });
+    world.ok(add(1, "web", 80));
+    assert!(world.cluster.service_named("web").is_none());
+    world.ok(add(2, "web", 80));
+    assert!(world.cluster.service_named("web").is_some());
+}
