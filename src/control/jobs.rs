@@ -52,12 +52,16 @@ impl Manager {
             Job::MakeAnew(request) => self.make_anew(term, host, *request).await,
             Job::CheckReplacement(id) => self.check_replacement(term, *id).await,
             Job::Start(id) => {
-                // A task that is being started may run already: its service looks at it once that is known.
+                // While this job waited for a commit, its task may have ended and released its resources.
                 let cluster = term.log.expected();
                 let placement = cluster.placement_of(*id);
-                let _starting = placement.map(|one| term.starting.mark(one.request));
-                let task = placement.filter(|one| one.is_of_task());
-                let _busy = task.map(|placement| term.busy_with(placement.request));
+                let Some(placement) = placement.filter(|one| one.is_meant_to_run()) else {
+                    return true;
+                };
+                let request = placement.request;
+                let _starting = term.starting.mark(request);
+                // A task that is being started may run already: its service looks at it once that is known.
+                let _busy = placement.is_of_task().then(|| term.busy_with(request));
                 self.start_made_anew(term, host, *id).await
             }
             Job::Restart { container, run } => {
