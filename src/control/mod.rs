@@ -39,6 +39,7 @@ mod log;
 mod lost_nodes;
 mod made_anew;
 mod membership;
+mod missing_volume;
 mod moved_tags;
 mod name_in_use;
 mod network_checks;

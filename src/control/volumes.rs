@@ -27,6 +27,8 @@ use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
+use super::log::Proposal;
+use super::term::Term;
 use super::{Error, Manager};
 use crate::engine::{EngineCall, EngineReply, Host, ListKind};
 use crate::model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
@@ -125,6 +127,7 @@ impl Manager {
         host: &Arc<Host>,
         caller: &Caller,
     ) -> Result<Option<EngineReply>, Error> {
+        let term = self.term();
         let _turn = self.volume_turns.to_make(host.info.id).await;
         host.ready()?;
         let node = host.info.id;
@@ -142,14 +145,8 @@ impl Manager {
         // A volume that was known and on no node is so again.
         let was_here = |before: &Arc<Volume>| before.residence.nodes().any(|at| at == node);
         if !before.as_ref().is_some_and(was_here) {
-            let due = Vec::new();
-            let name = spec.name;
-            let forget = Command::RemoveVolume {
-                name,
-                on: before.map(|_| node),
-                due,
-            };
-            self.log_failure(self.commit(forget).await);
+            let on = before.map(|_| node);
+            self.log_failure(forget_volume(&term, &spec.name, on, Vec::new(), caller).await);
         }
         refused
     }
@@ -251,6 +248,7 @@ impl Manager {
         order: VolumeRemovalOrder<'_>,
         caller: &Caller,
     ) -> Result<VolumeRemoval, Error> {
+        let term = self.term();
         let name = order.name;
         let mut hosts = order.hosts;
         hosts.sort_by_key(|host| host.info.id);
@@ -301,15 +299,14 @@ impl Manager {
         let mut is_kept = false;
         if matches!(outcome, Ok(VolumeRemoval::Done)) && !order.in_part {
             let has_data = !due.is_empty();
-            let is_forgotten = self.forget_volume(name, None, due, caller).await?;
+            let is_forgotten = forget_volume(&term, name, None, due, caller).await?;
             is_kept = has_data && !is_forgotten;
         } else {
             for node in gone {
-                self.forget_volume(name, Some(node), Vec::new(), caller)
-                    .await?;
+                forget_volume(&term, name, Some(node), Vec::new(), caller).await?;
             }
             for node in due.into_iter().filter(|_| outcome.is_ok()) {
-                let forgotten = self.forget_volume(name, Some(node), vec![node], caller);
+                let forgotten = forget_volume(&term, name, Some(node), vec![node], caller);
                 is_kept |= !forgotten.await?;
             }
         }
@@ -341,11 +338,11 @@ impl Manager {
         names: &[String],
         caller: &Caller,
     ) -> Vec<String> {
+        let term = self.term();
         let mut gone = Vec::new();
         for name in names {
-            let forgotten = self
-                .forget_volume(name, Some(host.info.id), Vec::new(), caller)
-                .await;
+            let forgotten =
+                forget_volume(&term, name, Some(host.info.id), Vec::new(), caller).await;
             self.log_failure(forgotten);
             // A shared volume that other nodes still have is not lost.
             let is_shared = |volume: &Arc<Volume>| volume.spec.kind() == VolumeKind::Shared;
@@ -362,9 +359,10 @@ impl Manager {
 
     /// Forgets records of volumes that no node has. Returns the names that were forgotten; volumes in use stay.
     pub async fn prune_records(&self, names: Vec<String>, caller: &Caller) -> Vec<String> {
+        let term = self.term();
         let mut gone = Vec::new();
         for name in names {
-            match self.forget_volume(&name, None, Vec::new(), caller).await {
+            match forget_volume(&term, &name, None, Vec::new(), caller).await {
                 Ok(true) => gone.push(name),
                 Ok(false) => {}
                 Err(error) => {
@@ -373,24 +371,6 @@ impl Manager {
             }
         }
         gone
-    }
-
-    /// Commits the removal of a volume. Returns false if a new container mounts it, which will create it again.
-    async fn forget_volume(
-        &self,
-        name: &str,
-        on: Option<NodeId>,
-        due: Vec<NodeId>,
-        caller: &Caller,
-    ) -> Result<bool, Error> {
-        let request = RequestId::from_bytes(crate::clock::random_bytes());
-        let name = name.to_owned();
-        let forget = Command::RemoveVolume { name, on, due };
-        match self.commit_for(request, caller.clone(), forget).await {
-            Ok(_) => Ok(true),
-            Err(Error::Refused(Refusal::VolumeInUse { .. })) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Fails like an engine if a container mounts the volume. Checks the given nodes and, unless `in_part` is set,
@@ -440,6 +420,7 @@ impl Manager {
     /// commands, so the engine is asked while no volume can be created there. A volume that a late removal of a stray
     /// may have hit is recreated instead. Returns false if another attempt is needed.
     pub(super) async fn confirm_volumes(&self, host: &Host) -> bool {
+        let (term, caller) = (self.term(), Caller::manager(self.me));
         let _turn = self.volume_turns.to_remove(host.info.id).await;
         let answer = host.ask(EngineCall::get("/volumes"));
         let answer = tokio::time::timeout(LIST_PATIENCE, answer).await;
@@ -461,14 +442,37 @@ impl Manager {
                 }
             }
             tracing::info!(volume = name, "a volume was removed on its engine");
-            let due = Vec::new();
             let on = Some(host.info.id);
-            let forgotten = self.commit(Command::RemoveVolume { name, on, due }).await;
+            let forgotten = forget_volume(&term, &name, on, Vec::new(), &caller).await;
             is_done &= !matches!(forgotten, Err(Error::Commit(_)));
             self.log_failure(forgotten);
         }
         host.reread(ListKind::Volumes).await;
         is_done
+    }
+}
+
+/// Commits the removal of a volume. Returns false if a new container mounts it, which will create it again.
+///
+/// `term` is the one in which the engine was asked. The next leader has its own locks, and may have recorded a new volume of that name.
+async fn forget_volume(
+    term: &Term,
+    name: &str,
+    on: Option<NodeId>,
+    due: Vec<NodeId>,
+    caller: &Caller,
+) -> Result<bool, Error> {
+    let request = RequestId::from_bytes(crate::clock::random_bytes());
+    let name = name.to_owned();
+    let forget = Command::RemoveVolume { name, on, due };
+    match term
+        .log
+        .commit(Proposal::new(request, caller.clone(), forget))
+        .await
+    {
+        Ok(_) => Ok(true),
+        Err(Error::Refused(Refusal::VolumeInUse { .. })) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

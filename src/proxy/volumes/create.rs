@@ -18,7 +18,7 @@ use super::new_volume::{NewVolume, check_supported, new_volume};
 use super::show;
 use crate::clock;
 use crate::control;
-use crate::engine::{Host, ListKind};
+use crate::engine::{EngineReply, Host, ListKind};
 use crate::model::{Caller, NodeId, VolumeSpec};
 use crate::state::Refusal;
 
@@ -45,6 +45,8 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
     projects::check_single_project(proxy, project.map(String::as_str))?;
     let manager = &proxy.manager;
     let caller = &exchange.peer.caller;
+    let resolved = manager.resolve_missing_volume(&wanted.name, caller).await;
+    check_created(&wanted.name, resolved)?;
     let decide = || manager.view(|view| new_volume(view, wanted.clone(), made_up_name()));
     let mut new = decide()?;
     // The node's list may still show a volume that has just been removed. Its record would be forgotten again.
@@ -118,8 +120,17 @@ async fn make_there(
         Some(host) => proxy.manager.add_volume_on(spec, &host, caller).await,
         None => Err(control::Error::Refused(Refusal::NoSuchNode { node })),
     };
-    match made.map_err(|error| in_a_create(&name, error))? {
-        None => Ok(name),
+    check_created(&name, made)?;
+    Ok(name)
+}
+
+/// Turns a failed create, or an engine's refusal of it, into the client's error.
+fn check_created(
+    name: &str,
+    outcome: Result<Option<EngineReply>, control::Error>,
+) -> Result<(), ApiError> {
+    match outcome.map_err(|error| in_a_create(name, error))? {
+        None => Ok(()),
         Some(refused) => Err(ApiError {
             status: refused.status,
             message: refused.message(),

@@ -1,0 +1,42 @@
+//! Prepares the create of a volume that is still recorded although its engine has removed it. Such a create would change nothing, and
+//! reconciliation would then drop the record.
+
+use std::sync::Arc;
+
+use super::{Error, Manager};
+use crate::engine::{EngineReply, Host, ListKind};
+use crate::model::{Caller, Realm, Residence, VolumeSpec};
+
+impl Manager {
+    /// Drops the record of a volume that its engine lacks. If a placement keeps the record, creates the volume again instead.
+    /// Returns the engine's response if it refuses.
+    pub async fn resolve_missing_volume(
+        &self,
+        name: &str,
+        caller: &Caller,
+    ) -> Result<Option<EngineReply>, Error> {
+        let Some((host, _)) = self.missing_volume(name) else {
+            return Ok(None);
+        };
+        if self.cluster().volume_users(Realm::DEFAULT, name) == 0 {
+            self.confirm_volumes(&host).await;
+        } else {
+            host.reread(ListKind::Volumes).await;
+        }
+        match self.missing_volume(name) {
+            Some((host, spec)) => self.add_volume_on(spec, &host, caller).await,
+            None => Ok(None),
+        }
+    }
+
+    /// The host and the spec of a volume that is recorded as created, and that its host does not list.
+    fn missing_volume(&self, name: &str) -> Option<(Arc<Host>, VolumeSpec)> {
+        let cluster = self.cluster();
+        let volume = cluster.volume(Realm::DEFAULT, name)?;
+        let Residence::On { node, made: true } = volume.residence else {
+            return None;
+        };
+        let host = self.fleet.host(&node)?;
+        (host.is_up() && !host.volumes().has(name)).then(|| (host, volume.spec.clone()))
+    }
+}
