@@ -203,8 +203,13 @@ impl Manager {
         loop {
             let image = self.image(&order.wanted.image);
             let reserved = term.log.decide(|cluster| {
+                // A manager that leads again may still be handling an earlier copy of the request. This error has the request
+                // repeated, and then it finds that copy's container.
+                if cluster.placement(request).is_some() {
+                    return Err(Error::Commit(ProposeError::NotLeader { hint: None }));
+                }
                 let image = image.as_deref();
-                self.reservation(term, cluster, order, image, (request, name), not_on)
+                Ok(self.reservation(term, cluster, order, image, (request, name), not_on)?)
             });
             match reserved.await {
                 Ok((_, reserved)) => return Ok(reserved),
