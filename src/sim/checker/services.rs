@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_compat::swarm::service_spec::{Mode, PublishMode, ServiceSpec};
+use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::task_spec::{RestartCondition, RestartPolicy};
 use api_compat::swarm::task_state::TaskState;
 
@@ -91,6 +91,8 @@ pub struct Task {
     pub is_current: bool,
     /// The CPUs that its own spec reserves.
     pub cpu_nanos: u64,
+    /// The ports that its own spec publishes.
+    pub ports: Vec<PortConfig>,
     /// What it should be.
     pub desired: TaskState,
     /// What it is.
@@ -127,7 +129,7 @@ pub struct Room {
     pub id: String,
     /// The CPUs that are neither reserved nor used by unmanaged containers.
     pub cpu_nanos: u64,
-    /// The ports that are claimed.
+    /// The ports that are reserved on it, or used by unmanaged containers.
     pub ports: BTreeSet<u16>,
 }
 
@@ -465,16 +467,13 @@ impl Scene<'_> {
     /// Returns true if a task could run there.
     fn fits(&self, task: &Task, room: &Room) -> bool {
         let spec = &self.service.spec;
-        let ports = spec
-            .ports
-            .iter()
-            .filter(|port| port.mode == PublishMode::Host);
         let is_its_place = !spec.mode.is_global() || task.place == room.id;
         // A paused update replaces no further task, so an old one needs room for its own spec.
-        let cpu_nanos = match self.service.update.ends_with("paused") && !task.is_current {
-            true => task.cpu_nanos,
-            false => spec.task.resources.reserved_cpu_nanos,
+        let (cpu_nanos, ports) = match self.service.update.ends_with("paused") && !task.is_current {
+            true => (task.cpu_nanos, &task.ports),
+            false => (spec.task.resources.reserved_cpu_nanos, &spec.ports),
         };
+        let ports = ports.iter().filter(|port| port.mode == PublishMode::Host);
         is_its_place
             && cpu_nanos <= room.cpu_nanos
             && ports

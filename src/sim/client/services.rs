@@ -264,11 +264,14 @@ impl Client {
         };
         let read = |task| read_task(task, &current, &global, &node);
         let mut tasks: Vec<_> = tasks.as_array()?.iter().filter_map(read).collect();
+        let known = |task: &Task| seen.task(task.service.parse().ok()?, task.id.parse().ok()?);
+        // The API shows no ports of a pending task.
+        for task in &mut tasks {
+            let spec = known(task).and_then(|known| ServiceSpec::parse(seen.spec_of(known)?).ok());
+            task.ports = spec.map(|spec| spec.ports).unwrap_or_default();
+        }
         // Simulated time does not pass during a commit, so a task and its successor can have the same age.
-        let number = |task: &Task| {
-            let known = seen.task(task.service.parse().ok()?, task.id.parse().ok()?)?;
-            Some(known.number)
-        };
+        let number = |task: &Task| known(task).map(|known| known.number);
         tasks.sort_by_cached_key(|task| (std::cmp::Reverse(task.age), number(task)));
         Some(Listed {
             services,
@@ -325,6 +328,7 @@ fn read_task(
     Some(Task {
         is_current: current.contains(&id),
         cpu_nanos: reserved["NanoCPUs"].as_u64().unwrap_or_default(),
+        ports: Vec::new(),
         id,
         place: match global.contains(&service) {
             true => text(&shown["NodeID"]),

@@ -40,33 +40,32 @@ impl World {
         services::check(&self.history(), listed, &self.rooms(), &self.contents())
     }
 
-    /// What nodes have left for tasks. A port that anybody has claimed counts as taken on all nodes.
+    /// What nodes have left for tasks. Running unmanaged containers use CPUs and ports without a reservation.
     fn rooms(&self) -> Vec<Room> {
         let seen = self.seen();
-        let holders = seen.placements().filter(|one| one.holds_resources);
-        let ports = holders.flat_map(|one| &one.ports);
-        let ports: BTreeSet<_> = ports.map(|claim| claim.port.number).collect();
-        let rooms = seen.nodes().map(|node| Room {
-            node: node.name.to_string(),
-            id: node.id.to_string(),
-            cpu_nanos: {
-                let claimed = seen.totals(node.id).claimed.cpu_nanos;
-                let unmanaged = self.unmanaged_cpu_nanos(&node.name.to_string(), &seen);
-                let free = node.capacity().cpu_nanos.saturating_sub(claimed);
-                free.saturating_sub(unmanaged)
-            },
-            ports: ports.clone(),
+        let rooms = seen.nodes().map(|node| {
+            let name = node.name.to_string();
+            let host = self.host(&name).into_iter();
+            let unmanaged: Vec<_> = host
+                .flat_map(|host| host.engine.containers())
+                .filter(|made| made.phase.is_up() && self.request(made, &seen).is_none())
+                .collect();
+            let used: u64 = unmanaged.iter().map(|made| made.cpu_nanos).sum();
+            let used = used + seen.totals(node.id).claimed.cpu_nanos;
+            let holders = seen.placements();
+            let holders = holders.filter(|one| one.node == node.id && one.holds_resources);
+            let claims = holders.flat_map(|one| &one.ports);
+            let mut ports: BTreeSet<_> = claims.map(|claim| claim.port.number).collect();
+            let bound = unmanaged.iter().flat_map(|made| &made.ports);
+            ports.extend(bound.map(|port| port.number));
+            Room {
+                node: name,
+                id: node.id.to_string(),
+                cpu_nanos: node.capacity().cpu_nanos.saturating_sub(used),
+                ports,
+            }
         });
         rooms.collect()
-    }
-
-    /// The CPUs that running unmanaged containers use on a node's engine. They have no reservation.
-    fn unmanaged_cpu_nanos(&self, node: &str, seen: &Cluster) -> u64 {
-        let host = self.host(node).into_iter();
-        host.flat_map(|host| host.engine.containers())
-            .filter(|made| made.phase.is_up() && self.request(made, seen).is_none())
-            .map(|made| made.cpu_nanos)
-            .sum()
     }
 
     /// The tasks that run on nodes that answer, of services whose tasks take turns.

@@ -47,6 +47,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
             node: String::new(),
             is_current,
             cpu_nanos: 1_000_000_000,
+            ports: Vec::new(),
             desired: match (is_forgotten, state.is_terminal()) {
                 (true, _) => TaskState::Remove,
                 (_, true) => TaskState::Shutdown,
