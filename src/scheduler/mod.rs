@@ -55,6 +55,7 @@ mod spread_tasks;
 mod strategy;
 mod successor;
 mod survival;
+mod task_ports;
 mod task_sockets;
 mod task_volumes;
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use api_compat::create::{Create, HostPort, Wanted};
 use api_compat::ingress::IngressPort;
+use api_compat::labels::is_service_group;
 
 use super::Random;
 use super::host_ports::{Number, address};
@@ -25,7 +26,7 @@ impl View<'_> {
         let is_held = |claim: &PortClaim| {
             let holder = self.cluster.ports().holder_on(node, &claim.port);
             holder.is_some_and(|holder| {
-                claim.group.is_some()
+                can_be_shared(claim)
                     && holder.group == claim.group
                     && Some(holder.request) != replaced
             })
@@ -71,6 +72,12 @@ impl View<'_> {
         };
         beside.peek().is_none() || beside.any(|node| !has_it(node.id))
     }
+}
+
+/// Returns true if replicas may share this port. A task's port with `mode=host` has to keep its number on the node.
+pub(super) fn can_be_shared(claim: &PortClaim) -> bool {
+    let group = claim.group.as_deref();
+    group.is_some_and(|group| !is_service_group(group))
 }
 
 /// The numbers that a container has in place of those that its client chose. `take` gives the next one for a port of the container.

@@ -66,7 +66,7 @@ impl Scheduler {
             strategy: None,
             features: waiting.features(),
             body: &[],
-            pins: waiting.pins(view),
+            pins: waiting.pins(view, &wanted),
             paths_must_exist: false,
             query: Query::default(),
             version: ApiVersion::MAX,
@@ -239,7 +239,7 @@ impl Waiting {
     }
 
     /// Ties that follow from the service.
-    fn pins(&self, view: &View<'_>) -> Vec<Pin> {
+    fn pins(&self, view: &View<'_>, wanted: &Create<'_>) -> Vec<Pin> {
         let wishes = &self.spec.task.placement;
         let mut pins = Vec::new();
         if let Slot::OnNode(node) = self.task.slot {
@@ -271,6 +271,7 @@ impl Waiting {
                 why: format!("the service's limit of {most} tasks on each node"),
             });
         }
+        pins.extend(view.host_port_pins(&self.task, wanted));
         pins
     }
 

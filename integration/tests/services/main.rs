@@ -59,6 +59,7 @@ fn cases() -> Vec<Case> {
         ),
         case("a_service_spreads_again_after_a_loss", moves::respread).long(),
         case("ports_lead_to_all_tasks", reached::ports),
+        case("tasks_wait_for_a_free_host_port", reached::host_ports),
         case("names_lead_to_all_tasks", reached::names),
         case("a_service_has_one_address_from_all_hosts", addresses::kept),
         case(

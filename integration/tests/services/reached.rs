@@ -10,7 +10,7 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, runs, swarm};
+use crate::{SETTLED, create, runs, swarm, update};
 
 /// A server that answers with its host name.
 const WHO: &str = "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
@@ -63,6 +63,35 @@ pub(crate) fn ports(lab: &Lab) -> Result<()> {
     wait::until_true("the port to be closed", SETTLED, || {
         Ok(TcpListener::bind(("0.0.0.0", port)).is_ok())
     })
+}
+
+pub(crate) fn host_ports(lab: &Lab) -> Result<()> {
+    let pool = swarm(lab)?;
+    let nodes = lab.hosts().len();
+    pool.ok(&format!("run -d --name plain -p 8080:80 {WHO}"))?;
+    let ports = "-p 81 -p published=8080,target=80,mode=host";
+    create(
+        &pool,
+        &format!("--name web --replicas {nodes} {ports} {WHO}"),
+    )?;
+    runs(&pool, "web", &format!("{}/{nodes}", nodes - 1))?;
+    let errors = pool.ok("service ps --no-trunc --format {{.Error}} web")?;
+    ensure!(
+        errors.contains("host port 8080/tcp (in use by plain"),
+        "{errors}"
+    );
+    pool.ok("rm -f plain")?;
+    runs(&pool, "web", &format!("{nodes}/{nodes}"))?;
+    let tasks = pool.ok("service ps -q web")?;
+    ensure!(tasks.lines().count() == nodes, "a task has failed: {tasks}");
+    // Each new task takes over the port of the one that it replaces.
+    update(&pool, "--force --update-monitor 1s web")?;
+    let state = "service inspect -f {{.UpdateStatus.State}} web";
+    pool.comes_to_say(state, "completed", SETTLED)?;
+    for host in lab.hosts() {
+        answer(&format!("{}:8080", host.address()), 1)?;
+    }
+    Ok(())
 }
 
 /// Waits until a name means so many addresses for a container of the network `ov`.
