@@ -67,17 +67,20 @@ impl View<'_> {
 
     /// Returns true if a container cannot start unless one runs that only the cluster restarts.
     pub fn needs_exclusive(&self, wanted: &Create<'_>) -> bool {
-        let is_exclusive = |need: &Need<'_>| match self.inventory.find(&need.container) {
-            Found::One(needed) => self.is_exclusive(&needed),
-            Found::None | Found::SameName(_) | Found::SamePrefix => false,
-        };
-        let mut needs = wanted.needs.iter();
-        needs.any(|need| need.kind != NeedKind::VolumesFrom && is_exclusive(need))
+        let needs = wanted.needs.iter();
+        needs
+            .filter(|need| need.kind != NeedKind::VolumesFrom)
+            .filter_map(|need| self.placement_of_needed(need))
+            .any(|placement| placement.if_lost.exclusive.is_some())
     }
 
-    fn is_exclusive(&self, container: &Container) -> bool {
-        let placement = container.request.and_then(|id| self.cluster.placement(id));
-        placement.is_some_and(|placement| placement.if_lost.exclusive.is_some())
+    /// The placement of a needed container. Its client may know it by the ID that it had before a move.
+    fn placement_of_needed(&self, need: &Need<'_>) -> Option<&Arc<Placement>> {
+        let current = || match self.inventory.find(&need.container) {
+            Found::One(needed) => self.cluster.placement(needed.request?),
+            Found::None | Found::SameName(_) | Found::SamePrefix => None,
+        };
+        self.moved(&need.container).or_else(current)
     }
 
     /// Returns true if its client chose the container's address in a network that crosses hosts.
