@@ -147,8 +147,17 @@ impl Fleet {
     /// Waits for the first lists of nodes that this manager has just met. Without them it would say that there is no such
     /// thing, though a node has it. Some engines need long to list their images.
     pub async fn until_listed(&self) {
-        let unlisted = self.unlisted();
-        join_all(unlisted.iter().map(|host| host.first_lists())).await;
+        let mut awaited = Vec::new();
+        loop {
+            // A node that gets a new endpoint during the wait has to be listed again.
+            let mut unlisted = self.unlisted();
+            unlisted.retain(|host| !awaited.iter().any(|other| Arc::ptr_eq(host, other)));
+            if unlisted.is_empty() {
+                return;
+            }
+            join_all(unlisted.iter().map(|host| host.first_lists())).await;
+            awaited.extend(unlisted);
+        }
     }
 
     fn unlisted(&self) -> Vec<Arc<Host>> {
