@@ -418,8 +418,11 @@ async fn rename(
         Some("rename"),
     )
     .await;
-    // The container's name by now decides which of the two names is released.
+    // The container's name by now decides which of the two names is released. One that is gone releases both.
+    let is_gone = matches!(&reply, Err(error) if error.status == StatusCode::NOT_FOUND)
+        && proxy.fleet.inventory.get(&container.id).is_none();
     let ended = match is_valid {
+        true if is_gone => proxy.manager.removed(&container, &caller).await,
         true => proxy.manager.end_rename(&container, &caller).await,
         false => Ok(()),
     };
