@@ -246,7 +246,8 @@ impl Manager {
                 scheduler.place_with_headroom(view, order, image, not_on, named, random)
             })?;
             let blob = recipe.as_ref().map(|blob| BlobId::from_bytes(blob.id.0));
-            let reservation = choice.reservation(view, order, named, blob);
+            let mut reservation = choice.reservation(view, order, named, blob);
+            self.volume_turns.discount_listed(&mut reservation);
             let pending = PendingContainer::new(order.wanted, name, choice.node);
             scheduler.pending.add(request, pending);
             let proposal = Proposal {

@@ -196,6 +196,7 @@ impl Manager {
                 scheduler.place_task(view, waiting, image, (request, &caller), random)
             })
         })?;
+        self.volume_turns.discount_listed(&mut reserved);
         let node = cluster.node(reserved.node).map(AsRef::as_ref);
         let recipe = Recipe {
             version: ApiVersion::MAX,

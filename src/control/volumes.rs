@@ -34,7 +34,7 @@ use crate::engine::{EngineCall, EngineReply, Host, ListKind};
 use crate::model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
 use crate::reconcile::{missing_volumes, replaced_stray};
 use crate::scheduler::is_made_before;
-use crate::state::{Command, Refusal};
+use crate::state::{Command, Refusal, Reservation};
 
 /// Time limit for creating a volume. Third-party drivers may be slow.
 const MAKE_PATIENCE: Duration = Duration::from_secs(60);
@@ -63,6 +63,14 @@ impl Turns {
 
     pub(super) async fn to_make(&self, node: NodeId) -> OwnedRwLockReadGuard<()> {
         self.of(node).read_owned().await
+    }
+
+    /// Treats the new volumes of a reservation as missing while a removal is in progress on its node. The node's list may still
+    /// show the removed volume, whose new record would then outlast a failed create.
+    pub(super) fn discount_listed(&self, reservation: &mut Reservation) {
+        for volume in &mut reservation.new_volumes {
+            volume.made &= self.of(reservation.node).try_read().is_ok();
+        }
     }
 
     pub(super) async fn to_remove(&self, node: NodeId) -> RemovalTurn {
