@@ -84,6 +84,8 @@ impl Manager {
         if order.is_repeated {
             self.until_log_is_applied().await?;
         }
+        // A create that waits for its name must not go on in a later term: another leader may have refused it meanwhile.
+        let term = self.term();
         let mut attempt = match self.continued(&order).await {
             Ok(created) => return Ok(created),
             Err(next) => next,
@@ -107,7 +109,7 @@ impl Manager {
                 None => self.free_name(),
             };
             let request = id_of_attempt(order.request, attempt);
-            let term = self.term();
+            term.expect_to_last()?;
             let _busy = term.busy_with(request);
             let reserved = self.reserve(&term, &order, &name, request, &not_on);
             let reserved = match reserved.await {
