@@ -407,43 +407,38 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
     wrong
 }
 
-/// A name goes to a second container only after the first one may have let go of it.
+/// A name goes to a second container only after the first one may have released it.
+///
+/// The history is indexed first, because the crash test checks a long one after each kill.
 fn names_in_turn(history: &[Operation]) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let lets_go = |id: &str, before: u64| {
-        history.iter().any(|operation| {
-            let of = match &operation.action {
-                Action::Remove { container } | Action::Rename { container, .. } => container == id,
-                _ => false,
-            };
-            of && operation.may_be_done() && operation.begun < before
-        })
-    };
-    let made = |operation: &Operation| match (&operation.action, operation.made()) {
-        (
+    let mut first_release = BTreeMap::<&str, u64>::new();
+    let mut creates_by_name = BTreeMap::<&str, Vec<(&Operation, &str, bool)>>::new();
+    for operation in history.iter().filter(|operation| operation.may_be_done()) {
+        match &operation.action {
+            Action::Remove { container } | Action::Rename { container, .. } => {
+                let release = first_release.entry(container).or_insert(u64::MAX);
+                *release = operation.begun.min(*release);
+            }
             Action::Create {
                 name: Some(name),
                 auto_remove,
                 ..
-            },
-            Some(id),
-        ) => Some((name.clone(), *auto_remove, id.to_owned())),
-        _ => None,
-    };
-    for first in history {
-        let Some((name, auto_remove, id)) = made(first) else {
-            continue;
-        };
-        if auto_remove {
-            continue;
+            } => {
+                let create = operation.made().map(|id| (operation, id, *auto_remove));
+                creates_by_name.entry(name).or_default().extend(create);
+            }
+            _ => {}
         }
-        for second in history.iter().filter(|second| second.begun > first.ended) {
-            let Some((again, _, other)) = made(second) else {
-                continue;
-            };
-            if again == name && other != id && !lets_go(&id, second.ended) {
-                let (id, other) = (short(&id), short(&other));
-                wrong.push(format!("{name} was given to {other} while {id} had it"));
+    }
+    let mut wrong = Vec::new();
+    for (name, creates) in &creates_by_name {
+        for (first, id, _) in creates.iter().filter(|(.., auto_remove)| !auto_remove) {
+            let held_until = first_release.get(id).copied().unwrap_or(u64::MAX);
+            for (second, other, _) in creates {
+                if second.begun > first.ended && second.ended <= held_until && other != id {
+                    let (id, other) = (short(id), short(other));
+                    wrong.push(format!("{name} was given to {other} while {id} had it"));
+                }
             }
         }
     }
@@ -656,6 +651,8 @@ mod tests {
         check_that("create web=1, remove 1, create web=2", both.0, both.1, "");
         check_that("create web=1, remove 1?, create web=2", both.0, both.1, "");
         check_that("run web=1, create web=2", both.0, both.1, "");
+        let retried = "create web=1, remove 1?, create web=2, remove 1";
+        check_that(retried, both.0, both.1, "");
         check_that(
             "create web=1, create web=2, remove 1",
             both.0,
