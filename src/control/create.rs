@@ -30,7 +30,7 @@ use crate::engine::{self, EngineReply, Host};
 use crate::inventory::Details;
 use crate::model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
 use crate::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
-use crate::state::{Cluster, Command, Refusal};
+use crate::state::{Cause, Cluster, Command, Refusal};
 use crate::view::Image;
 
 /// Time limit for one create. Engines answer within seconds, unless a disk is very slow.
@@ -414,9 +414,19 @@ impl Manager {
             }
             Err(Error::Commit(ProposeError::Expired)) => ProposeError::Unknown,
             Err(Error::Commit(error)) => error,
+            // The next leader has released the reservation and will remove the container, so the request must be repeated.
+            Err(Error::Refused(_)) if self.is_released(request) => {
+                ProposeError::NotLeader { hint: None }
+            }
             _ => return Ok(()),
         };
         Err(Error::Commit(error))
+    }
+
+    fn is_released(&self, request: RequestId) -> bool {
+        let cluster = self.cluster();
+        let tombstone = cluster.tombstone(request);
+        tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Released)
     }
 
     /// Gives up a reservation. Fails if that is not committed: the name and resources stay taken until reconciliation releases

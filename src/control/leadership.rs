@@ -43,6 +43,11 @@ impl Manager {
             () = stopping.wait() => {}
             () = self.lead_when_elected() => {}
         }
+        // A leader steps down just before it stops. Its jobs must end even if the stop was noticed first.
+        let term = self.term();
+        if term.log.is_over() {
+            term.end();
+        }
     }
 
     /// Waits until a term has begun after this one. Nothing can be committed in between.

@@ -58,6 +58,8 @@ struct Shared {
     expected: Mutex<Expected>,
     /// Changes with each answer to a proposal.
     answers: watch::Sender<u64>,
+    /// The Raft term in which this manager was elected. `None` while the manager starts.
+    raft_term: Option<u64>,
     is_over: AtomicBool,
     metrics: Arc<Metrics>,
 }
@@ -129,11 +131,16 @@ enum Decided<T> {
 }
 
 impl Log {
-    pub(super) fn new(store: Store<Cluster>, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        store: Store<Cluster>,
+        raft_term: Option<u64>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Self(Arc::new(Shared {
             store,
             expected: Mutex::default(),
             answers: watch::Sender::new(0),
+            raft_term,
             is_over: AtomicBool::new(false),
             metrics,
         }))
@@ -144,8 +151,14 @@ impl Log {
         self.0.is_over.store(true, Ordering::Release);
     }
 
+    /// Returns true if the term has ended. Reads Raft's status too, because the task that calls [`Self::end`] may lag behind, and
+    /// does not run during a shutdown.
     pub(super) fn is_over(&self) -> bool {
-        self.0.is_over.load(Ordering::Acquire)
+        let is_lost = |term| {
+            let status = self.0.store.status().borrow();
+            !status.is_leader() || status.term != term
+        };
+        self.0.is_over.load(Ordering::Acquire) || self.0.raft_term.is_some_and(is_lost)
     }
 
     /// The error when a command was not committed. A manager whose disk is full has another one lead, if there is any, and the

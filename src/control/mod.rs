@@ -206,7 +206,7 @@ impl Manager {
         tasks: Tasks,
     ) -> Result<Arc<Self>, Error> {
         let manager = Self {
-            term: ArcSwap::from_pointee(Term::new(log.store.clone(), &fleet.metrics)),
+            term: ArcSwap::from_pointee(Term::new(log.store.clone(), None, &fleet.metrics)),
             store: log.store,
             fleet,
             me: log.member,
@@ -259,7 +259,9 @@ impl Manager {
 
     /// Begins a term of leadership. Ends the previous one.
     pub fn begin_term(self: &Arc<Self>) {
-        let term = Arc::new(Term::new(self.store.clone(), &self.fleet.metrics));
+        let raft_term = Some(self.store.status().borrow().term);
+        let term = Term::new(self.store.clone(), raft_term, &self.fleet.metrics);
+        let term = Arc::new(term);
         self.term.swap(Arc::clone(&term)).end();
         let reconciling = Arc::clone(self).reconcile(Arc::clone(&term), self.tasks.stopping());
         let copying = Arc::clone(self).keep_second_copies();

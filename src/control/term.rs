@@ -79,13 +79,17 @@ pub(super) struct Term {
 }
 
 impl Term {
-    pub(super) fn new(store: Store<Cluster>, metrics: &Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        store: Store<Cluster>,
+        raft_term: Option<u64>,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
         let unanswered = store.view().unbound_requests().collect();
         Self {
             unanswered: Mutex::new(unanswered),
             began: clock::instant(),
             last_earlier_command: store.view().now(),
-            log: Log::new(store, Arc::clone(metrics)),
+            log: Log::new(store, raft_term, Arc::clone(metrics)),
             scheduler: Arc::default(),
             busy: UnderWay::default(),
             starting: UnderWay::default(),

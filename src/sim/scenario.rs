@@ -38,6 +38,7 @@
 //! | `disk-full`, `disk-room` | the disk of the log takes no writes, or takes them again |
 //! | `partition-first-manager` | the first manager, which the client asks if there are three, exchanges no messages with the others |
 //! | `new-term` | the manager loses what it has for its term of leadership |
+//! | `shut-down` | the first manager stops its background tasks and finishes its requests; `kill` ends it |
 //! | `step-down` | another manager becomes the leader; the client stays with the first manager |
 //! | `check` | all faults end, time passes, and the checker looks at everything |
 //!
@@ -280,6 +281,7 @@ impl Stage {
             ["disk-room"] => world.fill_disk(false),
             ["partition-first-manager"] => site::partition_first_manager(world),
             ["new-term"] => world.begin_term().await,
+            ["shut-down"] => world.begin_shutdown(),
             ["step-down"] => world.step_down().await,
             ["check"] => self.check().await,
             ["node-rm", node] => {

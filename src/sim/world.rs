@@ -723,6 +723,15 @@ impl World {
         }
     }
 
+    /// The first manager stops its background tasks, as after SIGTERM. Requests in progress continue until it is killed.
+    pub(super) fn begin_shutdown(&self) {
+        if let Some(door) = &lock(&self.machines[0].state).door {
+            door.tasks.stop();
+        }
+        let name = self.name_of(0);
+        self.steps.tell(format!("{name} begins to shut down"));
+    }
+
     /// The disk of the first manager's log takes no writes, or takes them again.
     pub(super) fn fill_disk(&self, is_full: bool) {
         let mut state = lock(&self.machines[0].state);
