@@ -436,7 +436,7 @@ async fn probe_until_stopped(
         let (signal, reason) = if monitor.liveness() == Liveness::Down || host.is_another_engine() {
             recognise(&host, &probe).await
         } else {
-            let pinged = ping(&probe).await;
+            let pinged = ping(&probe, PROBE_EVERY).await;
             monitor.woke(began + PROBE_EVERY, clock::instant());
             pinged
         };
@@ -497,7 +497,12 @@ fn report(host: &Host, liveness: Liveness) {
 
 /// Checks that the engine which answers is this node's own.
 async fn recognise(host: &Host, probe: &Arc<Client>) -> (Signal, String) {
-    match ping(probe).await {
+    // This needs a new connection. Over ssh that starts a shell and the docker CLI, which takes seconds on a slow or busy host.
+    let timeout = match host.info.endpoint {
+        Endpoint::Ssh { .. } => CONTACT_TIMEOUT,
+        _ => PROBE_EVERY,
+    };
+    match ping(probe, timeout).await {
         (Signal::Answered, _) => {}
         other => return other,
     }
@@ -517,10 +522,10 @@ async fn recognise(host: &Host, probe: &Arc<Client>) -> (Signal, String) {
     }
 }
 
-async fn ping(probe: &Client) -> (Signal, String) {
+async fn ping(probe: &Client, timeout: Duration) -> (Signal, String) {
     let mut request = Request::new(empty());
     *request.method_mut() = http::Method::HEAD;
-    match tokio::time::timeout(PROBE_EVERY, probe.ask_bare("/_ping", request)).await {
+    match tokio::time::timeout(timeout, probe.ask_bare("/_ping", request)).await {
         Ok(Ok(reply)) if reply.status().is_success() => (Signal::Answered, String::new()),
         Ok(Ok(reply)) => (
             Signal::Missed,
@@ -530,7 +535,7 @@ async fn ping(probe: &Client) -> (Signal, String) {
         Ok(Err(error)) => (Signal::Missed, cause(&error)),
         Err(_) => (
             Signal::Missed,
-            format!("no answer within {}s", PROBE_EVERY.as_secs()),
+            format!("no answer within {}s", timeout.as_secs()),
         ),
     }
 }

@@ -49,6 +49,10 @@ fn cases() -> Vec<Case> {
         case("a_node_outlasts_its_dns_record", without_dns_record),
         case("many_at_once_share_a_few_logins", many_at_once),
         case("a_slow_additional_login_fails_no_request", slow_login),
+        case(
+            "a_node_with_slow_ssh_connections_recovers",
+            slow_connections,
+        ),
         case("an_engine_that_restarts_is_taken_back", restarts),
         case("a_login_that_was_killed_is_made_anew", login_killed),
         case("a_login_that_hangs_is_given_up", login_hangs),
@@ -208,6 +212,21 @@ fn slow_login(lab: &Lab) -> Result<()> {
     exec_at_once(&pool, "web", 9, 4)?;
     ensure!(ssh.count_logins() > 1, "no additional login was needed");
     Ok(())
+}
+
+fn slow_connections(lab: &Lab) -> Result<()> {
+    let (host, ssh) = (lab.host(SSH), lab.ssh()?);
+    ssh.put_settings(&format!("Host busy\n  HostName {}", host.address()))?;
+    let pool = Pool::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
+    host.kill_engine()?;
+    wait::until_true("the node to be down", NOTICED, || {
+        Ok(pool.ok("info")?.contains("└ Status: Down ("))
+    })?;
+    // `ssh` runs this command for every connection, which then takes longer than the interval of the probes.
+    ssh.put_settings("Match originalhost busy exec \"/bin/sleep 1.1\"")?;
+    host.start_engine()?;
+    pool.wait_until_ready(1)?;
+    pool.says("run --rm busybox echo back", "back")
 }
 
 fn restarts(lab: &Lab) -> Result<()> {
