@@ -25,6 +25,8 @@ use crate::view::{Sight, View};
 const ALL_AGAIN: Duration = Duration::from_secs(180);
 /// The pause after a commit has failed.
 const COMMIT_AGAIN: Duration = Duration::from_secs(1);
+/// The least pause for a service after a commit has failed, whatever requeues it.
+const REST_AFTER_FAILURE: Duration = Duration::from_millis(100);
 /// The pause after the state has refused a command, unless the object changes earlier.
 const REFUSED_AGAIN: Duration = Duration::from_secs(30);
 /// Limit for the commands that follow from one object in a row.
@@ -342,6 +344,10 @@ fn not_committed(term: &Term, key: Key, error: &Error, command: Option<&Command>
         }
         _ => {
             tracing::warn!(%error, ?key, "what was observed could not be committed yet");
+            // Placing the tasks of the failed command may requeue the service at once, and a full disk fails at once too.
+            if matches!(key, Key::Service(_)) {
+                term.queue.rest(key, clock::deadline(REST_AFTER_FAILURE));
+            }
             COMMIT_AGAIN
         }
     };
