@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use flotilla::sim;
 
@@ -46,6 +48,34 @@ fn say_now(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
+/// A seed that uses this much processor time is in a busy loop. Most take a second in a debug build.
+const SEED_CPU_LIMIT: Duration = Duration::from_secs(300);
+
+/// Returns the processor time of the thread with this directory in `/proc`.
+fn cpu_time(thread: &Path) -> Option<Duration> {
+    let stats = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+    Some(Duration::from_nanos(stats.split(' ').next()?.parse().ok()?))
+}
+
+/// Runs `seed`. A busy loop stops the simulated clock and cannot be interrupted, so it ends the process with `replay`.
+/// The limit counts processor time, because CI runs seeds at idle priority. Without `/proc` there is no limit.
+fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
+    let thread = std::fs::canonicalize("/proc/thread-self").unwrap_or_default();
+    let limit = cpu_time(&thread).map(|used| used + SEED_CPU_LIMIT);
+    std::thread::scope(|scope| {
+        let (_running, finished) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while finished.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+                if cpu_time(&thread) > limit {
+                    say_now(&format!("{replay}\n    the seed is in a busy loop"));
+                    std::process::exit(1);
+                }
+            }
+        });
+        seed()
+    })
+}
+
 /// Runs the worlds of many seeds, with so many managers each.
 fn try_seeds(managers: usize, usual: u64) {
     if let Some(seed) = number("SEED") {
@@ -71,7 +101,13 @@ fn try_seeds(managers: usize, usual: u64) {
             if seeds == u64::MAX && seed.is_multiple_of(1000) {
                 say_now(&format!("at seed {seed}, managers: {managers}"));
             }
-            let report = simulate(sim::run(seed, managers));
+            let test = match managers {
+                1 => "nothing",
+                _ => "several",
+            };
+            let replay =
+                format!("replay: SEED={seed} cargo test --workspace --test simulation {test}");
+            let report = with_watchdog(&replay, || simulate(sim::run(seed, managers)));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
             refusals.fetch_add(u64::from(report.refused.is_some()), Ordering::Relaxed);
             for effect in report.effects.keys() {
@@ -79,12 +115,6 @@ fn try_seeds(managers: usize, usual: u64) {
                 *effects.entry(*effect).or_default() += 1;
             }
             if !report.broken.is_empty() {
-                let test = match managers {
-                    1 => "nothing",
-                    _ => "several",
-                };
-                let replay =
-                    format!("replay: SEED={seed} cargo test --workspace --test simulation {test}");
                 let failure = format!("{replay}\n    {}", report.broken.join("\n    "));
                 say_now(&failure);
                 failed.lock().expect("not poisoned").push(failure);
