@@ -8,10 +8,11 @@
 mod lies;
 
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
+use bollard::models::SystemInfo;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use http::{Method, Request, Response, StatusCode};
@@ -35,6 +36,7 @@ pub struct Liar {
     endpoint: String,
     /// False once it is honest. Earlier connections end then.
     lying: watch::Sender<bool>,
+    mouth: Arc<Mouth>,
     _runtime: Runtime,
 }
 
@@ -45,6 +47,7 @@ struct Mouth {
     lying: watch::Receiver<bool>,
     seed: u64,
     answers: AtomicU64,
+    first_id_was_false: OnceLock<bool>,
 }
 
 impl Liar {
@@ -70,15 +73,18 @@ impl Liar {
             lying: seen,
             seed,
             answers: AtomicU64::new(0),
+            first_id_was_false: OnceLock::new(),
         });
+        let shared = Arc::clone(&mouth);
         runtime.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(serve(client, Arc::clone(&mouth)));
+                tokio::spawn(serve(client, Arc::clone(&shared)));
             }
         });
         Ok(Self {
             endpoint,
             lying,
+            mouth,
             _runtime: runtime,
         })
     }
@@ -87,6 +93,12 @@ impl Liar {
     #[must_use]
     pub fn endpoint(&self) -> String {
         self.endpoint.clone()
+    }
+
+    /// Returns true if the first readable engine ID that it reported was false. A manager identifies the node by that ID.
+    #[must_use]
+    pub fn first_id_was_false(&self) -> bool {
+        self.mouth.first_id_was_false.get() == Some(&true)
     }
 
     /// Passes all answers unchanged from now on. Ends streams with false content.
@@ -167,10 +179,18 @@ impl Mouth {
         let (mut head, body) = answer.into_parts();
         head.headers.remove(CONTENT_LENGTH);
         head.headers.remove(TRANSFER_ENCODING);
-        match body.collect().await {
-            Ok(body) => Response::from_parts(head, whole(self.changed(&body.to_bytes()))),
-            Err(failed) => bad_gateway(&failed),
+        let original = match body.collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(failed) => return bad_gateway(&failed),
+        };
+        let changed = self.changed(&original);
+        if path.ends_with("/info")
+            && let Some(id) = engine_id(&changed)
+        {
+            self.first_id_was_false
+                .get_or_init(|| Some(id) != engine_id(&original));
         }
+        Response::from_parts(head, whole(changed))
     }
 
     /// The answer, unchanged or falsified.
@@ -180,6 +200,12 @@ impl Mouth {
             StdRng::seed_from_u64(self.seed.wrapping_mul(1_000_003).wrapping_add(number));
         lies::changed(&mut random, answer).map_or_else(|| answer.clone(), Into::into)
     }
+}
+
+/// Returns the engine ID of a valid response to `/info`.
+fn engine_id(info: &[u8]) -> Option<String> {
+    let info: SystemInfo = serde_json::from_slice(info).ok()?;
+    info.id.filter(|id| !id.is_empty())
 }
 
 /// Forwards a hijacked connection unchanged in both directions.

@@ -78,6 +78,9 @@ fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
     for liar in &liars {
         liar.be_honest();
     }
+    for liar in liars.iter().filter(|liar| liar.first_id_was_false()) {
+        replace_node(&pool, &liar.endpoint())?;
+    }
     pool.wait_until_ready(engines.len())?;
     let hosts = engines
         .iter()
@@ -101,6 +104,24 @@ fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
     let log = pool.manager.log();
     let panicked = log.lines().find(|line| line.contains("panicked"));
     ensure!(panicked.is_none(), "{panicked:?}");
+    Ok(())
+}
+
+/// To a manager, an engine that joined with a false ID now looks like another machine. Checks that the manager rejects it,
+/// and follows the advice in that error.
+fn replace_node(pool: &Pool, endpoint: &str) -> Result<()> {
+    let rejection = format!("the engine at {endpoint} is not the one that node");
+    wait::until_true("the changed engine ID to be rejected", SOON, || {
+        Ok(pool.ok("info")?.contains(&rejection))
+    })?;
+    let nodes = pool.ask("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let mut nodes = nodes.as_array().into_iter().flatten();
+    let node = nodes.find(|node| node["Endpoint"] == endpoint);
+    let id = node
+        .and_then(|node| node["ID"].as_str())
+        .context("the node is not listed")?;
+    pool.flotilla(&format!("node rm --force {id}"))?.ok()?;
+    pool.flotilla(&format!("node add {endpoint}"))?.ok()?;
     Ok(())
 }
 
