@@ -248,7 +248,8 @@ impl Fleet {
         let dial = self.dials.dialler(&info.endpoint);
         let client = Arc::new(Client::new(info.name.clone(), Arc::clone(&dial)));
         client.set_window(facts.window);
-        let probe = Arc::new(Client::new(info.name.clone(), dial));
+        let probe_dial = dial.for_probes().unwrap_or(dial);
+        let probe = Arc::new(Client::new(info.name.clone(), probe_dial));
         let (commands, receiver) = mpsc::channel(COMMANDS_WAITING);
         let (health, promised) = match absence {
             None => {

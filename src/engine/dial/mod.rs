@@ -88,6 +88,11 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
     /// Opens a connection. Fails after the transport's own time limit.
     fn dial(&self) -> Dialling;
 
+    /// Returns a separate transport for health probes, if a burst of requests can delay new connections of this one.
+    fn for_probes(&self) -> Option<Arc<dyn Dial>> {
+        None
+    }
+
     /// Opens a connection as far as the engine's host does it by itself, and closes it.
     fn knock(&self) -> Knocking {
         let dialling = self.dial();

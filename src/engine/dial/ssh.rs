@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
 use super::ssh_knock::SshHost;
-use super::ssh_link::Link;
+use super::ssh_link::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Link};
 use super::ssh_process::{Ended, Process, Purpose};
 use super::{Connection, Dial, Dialling, Knocking};
 use crate::model::SshTarget;
@@ -22,12 +22,13 @@ use crate::model::SshTarget;
 const LAST_WORDS: Duration = Duration::from_secs(2);
 
 /// Connects by ssh.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct SshDial {
     target: SshTarget,
     /// The engine's socket on that host. `None` is the one that the docker CLI there uses without a context.
     engine: Option<String>,
     host: Arc<SshHost>,
+    connections_per_login: usize,
 }
 
 impl SshDial {
@@ -37,6 +38,7 @@ impl SshDial {
             target,
             engine,
             host,
+            connections_per_login: CONNECTIONS,
         }
     }
 }
@@ -47,9 +49,16 @@ impl Dial for SshDial {
         Box::pin(async move { host.knock().await })
     }
 
+    fn for_probes(&self) -> Option<Arc<dyn Dial>> {
+        Some(Arc::new(Self {
+            connections_per_login: CONNECTIONS_WITH_PROBE,
+            ..self.clone()
+        }))
+    }
+
     fn dial(&self) -> Dialling {
         // The login starts now, not when the future is awaited: it goes on even if nobody waits for it.
-        let link = Link::to(&self.target);
+        let link = Link::to(&self.target, self.connections_per_login);
         let engine = self.engine.clone();
         Box::pin(async move {
             let login = link.socket().await?;

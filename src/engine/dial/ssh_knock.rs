@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Semaphore};
 
 use super::plain::TcpDial;
-use super::ssh_link::Link;
+use super::ssh_link::{CONNECTIONS, Link};
 use super::ssh_process::{Destination, Process, Purpose};
 use super::{Dial as _, Knock};
 use crate::clock;
@@ -62,7 +62,7 @@ impl SshHost {
 
     async fn runs_a_command(&self) -> Option<()> {
         let _permit = self.process.acquire().await.ok()?;
-        let link = Link::to(&self.target);
+        let link = Link::to(&self.target, CONNECTIONS);
         let login = link.socket().await.ok()?;
         let purpose = Purpose::Check(login.as_deref());
         let (mut process, stdin, _stdout) = Process::start(&self.target, &purpose).ok()?;

@@ -34,7 +34,9 @@ const IDLE: Duration = Duration::from_secs(10);
 /// Pause between checks for that.
 const LOOK_FOR_IDLE: Duration = Duration::from_secs(2);
 /// Connections per login. By default a host accepts ten (`MaxSessions`), the login's own included.
-const CONNECTIONS: usize = 8;
+pub(super) const CONNECTIONS: usize = 8;
+/// The last connection is reserved for the health probe, which has no time to wait for an additional login.
+pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
 /// Time after which a login counts as stuck. It starts when a connection is given up that received nothing, and data on
 /// any connection resets it.
 const SILENCE: Duration = Duration::from_secs(6);
@@ -69,15 +71,18 @@ enum Login {
 }
 
 impl Link {
-    /// Returns a login to `target`: an existing one if it can take one more connection, else a new one.
-    pub(super) fn to(target: &SshTarget) -> Arc<Self> {
+    /// Returns a login to `target`: an existing one if it has fewer than `limit` connections, else a new one.
+    pub(super) fn to(target: &SshTarget, limit: usize) -> Arc<Self> {
         let now = clock::instant();
         let mut all = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, links| links.iter().any(|link| link.strong_count() > 0));
         let links = all.entry(target.clone()).or_default();
         links.retain(|link| link.strong_count() > 0);
         let there = links.iter().filter_map(Weak::upgrade);
-        if let Some(link) = there.into_iter().find(|link| link.takes_one_more(now)) {
+        if let Some(link) = there
+            .into_iter()
+            .find(|link| link.takes_one_more(limit, now))
+        {
             link.traffic().dialled(now);
             return link;
         }
@@ -104,10 +109,10 @@ impl Link {
         has_logged_in && !self.traffic().is_stuck(now)
     }
 
-    fn takes_one_more(self: &Arc<Self>, now: Instant) -> bool {
+    fn takes_one_more(self: &Arc<Self>, limit: usize, now: Instant) -> bool {
         let is_over = matches!(*self.login.borrow(), Login::Failed(..) | Login::Ended);
         // The caller and the login's own task hold one reference each.
-        let is_full = Arc::strong_count(self) >= CONNECTIONS + 2;
+        let is_full = Arc::strong_count(self) >= limit + 2;
         !is_over && !is_full && !self.traffic().is_stuck(now)
     }
 
@@ -312,6 +317,27 @@ mod tests {
         check("dial@0 unheard@1 heard@5", 9, false, false);
         check("dial@0 unheard@1 heard@5 unheard@6", 11, false, true);
         check("dial@0 unheard@1 heard@5 unheard@6", 12, true, true);
+    }
+
+    // Nothing is awaited, so no `ssh` process starts.
+    #[tokio::test]
+    async fn a_probe_shares_a_login_that_requests_have_filled() {
+        use crate::engine::dial::{Dials as _, Transports};
+        use crate::model::Endpoint;
+
+        let endpoint: Endpoint = "ssh://full.invalid".parse().expect("an endpoint");
+        let logins = || {
+            let all = LINKS.lock().expect("not poisoned");
+            let found = all.iter().find(|(target, _)| target.host == "full.invalid");
+            found.map_or(0, |(_, links)| links.len())
+        };
+        let dial = Transports::default().dialler(&endpoint);
+        let _requests: Vec<_> = (0..CONNECTIONS).map(|_| dial.dial()).collect();
+        let probe = dial.for_probes().expect("a reserved connection").dial();
+        assert_eq!(logins(), 1);
+        drop(probe);
+        let _request = dial.dial();
+        assert_eq!(logins(), 2);
     }
 
     #[test]
