@@ -63,7 +63,7 @@ fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
     let thread = std::fs::canonicalize("/proc/thread-self").unwrap_or_default();
     let limit = cpu_time(&thread).map(|used| used + SEED_CPU_LIMIT);
     std::thread::scope(|scope| {
-        let (_running, finished) = mpsc::channel::<()>();
+        let (_running, finished) = mpsc::sync_channel::<()>(0);
         scope.spawn(move || {
             while finished.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
                 if cpu_time(&thread) > limit {
