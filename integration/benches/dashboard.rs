@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use flotilla::api::{self, DASHBOARD};
-use flotilla::dashboard::assets;
+use flotilla_dashboard::assets;
+use flotilla_model::admin_api::{self, DASHBOARD};
 use integration::bench::{self, Client, Managed, Stream, Table, seconds_each, time};
 use integration::fake_engine::Spec;
 
@@ -27,7 +27,7 @@ fn main() -> ExitCode {
 fn first_page(table: &mut Table, client: &mut Client) -> Result<()> {
     table.part("the first page", ["node ls", "dashboard", ""]);
     let mut took = |path| seconds_each(5, |_| client.get(path, 200).map(drop));
-    let (list, page) = (took(api::NODES)?, took(DASHBOARD)?);
+    let (list, page) = (took(admin_api::NODES)?, took(DASHBOARD)?);
     table.at_most("time (ms)", &time(list), &time(page), page * 1e3, 100.0);
     let bytes = client.get(DASHBOARD, 200)?.len()
         + assets::ALL.iter().map(|one| one.2.len()).sum::<usize>();
@@ -43,7 +43,8 @@ fn first_page(table: &mut Table, client: &mut Client) -> Result<()> {
 
 /// Most visitors look at the pool, and every fifth at another node.
 fn open_pages(table: &mut Table, managed: &Managed) -> Result<()> {
-    let nodes: Vec<api::Node> = serde_json::from_slice(managed.client()?.get(api::NODES, 200)?)?;
+    let nodes: Vec<admin_api::Node> =
+        serde_json::from_slice(managed.client()?.get(admin_api::NODES, 200)?)?;
     let without = busy_share(managed, "before")?;
     let pages =
         nodes

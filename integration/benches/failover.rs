@@ -11,12 +11,11 @@ use std::thread::{self, scope};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use flotilla::api;
+use flotilla_model::admin_api;
 use integration::bench::{self, Client, Probe, Table, interleaved, quantile};
-use integration::harness;
-use integration::http;
 use integration::lab::{Lab, Spec};
 use integration::managers::Managers;
+use integration::{harness, http};
 
 const MANAGERS: usize = 3;
 const ROUNDS: usize = 5;
@@ -80,7 +79,7 @@ fn changes(table: &mut Table, managers: &Managers<'_>) -> Result<()> {
 type Change = fn(&mut Client, usize) -> Result<()>;
 
 fn label(client: &mut Client, number: usize) -> Result<()> {
-    let path = format!("{}/host1/update", api::NODES);
+    let path = format!("{}/host1/update", admin_api::NODES);
     let body = format!(r#"{{"AddLabels":{{"number":"{number}"}}}}"#);
     client
         .request("POST", &path, body.as_bytes(), 200)

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use flotilla::engine::SharedInventory;
-use flotilla::inventory::{Container, Found, NodeInfo};
-use flotilla::model::{ClusterId, NodeId};
+use flotilla_engine::SharedInventory;
+use flotilla_model::inventory::{Container, Found, NodeInfo};
+use flotilla_model::{ClusterId, NodeId};
 use integration::bench::{self, Client, Managed, Probe, Table, interleaved, seconds_each, time};
 use integration::fake_engine::{Fleet, Spec};
 

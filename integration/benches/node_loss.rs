@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use flotilla::api::{self, Node, State};
+use flotilla_model::admin_api::{self, Node, State};
 use integration::bench::{self, AT_ONCE, Client, Table, at_once, by_hand, make, quantile};
 use integration::lab::{Host, Lab, Spec};
 use integration::managers::Managers;
@@ -101,7 +101,7 @@ fn node_of(inspected: &serde_json::Value) -> String {
 }
 
 fn is_down(endpoint: &str, node: &str) -> Result<bool> {
-    let path = format!("{}/{node}", api::NODES);
+    let path = format!("{}/{node}", admin_api::NODES);
     let node: Node = serde_json::from_value(http::get(endpoint, &path, PATIENCE)?.json()?)?;
     Ok(node.status.state == State::Down)
 }

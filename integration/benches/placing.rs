@@ -13,9 +13,9 @@ use std::time::Instant;
 use anyhow::{Context as _, Result, ensure};
 use api_compat::ApiVersion;
 use api_compat::constraint::Constraint;
-use flotilla::model::generic::Stock;
-use flotilla::model::{Availability, NodeId, NodeStatus, Platform, Resources, Strategy};
-use flotilla::scheduler::{Candidate, Ledger, Near, Request, Traits};
+use flotilla_model::generic::Stock;
+use flotilla_model::{Availability, NodeId, NodeStatus, Platform, Resources, Strategy};
+use flotilla_planner::scheduler::{Candidate, Ledger, Near, Request, Traits};
 use integration::bench::{self, Table, quantile};
 
 const GIB: u64 = 1 << 30;

@@ -11,13 +11,13 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use flotilla::data::Data;
-use flotilla::model::Policy;
-use flotilla::model::generic::Counts;
-use flotilla::model::{
-    ApiRange, Caller, ContainerId, EngineFacts, NodeId, Owner, Platform, RequestId, Resources,
+use flotilla_model::generic::Counts;
+use flotilla_model::{
+    ApiRange, Caller, ContainerId, EngineFacts, NodeId, Owner, Platform, Policy, RequestId,
+    Resources,
 };
-use flotilla::state::{Cluster, Command, Envelope, Reservation, Settings};
+use flotilla_peers::storage::data_dir::Data;
+use flotilla_state::{Cluster, Command, Envelope, Reservation, Settings};
 use integration::bench::{self, Table};
 use integration::flotilla::Flotilla;
 use jiff::Timestamp;
@@ -144,7 +144,7 @@ async fn commit(store: &Store<Cluster>, request: RequestId, command: Command) ->
     let applied = store
         .propose(*request.as_bytes(), envelope.encode(), deadline)
         .await?;
-    flotilla::state::read_outcome(&applied.outcome)?.context("refused")?;
+    flotilla_state::read_outcome(&applied.outcome)?.context("refused")?;
     Ok(())
 }
 

@@ -13,10 +13,9 @@ use anyhow::{Context, Result, ensure};
 use integration::bench::{
     self, Client, Managed, Table, by_hand, interleaved, quantile, seconds_each, time,
 };
-use integration::fake_engine;
 use integration::lab::{Host, Lab, Spec};
 use integration::pool::Pool;
-use integration::{harness, http, wait};
+use integration::{fake_engine, harness, http, wait};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use flotilla::sim::checker::{Contents, Existing};
+use fake_engine::checker::{Contents, Existing};
 use serde_json::Value;
 
 use crate::http;

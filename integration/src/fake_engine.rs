@@ -1,6 +1,6 @@
 //! Fake engines in this process, for tests with more engines and containers than a machine can run.
 //!
-//! They are the simulation's engines (`flotilla::sim::engine`), served on real sockets. They support the part of the
+//! They are the simulation's engines (`fake_engine`), served on real sockets. They support the part of the
 //! Engine API that a manager uses, with the answers of a real engine 28.5.2. `tests/fake_engine.rs` compares them
 //! with one.
 //!
@@ -23,12 +23,13 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-pub use flotilla::sim::engine::Engine;
+pub use fake_engine::Engine;
 pub use paced::Pace;
 pub use requests::Requests;
 pub use socket::{Condition, Transport};
 
-use flotilla::sim::engine::Identity;
+use fake_engine::Identity;
+
 use serve::{Behind, Shared};
 use socket::Address;
 

@@ -29,13 +29,12 @@ pub(crate) mod network;
 mod resolver;
 mod ssh;
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU8, AtomicU16};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow};
 

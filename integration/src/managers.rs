@@ -11,9 +11,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use flotilla::api::{self, AskToken, JoinToken, Manager, ManagerRole, Node, State};
-use flotilla::inventory::superseded;
-use flotilla::sim::checker::{Contents, Placed};
+use fake_engine::checker::{Contents, Placed};
+use flotilla_model::admin_api::{self, AskToken, JoinToken, Manager, ManagerRole, Node, State};
+use flotilla_model::inventory::superseded;
 use serde_json::Value;
 
 use crate::client::{Docker, Output};
@@ -96,7 +96,7 @@ impl<'lab> Managers<'lab> {
     pub fn replace(&mut self, index: usize) -> Result<()> {
         ensure!(!self.runs(index), "manager {index} still runs");
         let asked = self.running().next().context("no manager runs")?;
-        let path = format!("{}/{}", api::MANAGERS, address(self.lab.host(index)));
+        let path = format!("{}/{}", admin_api::MANAGERS, address(self.lab.host(index)));
         let reply = http::request(&self.unix(asked), "DELETE", &path, b"", REMOVAL)?;
         ensure!(reply.status == 204, "{}", reply.text());
         let mut manager = self.prepared(index)?;
@@ -205,7 +205,7 @@ impl<'lab> Managers<'lab> {
 
     /// The managers as this one sees them.
     pub fn seen_by(&self, index: usize) -> Result<Vec<Manager>> {
-        ask(&self.unix(index), api::MANAGERS)
+        ask(&self.unix(index), admin_api::MANAGERS)
     }
 
     /// The leader in the eyes of this manager; `None` if it knows of none.
@@ -219,7 +219,7 @@ impl<'lab> Managers<'lab> {
 
     /// The state of a node in the eyes of this manager.
     pub fn state_seen_by(&self, index: usize, node: &str) -> Result<State> {
-        let node: Node = ask(&self.unix(index), &format!("{}/{node}", api::NODES))?;
+        let node: Node = ask(&self.unix(index), &format!("{}/{node}", admin_api::NODES))?;
         Ok(node.status.state)
     }
 
@@ -259,7 +259,7 @@ impl<'lab> Managers<'lab> {
         for index in running {
             let all = self.lab.hosts().len();
             wait::until_true("nodes that are ready", SETTLED, || {
-                let nodes: Vec<Node> = ask(&self.unix(index), api::NODES)?;
+                let nodes: Vec<Node> = ask(&self.unix(index), admin_api::NODES)?;
                 let is_ready = |node: &&Node| node.status.state == State::Ready && node.counted;
                 let ready = nodes.iter().filter(is_ready).count();
                 ensure!(ready == all, "manager {index} has {ready} ready nodes");
@@ -284,7 +284,7 @@ impl<'lab> Managers<'lab> {
     }
 
     /// Waits until all running managers list the same containers and the same reservations, and the engines have just
-    /// these. Returns both in the terms of [`flotilla::sim::checker`].
+    /// these. Returns both in the terms of [`fake_engine::checker`].
     pub fn until_agreed(&self) -> Result<(Vec<Placed>, Vec<Contents>)> {
         wait::until("managers and engines that agree", SETTLED, || {
             let engines = self.lab.hosts().iter().map(contents::of);
@@ -323,7 +323,7 @@ impl<'lab> Managers<'lab> {
 
     /// What `flotilla node ls` shows at a manager: the containers and the reserved memory of each node.
     fn reserved(&self, index: usize) -> Result<Vec<(String, usize, u64)>> {
-        let nodes: Vec<Node> = ask(&self.unix(index), api::NODES)?;
+        let nodes: Vec<Node> = ask(&self.unix(index), admin_api::NODES)?;
         let shown = nodes.into_iter().map(|node| {
             let name = node.spec.name.unwrap_or_default();
             (name, node.containers, node.reserved.memory_bytes)
@@ -434,7 +434,7 @@ pub fn address(host: &Host) -> String {
 
 /// The arguments with which a new manager joins the one at this endpoint.
 pub fn invitation(endpoint: &str) -> Result<[String; 4]> {
-    let path = format!("{}/token", api::MANAGERS);
+    let path = format!("{}/token", admin_api::MANAGERS);
     let asked = serde_json::to_vec(&AskToken { rotate: false })?;
     let reply = http::request(endpoint, "POST", &path, &asked, ANSWER)?;
     let JoinToken { address, token } = serde_json::from_slice(&reply.body)

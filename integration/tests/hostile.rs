@@ -8,9 +8,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use flotilla::api::{JoinToken, MANAGERS};
-use flotilla::data::Folder;
-use flotilla::managers::{self, Invitation, JoinError};
+use flotilla_model::admin_api::{JoinToken, MANAGERS};
+use flotilla_peers::storage::data_dir::Folder;
+use flotilla_peers::{Invitation, JoinError};
 use futures_util::future::try_join_all;
 use integration::bench::{Client, Managed};
 use integration::fake_engine::{Fleet, Pace, Spec};
@@ -266,7 +266,7 @@ impl Victim {
             force: true,
         };
         // Any open port will do as its own.
-        managers::prepare(&Folder::lock(data.path())?, &invitation, &self.tls).await?;
+        flotilla_peers::prepare(&Folder::lock(data.path())?, &invitation, &self.tls).await?;
         ensure!(data.path().join("seal-key").exists(), "no key");
         Ok(())
     }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use integration::harness::{self, Case, case};
-use integration::images;
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
 use integration::registry::Registry;
-use integration::wait;
+use integration::{images, wait};
 
 const SOON: Duration = Duration::from_secs(20);
 

@@ -11,16 +11,15 @@
 //!
 //! `DOCKER_TLS_VERIFY` and `DOCKER_CERT_PATH` mean what they mean for `docker`.
 //!
-//! **Invariant**: nothing here reads a file. [`super::docker_contexts`] does, when nothing with a higher priority is set.
+//! **Invariant**: nothing here reads a file. [`crate::docker_contexts`] does, when nothing with a higher priority is set.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 use clap::Args;
+use flotilla_model::{BadEndpoint, Endpoint};
 
-use crate::config::{Base, Surroundings, default_socket};
-use crate::model::{BadEndpoint, Endpoint};
+use crate::{Base, Surroundings, default_socket};
 
 /// The options that select a running manager.
 #[derive(Debug, Args)]
@@ -159,7 +158,7 @@ impl Address {
             return Ok(address.with_tls(surroundings));
         }
         Ok(Self {
-            endpoint: Endpoint::Unix(default_socket(surroundings).map_err(|_| Error::Unknown)?),
+            endpoint: Endpoint::Unix(default_socket(surroundings).ok_or(Error::Unknown)?),
             origin: Origin::Default,
         })
     }

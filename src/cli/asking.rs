@@ -6,10 +6,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::address::Target;
-use super::client::{self, Client};
-use super::docker_contexts::find;
-use crate::config::Surroundings;
+use crate::Surroundings;
+use crate::address::Target;
+use crate::client::{self, Client};
+use crate::docker_contexts::find;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]

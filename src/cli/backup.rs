@@ -5,12 +5,12 @@ use std::io::{self, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use flotilla_model::admin_api::BACKUP;
+use flotilla_peers::storage::backup::Reader;
 use tempfile::{NamedTempFile, PersistError};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use crate::api::BACKUP;
-use crate::backup::Reader;
+use crate::address::Target;
+use crate::asking::{Error, ask};
 
 /// The arguments of `flotilla backup`.
 #[derive(Debug, Args)]
@@ -39,7 +39,7 @@ Examples:
 
 impl Backup {
     /// Writes the file, or the backup itself to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let file = &self.file;
         if file == Path::new("-") {
             if io::stdout().is_terminal() {

@@ -9,6 +9,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::Endpoint;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::{Connection, Dial, Dials as _, Transports, io_cause};
 use futures_util::future::{Either, select};
 use http::header::{CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -19,12 +23,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 
-use super::address::{self, Address};
-use super::asking::Error as AskError;
-use crate::clock;
-use crate::engine::{Connection, Dial, Dials as _, Transports, io_cause};
-use crate::model::Endpoint;
-use crate::tasks::spawn_stream;
+use crate::address::{self, Address};
+use crate::asking::Error as AskError;
 
 /// Time limit for a connection. A running manager accepts at once.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Gets a large answer, and writes it as it comes.
-    pub(super) async fn download(&self, path: &str, to: &mut impl Write) -> Result<(), AskError> {
+    pub(super) async fn download(&self, path: &str, to: &mut dyn Write) -> Result<(), AskError> {
         let request = self.request(Method::GET, path, Bytes::new())?;
         let mut failed = None;
         let read = async |reply: Response<Incoming>| {

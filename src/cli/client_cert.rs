@@ -6,15 +6,15 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{AskCertificate, CERTIFICATES, Certificate, SignedCertificate};
+use flotilla_runtime::clock;
+use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::client_cert_text::{how_to_use, table};
-use crate::api::{AskCertificate, CERTIFICATES, Certificate, SignedCertificate};
-use crate::certificates::{Request, TlsFiles};
-use crate::clock;
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::client_cert_text::{how_to_use, table};
 
 /// The arguments of `flotilla client-cert`.
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ Examples:
 
 impl ClientCert {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| match self.command {
             None => self.create.run(client, out).await,
             Some(Command::Ls) => {
@@ -92,7 +92,7 @@ impl ClientCert {
 }
 
 impl Create {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let name = self.name.unwrap_or_default();
         let folder = self.out.unwrap_or_else(|| PathBuf::from(&name));
         let files = TlsFiles::within(&folder);
@@ -121,7 +121,7 @@ impl Create {
 }
 
 impl Revoke {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let mut failed = Vec::new();
         for name in &self.clients {
             let path = utf8_percent_encode(name, NON_ALPHANUMERIC);

@@ -1,10 +1,10 @@
 //! What `flotilla client-cert` prints: the certificates, and how a client uses its own.
 
+use flotilla_model::admin_api::{Certificate, SignedCertificate};
+use flotilla_transport::certificates::TlsFiles;
 use jiff::Timestamp;
 
-use super::node_table::aligned;
-use crate::api::{Certificate, SignedCertificate};
-use crate::certificates::TlsFiles;
+use crate::node_table::aligned;
 
 /// The text after the files are written: where they are, and the commands for the client's machine.
 pub(super) fn how_to_use(name: &str, files: &TlsFiles, signed: &SignedCertificate) -> String {

@@ -6,15 +6,15 @@ use std::io::{self, Write};
 use std::process::Stdio;
 
 use clap::Args;
+use flotilla_dashboard::Role;
+use flotilla_model::admin_api::{AskLink, DASHBOARD, LINKS, Link};
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::dashboard_port::Port;
-use crate::api::{AskLink, DASHBOARD, LINKS, Link};
-use crate::dashboard::Role;
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::dashboard_port::Port;
 
 /// The arguments of `flotilla dashboard`.
 #[derive(Debug, Args)]
@@ -56,14 +56,14 @@ Examples:
 
 impl Dashboard {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| match self.link {
             true => self.print_link(client, out).await,
             false => self.serve(client, out).await,
         })
     }
 
-    async fn print_link(&self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn print_link(&self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let role = self
             .read_only
             .then_some(Role::Look)
@@ -73,7 +73,7 @@ impl Dashboard {
         Ok(writeln!(out, "{}", link.url)?)
     }
 
-    async fn serve(&self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn serve(&self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         client.download(DASHBOARD, &mut io::sink()).await?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
@@ -128,12 +128,13 @@ fn role(text: &str) -> Result<Role, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
 
     #[test]
     fn a_role_is_never_ignored() {
         let parses = |line: &str| {
-            crate::cli::Cli::try_parse_from(format!("flotilla dashboard {line}").split(' ')).is_ok()
+            <super::Dashboard as clap::Args>::augment_args(clap::Command::new("dashboard"))
+                .try_get_matches_from(format!("dashboard {line}").split(' '))
+                .is_ok()
         };
         assert!(parses("--link --role operate"));
         for wrong in [

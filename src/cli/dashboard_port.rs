@@ -8,6 +8,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_dashboard::Role;
+use flotilla_dashboard::access::{Dice, Gate, Notice, Session, SignIn, Visitor};
+use flotilla_model::encryption::Seal;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::{Body, full};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -16,13 +22,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::client::Client;
-use crate::clock;
-use crate::dashboard::Role;
-use crate::dashboard::access::{Dice, Gate, Notice, Session, SignIn, Visitor};
-use crate::engine::{Body, full};
-use crate::seal::Seal;
-use crate::tasks::spawn_stream;
+use crate::client::Client;
 
 /// Pause after a failed accept, which mostly means too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

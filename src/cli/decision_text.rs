@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: the text depends only on the decision.
 
-use crate::api::{Decision, Standing};
-use crate::model::Resources;
+use flotilla_model::Resources;
+use flotilla_model::admin_api::{Decision, Standing};
 
 /// Formats a decision for people.
 pub(super) fn text(decision: &Decision) -> String {
@@ -117,8 +117,8 @@ fn several(count: usize, what: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api;
-    use crate::model::Strategy;
+    use flotilla_model::Strategy;
+    use flotilla_model::admin_api;
 
     #[test]
     fn a_decision_reads_as_sentences() {
@@ -128,7 +128,7 @@ mod tests {
             unsteady: false,
             soft_unmet,
             left_per_mille: 875,
-            free: api::Resources {
+            free: admin_api::Resources {
                 cpu_nanos: 4_000_000_000,
                 memory_bytes: 8 << 30,
             },
@@ -145,7 +145,7 @@ mod tests {
             ports_taken: None,
             exposed_taken: None,
             strategy: Strategy::Spread,
-            claim: api::Resources {
+            claim: admin_api::Resources {
                 cpu_nanos: 0,
                 memory_bytes: 1 << 30,
             },

@@ -5,13 +5,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use flotilla_model::Endpoint;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::address::{Address, Choice, Error, Origin, Target, docker_folder};
-use crate::config::Surroundings;
-use crate::model::Endpoint;
+use crate::Surroundings;
+use crate::address::{Address, Choice, Error, Origin, Target, docker_folder};
 
 /// The context that always exists and has no files.
 const DEFAULT: &str = "default";

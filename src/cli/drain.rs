@@ -7,14 +7,14 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use flotilla_model::Availability;
+use flotilla_model::admin_api::{self, AskPlan, Loss, PLAN, Plan};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::asking::Error;
-use super::client::Client;
-use super::node::{drain, path, set_availability};
-use super::plan_text::text;
-use crate::api::{self, AskPlan, Loss, PLAN, Plan};
-use crate::model::Availability;
+use crate::asking::Error;
+use crate::client::Client;
+use crate::node::{drain, path, set_availability};
+use crate::plan_text::text;
 
 /// The pause between two looks at the node.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ pub(super) struct Undrain {
 }
 
 impl Drain {
-    pub(super) async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         if self.dry_run {
             let plan = ask(client, &self.node, self.with_volumes).await?;
             write!(out, "{}", text(&plan, 0))?;
@@ -78,7 +78,7 @@ impl Drain {
 }
 
 impl Undrain {
-    pub(super) async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         set_availability(client, &self.node, Availability::Active).await?;
         writeln!(out, "{}", self.node)?;
         Ok(())
@@ -98,13 +98,13 @@ enum Jobs {
 pub(super) async fn before_removal(
     client: &Client,
     node: &str,
-    out: &mut impl Write,
+    out: &mut dyn Write,
 ) -> Result<Option<Availability>, Error> {
     let loss = ask(client, node, false).await?.loss.unwrap_or_default();
     if loss.movable.is_empty() {
         return Ok(None);
     }
-    let known: api::Node = client.get(&path(node)).await?;
+    let known: admin_api::Node = client.get(&path(node)).await?;
     let before = known.spec.availability;
     let mut interrupts = signal(SignalKind::interrupt())?;
     drain(client, node, false).await?;
@@ -134,7 +134,7 @@ async fn empty(
     node: &str,
     with_volumes: bool,
     jobs: Jobs,
-    out: &mut impl Write,
+    out: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut leaving = BTreeMap::new();
     let mut told = String::new();
@@ -180,7 +180,7 @@ async fn empty(
     }
 }
 
-fn finished(node: &str, loss: &Loss, out: &mut impl Write) -> Result<(), Error> {
+fn finished(node: &str, loss: &Loss, out: &mut dyn Write) -> Result<(), Error> {
     if loss.stranded.is_empty() {
         writeln!(out, "{node} has no containers to run any more")?;
         return Ok(());

@@ -3,14 +3,14 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use flotilla_model::admin_api::{DECISIONS, Decision, ScaleDecision};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::decision_text::text;
-use super::keywords::one_of;
-use crate::api::{DECISIONS, Decision, ScaleDecision};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::decision_text::text;
+use crate::keywords::one_of;
 
 /// The arguments of `flotilla explain`.
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ impl Answer {
 
 impl Explain {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let container = utf8_percent_encode(&self.container, NON_ALPHANUMERIC);
         let path = format!("{DECISIONS}/{container}");
         ask(&self.target, async |client| {

@@ -3,13 +3,13 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{AskToken, JoinToken, MANAGERS, Manager as Shown, ManagerRole};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::node_table::aligned;
-use crate::api::{AskToken, JoinToken, MANAGERS, Manager as Shown, ManagerRole};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::node_table::aligned;
 
 /// Characters of an id in the list. They are enough to tell managers apart.
 const ID_DIGITS: usize = 12;
@@ -63,7 +63,7 @@ Examples:
 
 impl Manager {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| match self.command {
             Command::Ls => {
                 let all: Vec<Shown> = client.get(MANAGERS).await?;
@@ -90,7 +90,7 @@ async fn remove(
     managers: &[String],
     force: bool,
     client: &Client,
-    out: &mut impl Write,
+    out: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut failed = Vec::new();
     for name in managers {

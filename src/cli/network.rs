@@ -3,14 +3,14 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{NETWORKS, NetworkCheck};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::keywords::one_of;
-use super::network_text::text;
-use crate::api::{NETWORKS, NetworkCheck};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::keywords::one_of;
+use crate::network_text::text;
 
 /// The arguments of `flotilla network`.
 #[derive(Debug, Args)]
@@ -50,14 +50,14 @@ Examples:
 
 impl Network {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let Command::Check(asked) = self.command;
         ask(&self.target, async |client| asked.run(client, out).await)
     }
 }
 
 impl Check {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let checks: Vec<NetworkCheck> = match &self.network {
             Some(network) => {
                 let network = utf8_percent_encode(network, NON_ALPHANUMERIC);

@@ -2,9 +2,10 @@
 //!
 //! **Invariant**: the text depends only on the manager's answer.
 
-use super::node_table::aligned;
-use crate::api::{NetworkCheck, NetworkNode, NetworkPath, SwitchState};
-use crate::overlay::protocol::configuration::Condition;
+use flotilla_model::admin_api::{NetworkCheck, NetworkNode, NetworkPath, SwitchState};
+use flotilla_planner::overlay::protocol::configuration::Condition;
+
+use crate::node_table::aligned;
 
 /// Limit for the nodes that are columns. With more of them, only ways that are not good are shown.
 const COLUMNS: usize = 10;
@@ -111,7 +112,7 @@ fn switch(node: &NetworkNode) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::NetworkProblem;
+    use flotilla_model::admin_api::NetworkProblem;
 
     fn check(nodes: usize) -> NetworkCheck {
         let node = |number: usize| NetworkNode {

@@ -5,19 +5,19 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
+use flotilla_model::admin_api::{self, AddNode, NODES, SetEndpoint, UpdateNode};
+use flotilla_model::parse::read_duration;
+use flotilla_model::{Availability, NO_NODES};
+use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::drain::{Drain, Undrain, before_removal};
-use super::keywords::one_of;
-use super::node_table::{Filter, is_wanted, table};
-use super::superseded::about;
-use crate::api::{self, AddNode, NODES, SetEndpoint, UpdateNode};
-use crate::clock;
-use crate::config::read_duration;
-use crate::model::{Availability, NO_NODES};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::drain::{Drain, Undrain, before_removal};
+use crate::keywords::one_of;
+use crate::node_table::{Filter, is_wanted, table};
+use crate::superseded::about;
 
 /// The arguments of `flotilla node`.
 #[derive(Debug, Args)]
@@ -199,7 +199,7 @@ Examples:
 
 impl Node {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| match self.command {
             Command::Ls(ls) => ls.run(client, out).await,
             Command::Add(add) => add.run(client, out).await,
@@ -215,9 +215,9 @@ impl Node {
 }
 
 impl Ls {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let usage = if self.quiet { "" } else { "?usage=1" };
-        let mut nodes: Vec<api::Node> = client.get(&format!("{NODES}{usage}")).await?;
+        let mut nodes: Vec<admin_api::Node> = client.get(&format!("{NODES}{usage}")).await?;
         if nodes.is_empty() {
             // To standard error, because scripts read standard output.
             writeln!(io::stderr(), "{NO_NODES}")?;
@@ -243,14 +243,14 @@ impl Ls {
 }
 
 impl Add {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let asked = AddNode {
             endpoint: self.endpoint,
             name: self.name,
             address: self.address,
             labels: labels(&self.labels)?,
         };
-        let added: api::Node = client.post(NODES, &asked).await?;
+        let added: admin_api::Node = client.post(NODES, &asked).await?;
         writeln!(out, "{}", added.spec.name.as_deref().unwrap_or_default())?;
         // To standard error, because scripts read only the name.
         io::stderr().write_all(about(&added).as_bytes())?;
@@ -259,7 +259,7 @@ impl Add {
 }
 
 impl Rm {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let force = if self.force { "?force=1" } else { "" };
         let mut failed = Vec::new();
         for node in &self.nodes {
@@ -290,7 +290,7 @@ impl Rm {
 }
 
 impl Update {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let availability = self.availability.map(|word| match word.as_str() {
             "pause" => Availability::Pause,
             "drain" => Availability::Drain,
@@ -307,7 +307,7 @@ impl Update {
         if let Some(endpoint) = self.endpoint {
             let address = asked.address.take();
             let path = format!("{}/endpoint", path(&self.node));
-            let _: api::Node = client
+            let _: admin_api::Node = client
                 .post(&path, &SetEndpoint { endpoint, address })
                 .await?;
         }
@@ -320,7 +320,7 @@ impl Update {
 }
 
 impl Maintenance {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let seconds = u32::try_from(self.time.as_secs()).unwrap_or(u32::MAX);
         let asked = UpdateNode {
             maintenance_seconds: Some(seconds),
@@ -333,7 +333,7 @@ impl Maintenance {
 }
 
 impl ConfirmLost {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let path = format!("{}/confirm-lost", path(&self.node));
         client.tell(&path).await?;
         writeln!(out, "{}", self.node)?;
@@ -344,7 +344,7 @@ impl ConfirmLost {
 /// Changes the settings of a node.
 async fn update(client: &Client, node: &str, asked: &UpdateNode) -> Result<(), Error> {
     let path = format!("{}/update", path(node));
-    let _: api::Node = client.post(&path, asked).await?;
+    let _: admin_api::Node = client.post(&path, asked).await?;
     Ok(())
 }
 
@@ -372,8 +372,8 @@ pub(super) async fn drain(client: &Client, node: &str, with_volumes: bool) -> Re
 }
 
 impl Inspect {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
-        let mut found: Vec<api::Node> = Vec::new();
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
+        let mut found: Vec<admin_api::Node> = Vec::new();
         let mut failed = Vec::new();
         for node in &self.nodes {
             match client.get(&path(node)).await {

@@ -2,10 +2,9 @@
 //!
 //! **Invariant**: the text depends only on the nodes and the time.
 
+use flotilla_model::admin_api::{Generic, Node, Resources, State};
+use flotilla_model::resources::{Kind, Memory};
 use jiff::Timestamp;
-
-use crate::api::{Generic, Node, Resources, State};
-use crate::model::resources::{Kind, Memory};
 
 /// A condition of `--filter`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -229,8 +228,8 @@ pub(super) fn aligned(rows: &[impl AsRef<[String]>], columns: &[usize]) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Description, Engine, Spec, Status};
-    use crate::model::Availability;
+    use flotilla_model::Availability;
+    use flotilla_model::admin_api::{Description, Engine, Spec, Status};
     use std::collections::BTreeMap;
 
     fn node(name: &str, state: State, message: &str) -> Node {

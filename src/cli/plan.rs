@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
+use flotilla_model::admin_api::{AskPlan, PLAN, Plan as Answer};
+use flotilla_model::parse::{read_cpus, read_size};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::keywords::one_of;
-use super::plan_text::text;
-use crate::api::{AskPlan, PLAN, Plan as Answer};
-use crate::config::{read_cpus, read_size};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::keywords::one_of;
+use crate::plan_text::text;
 
 /// The arguments of `flotilla plan`.
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ Examples:
 
 impl Plan {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let count = self.count.unwrap_or(1);
         let asked = self.asked();
         ask(&self.target, async |client| {

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::decision_text;
-use crate::api::{Loss, Plan};
+use flotilla_model::admin_api::{Loss, Plan};
+
+use crate::decision_text;
 
 /// Formats a plan for people. `count` is the requested number of containers.
 pub(super) fn text(plan: &Plan, count: u32) -> String {
@@ -72,7 +73,7 @@ fn lost(loss: &Loss, line: &mut impl FnMut(String)) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Moved, Stranded};
+    use flotilla_model::admin_api::{Moved, Stranded};
 
     #[test]
     fn a_loss_reads_as_sentences() {

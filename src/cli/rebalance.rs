@@ -7,13 +7,13 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
+use flotilla_model::admin_api::{AskRebalance, REBALANCE, Rebalance as Answer};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::rebalance_text::{finished, moves, plan};
-use crate::api::{AskRebalance, REBALANCE, Rebalance as Answer};
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::rebalance_text::{finished, moves, plan};
 
 /// The pause between two questions to the manager.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
@@ -47,7 +47,7 @@ Examples:
 
 impl Rebalance {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| {
             if self.dry_run {
                 let path = match self.max_moves {
@@ -74,7 +74,7 @@ impl Rebalance {
 async fn move_all(
     client: &Client,
     max_moves: Option<u32>,
-    out: &mut impl Write,
+    out: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut begun = 0;
     let mut moving = BTreeMap::new();

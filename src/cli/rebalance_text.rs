@@ -2,8 +2,9 @@
 //!
 //! **Invariant**: the text depends only on the manager's answer.
 
-use super::node_table::aligned;
-use crate::api::{Rebalance, Usage};
+use flotilla_model::admin_api::{Rebalance, Usage};
+
+use crate::node_table::aligned;
 
 /// Limit for the containers whose reasons are shown.
 const NAMED: usize = 10;
@@ -70,7 +71,7 @@ fn capital(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{Balance, GroupMove, Stranded};
+    use flotilla_model::admin_api::{Balance, GroupMove, Stranded};
 
     #[test]
     fn a_plan_has_the_moves_and_the_numbers() {

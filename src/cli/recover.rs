@@ -4,9 +4,9 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write};
 use std::path::PathBuf;
 
 use clap::Args;
+use flotilla_peers::storage::recovery::{self, Left};
 
-use super::restore::counted;
-use crate::recovery::{self, Left};
+use crate::restore::counted;
 
 /// The arguments of `flotilla recover`.
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ Examples:
 
 impl Recover {
     /// Says what follows, asks, and does it.
-    pub fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
+    pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
         let left = recovery::look(&data)?;
         writeln!(out, "{}", plan(&left))?;
@@ -56,7 +56,7 @@ impl Recover {
     }
 }
 
-fn is_confirmed(out: &mut impl Write) -> anyhow::Result<bool> {
+fn is_confirmed(out: &mut dyn Write) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
         anyhow::bail!("nothing was changed: give --yes to go on without being asked");
     }

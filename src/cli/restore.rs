@@ -4,8 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::recovery::{self, Contents};
+use flotilla_peers::storage::recovery::{self, Contents};
 
 /// The arguments of `flotilla restore`.
 #[derive(Debug, Args)]
@@ -31,7 +30,7 @@ Examples:
 
 impl Restore {
     /// Makes the directory, and says what it has.
-    pub fn run(self, out: &mut impl Write) -> anyhow::Result<()> {
+    pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
         let contents = recovery::restore(&self.file, &data)?;
         let data = data.display();

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{AskRotation, RotatedBy, RotatedService, Rotation};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use crate::api::{AskRotation, RotatedBy, RotatedService, Rotation};
+use crate::address::Target;
+use crate::asking::{Error, ask};
 
 /// The arguments of `flotilla secret` and `flotilla config`.
 #[derive(Debug, Args)]
@@ -52,7 +52,7 @@ Examples:
 
 impl Files {
     /// Runs the command on the objects at a path of the API, and prints to `out`.
-    pub fn run(self, path: &str, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, path: &str, out: &mut dyn Write) -> Result<(), Error> {
         let Command::Rotate { name, file, signal } = self.command;
         let data = read(&file)
             .map_err(|why| io::Error::other(format!("cannot read {}: {why}", file.display())))?;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::Args;
+use flotilla_model::admin_api::SETTINGS;
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::node_table::aligned;
-use crate::api::SETTINGS;
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::node_table::aligned;
 
 /// The arguments of `flotilla settings`.
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ Examples:
 
 impl Settings {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let changes = changes(&self.changes)?;
         ask(&self.target, async |client| {
             let now: BTreeMap<String, String> = match changes.is_empty() {

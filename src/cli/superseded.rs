@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: each printed command works as it stands.
 
-use crate::api::{Kind, Node, Superseded};
+use flotilla_model::admin_api::{Kind, Node, Superseded};
 
 /// The text about a node; empty if it has no superseded objects.
 pub(super) fn about(node: &Node) -> String {

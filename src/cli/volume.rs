@@ -6,15 +6,15 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use flotilla_model::admin_api::{AskVolumeMove, VOLUMES, VolumeMove, VolumeMoveState};
+use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use super::volume_text::{beginning, progress};
-use crate::api::{AskVolumeMove, VOLUMES, VolumeMove, VolumeMoveState};
-use crate::clock;
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
+use crate::volume_text::{beginning, progress};
 
 /// The pause between two looks at the move.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -77,14 +77,14 @@ Examples:
 
 impl Volume {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let Command::Move(asked) = self.command;
         ask(&self.target, async |client| asked.run(client, out).await)
     }
 }
 
 impl Move {
-    async fn run(self, client: &Client, out: &mut impl Write) -> Result<(), Error> {
+    async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let name = utf8_percent_encode(&self.volume, NON_ALPHANUMERIC);
         let path = format!("{VOLUMES}/{name}/move");
         let Some(node) = self.node else {
@@ -116,7 +116,7 @@ impl Move {
 }
 
 /// Shows a move until it is over. Fails if it was given up.
-async fn watch(client: &Client, path: &str, out: &mut impl Write) -> Result<(), Error> {
+async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), Error> {
     let mut told = String::new();
     let mut tell_bytes = clock::instant();
     let mut since_moved = None;

@@ -1,7 +1,7 @@
 //! What `flotilla volume move` says about a move.
 
-use crate::api::{VolumeMove, VolumeMoveState};
-use crate::model::resources::Memory;
+use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
+use flotilla_model::resources::Memory;
 
 /// The sentence about what moves.
 pub(super) fn beginning(begun: &VolumeMove) -> String {

@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
-use super::lost_nodes::loss_plan;
-use super::{Error, Leader, Manager};
-use crate::api::{Decision, Plan};
-use crate::engine::Host;
-use crate::model::{NodeId, Placement};
-use crate::scheduler::{CreateOrder, NodeLossPlan, Shared};
-use crate::state::MoveReason;
+use flotilla_engine::Host;
+use flotilla_model::admin_api::{Decision, Plan};
+use flotilla_model::{NodeId, Placement};
+use flotilla_planner::scheduler::{CreateOrder, NodeLossPlan, Shared};
+use flotilla_state::MoveReason;
+
+use crate::lost_nodes::loss_plan;
+use crate::{Error, Leader, Manager};
 
 impl Manager {
     /// The decision about a container, found by name, id or prefix. Also finds containers that were refused.

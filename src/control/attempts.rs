@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::model::NodeId;
-use crate::reconcile::Job;
-use crate::state::DeferredJob;
+use flotilla_model::NodeId;
+use flotilla_planner::reconcile::Job;
+use flotilla_state::DeferredJob;
 
 /// The pause between the first and the second attempt. It doubles with each further one.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -122,7 +122,7 @@ mod tests {
     fn what_fails_is_tried_less_and_less_often() {
         let (mut attempts, node) = (Attempts::default(), NodeId::from_bytes([1; 16]));
         let job = Job::ConfirmVolumes;
-        let began = crate::clock::instant();
+        let began = flotilla_runtime::clock::instant();
         let at = |seconds| began + Duration::from_secs(seconds);
         assert!(!attempts.was_tried(node, &job));
         assert_eq!(attempts.begin(node, &job, at(0)), Turn::Now);
@@ -134,7 +134,7 @@ mod tests {
         attempts.end(node, &job, false, at(6));
         assert_eq!(attempts.begin(node, &job, at(6)), Turn::Later(at(8)));
         // Another job takes its place.
-        let next = Job::MakeAnew(crate::model::RequestId::from_bytes([1; 16]));
+        let next = Job::MakeAnew(flotilla_model::RequestId::from_bytes([1; 16]));
         assert_eq!(attempts.begin(node, &job, at(8)), Turn::Now);
         attempts.replace(node, &job, next.clone(), at(8));
         assert_eq!(attempts.begin(node, &next, at(8)), Turn::Later(at(12)));

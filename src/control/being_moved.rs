@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_model::inventory::{Container, Unlisted};
+use flotilla_model::{ContainerId, NodeId, Placement};
 use parking_lot::Mutex;
 
-use super::Manager;
-use crate::inventory::{Container, Unlisted};
-use crate::model::{ContainerId, NodeId, Placement};
+use crate::Manager;
 
 /// Containers as they were when their nodes were lost.
 #[derive(Debug, Default)]

@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::{Caller, ClientName, RequestId, Serial};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use flotilla_transport::certificates::{Authority, AuthorityError};
 use jiff::Timestamp;
 
-use super::{Error, Manager};
-use crate::certificates::{Authority, AuthorityError};
-use crate::clock;
-use crate::model::{Caller, ClientName, RequestId, Serial};
-use crate::state::{self, Command};
+use crate::{Error, Manager};
 
 /// Binds the sealed key to its purpose.
 const SEALED_FOR: &[u8] = b"certificate authority";
@@ -24,7 +24,7 @@ impl Manager {
                 let serial = Serial::from_random(clock::random_bytes());
                 let new = Authority::create(self.settings.cluster, serial, clock::now())?;
                 let sealed_key = self.seal.seal(SEALED_FOR, clock::random_bytes(), &new.key);
-                let new = state::Authority {
+                let new = flotilla_state::Authority {
                     certificate: new.certificate,
                     sealed_key,
                 };

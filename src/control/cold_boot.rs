@@ -1,18 +1,18 @@
 //! Recognises that a single manager has started together with its hosts, as after a power cut. The nodes that are still missing
-//! then may be booting, and become part of an [outage](crate::inventory::Outage) however few they are.
+//! then may be booting, and become part of an [outage](flotilla_model::inventory::Outage) however few they are.
 //!
 //! **Invariant**: a restart of the manager alone does not delay the rescheduling of a lost node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_engine::Host;
+use flotilla_model::NodeId;
+use flotilla_state::Cluster;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
-use super::Manager;
-use crate::engine::Host;
-use crate::model::NodeId;
-use crate::state::Cluster;
+use crate::Manager;
 
 /// The longest wait for the first lists, which have the start times of the engines. It is below the default engine grace.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);

@@ -4,12 +4,13 @@
 
 use std::time::Duration;
 
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, Host};
-use crate::inventory::Liveness;
-use crate::model::NodeId;
-use crate::state::{Command, Refusal};
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Liveness;
+use flotilla_runtime::clock;
+use flotilla_state::{Command, Refusal};
+
+use crate::{Error, Manager};
 
 /// Time limit for an answer of the node. By then, its probes have missed it too.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -8,16 +8,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::{ContainerId, ManagerId};
+use flotilla_runtime::clock;
+use flotilla_transport::full;
 use futures_util::future::join_all;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use raft_store::MemberId;
 
-use super::Manager;
-use super::log::COMMIT_TIMEOUT;
-use crate::clock;
-use crate::engine::full;
-use crate::model::{ContainerId, ManagerId};
+use crate::Manager;
+use crate::log::COMMIT_TIMEOUT;
 
 /// The path by which a manager asks whether clients of another one are, or may be, connected to the container that follows.
 pub const CONNECTIONS_PATH: &str = "/flotilla/v1/managers/connections/";

@@ -2,21 +2,23 @@
 
 use std::sync::Arc;
 
+use flotilla_engine::Host;
+use flotilla_model::generic::Amount;
+use flotilla_model::inventory::{Container, RunState, Standing};
+use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
+use flotilla_planner::reconcile::{
+    after_start, after_stop, end_of_rename, is_late_create, is_made_for,
+};
+use flotilla_planner::scheduler::Scheduler;
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Cluster, Command, Refusal};
 use raft_store::ProposeError;
 
-use super::log::{COMMIT_TIMEOUT, Proposal};
-use super::term::Busy;
-use super::under_way::Mark;
-use super::{Error, Manager, room};
-use crate::clock;
-use crate::engine::Host;
-use crate::inventory::{Container, RunState};
-use crate::model::generic::Amount;
-use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId, Resources};
-use crate::reconcile::{after_start, after_stop, end_of_rename, is_late_create, is_made_for};
-use crate::scheduler::Scheduler;
-use crate::state::{Change, Cluster, Command, Refusal};
-use crate::view::{Standing, View};
+use crate::log::{COMMIT_TIMEOUT, Proposal};
+use crate::term::Busy;
+use crate::under_way::Mark;
+use crate::{Error, Manager, room};
 
 /// Returns true if the container's create was given up, and it joins a single-node network of the cluster. It would run there without
 /// a reservation, so the network could be removed or bound to another node while its node is out of sight.

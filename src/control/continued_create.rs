@@ -6,16 +6,16 @@
 
 use std::time::{Duration, Instant};
 
+use flotilla_engine::EngineReply;
+use flotilla_model::{ContainerId, Placement, Realm, RequestId};
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_runtime::clock;
 use http::{HeaderMap, StatusCode};
 use raft_store::ProposeError;
 
-use super::create::Created;
-use super::log::COMMIT_TIMEOUT;
-use super::{Error, Leader, Manager};
-use crate::clock;
-use crate::engine::EngineReply;
-use crate::model::{ContainerId, Placement, Realm, RequestId};
-use crate::scheduler::CreateOrder;
+use crate::create::Created;
+use crate::log::COMMIT_TIMEOUT;
+use crate::{Error, Leader, Manager};
 
 /// The time for which a repeated request waits until it is known what became of the first one. Its node may have to be
 /// listed again.

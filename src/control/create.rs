@@ -16,22 +16,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::container_dns::ContainerDns;
+use flotilla_engine::{EngineReply, Host};
+use flotilla_model::inventory::Details;
+use flotilla_model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
+use flotilla_planner::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_state::{Cause, Cluster, Command, Refusal};
 use http::StatusCode;
 use parking_lot::Mutex;
 use raft_store::ProposeError;
 
-use super::continued_create::{UNTIL_KNOWN, id_of_attempt};
-use super::engine_create::{Prepared, created, is_name_taken, is_worth_another_node, why_not};
-use super::log::Proposal;
-use super::term::Term;
-use super::{Error, Manager, engine_create, generated_names, paths};
-use crate::clock;
-use crate::engine::{self, EngineReply, Host};
-use crate::inventory::Details;
-use crate::model::{BlobId, Caller, ContainerId, NodeId, NodeName, PortClaim, Realm, RequestId};
-use crate::scheduler::{Choice, CreateOrder, PendingContainer, Scheduler, Unplaceable};
-use crate::state::{Cause, Cluster, Command, Refusal};
-use crate::view::Image;
+use crate::continued_create::{UNTIL_KNOWN, id_of_attempt};
+use crate::engine_create::{
+    self, Prepared, created, is_name_taken, is_worth_another_node, why_not,
+};
+use crate::log::Proposal;
+use crate::term::Term;
+use crate::{Error, Manager, generated_names, paths};
 
 /// Time limit for one create. Engines answer within seconds, unless a disk is very slow.
 pub(super) const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -459,8 +461,8 @@ impl Manager {
         Err(self.invalid_response(host, why).into())
     }
 
-    fn invalid_response(&self, host: &Host, why: &str) -> engine::Error {
-        engine::Error::InvalidResponse {
+    fn invalid_response(&self, host: &Host, why: &str) -> flotilla_engine::Error {
+        flotilla_engine::Error::InvalidResponse {
             node: host.info.name.clone(),
             why: why.to_owned(),
         }

@@ -12,15 +12,15 @@ use api_compat::network_overlay::{keep_hardware_addresses, static_addresses};
 use api_compat::requested::Requested;
 use api_compat::{ApiVersion, asked_names, ingress, internal_objects, labels};
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::{ContainerId, Division, RequestId};
+use flotilla_planner::overlay::protocol::Subnet;
+use flotilla_planner::overlay::switches_before;
+use flotilla_planner::scheduler::{Choice, CreateOrder, ports_at_managers};
+use flotilla_planner::view::{View, is_internal, precedence};
 use http::StatusCode;
 
-use super::Error;
-use crate::engine::{EngineCall, EngineReply};
-use crate::model::{ContainerId, RequestId};
-use crate::overlay::protocol::Subnet;
-use crate::overlay::{Division, switches_before};
-use crate::scheduler::{Choice, CreateOrder, ports_at_managers};
-use crate::view::{View, is_internal, precedence};
+use crate::Error;
 
 /// The number of nodes that are tried if engines fail.
 const ATTEMPTS: usize = 3;

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_engine::Host;
+use flotilla_model::encryption::Seal;
+use flotilla_model::{Endpoint, NodeId};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Cluster, Command, TLS_FILES};
+use flotilla_transport::SharedFiles;
+use flotilla_transport::certificates::{TlsContent, TlsFiles};
 use raft_store::Store;
 
-use super::Manager;
-use crate::certificates::{TlsContent, TlsFiles};
-use crate::clock;
-use crate::engine::{Host, SharedFiles};
-use crate::model::{Endpoint, NodeId};
-use crate::seal::Seal;
-use crate::state::{Cluster, Command, TLS_FILES};
-use crate::tasks::Stopping;
+use crate::Manager;
 
 /// The pause between two looks at this machine's files.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);

@@ -1,14 +1,12 @@
 //! Errors of the manager.
 
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::{ContainerId, NodeName, Platform, Shortfall};
+use flotilla_planner::scheduler::Unplaceable;
+use flotilla_state::Refusal;
+use flotilla_transport::certificates::AuthorityError;
 use http::StatusCode;
 use raft_store::BlobError;
-
-use crate::certificates::AuthorityError;
-use crate::engine;
-use crate::model::{ContainerId, NodeName, Platform, Shortfall};
-use crate::scheduler::Unplaceable;
-use crate::state::Refusal;
 
 /// The reason why the manager did not do what a client asked.
 #[derive(Debug, thiserror::Error)]
@@ -144,7 +142,7 @@ pub enum Error {
         /// The subnets.
         subnets: String,
         /// The node's error.
-        source: engine::Error,
+        source: flotilla_engine::Error,
     },
     /// The image has another platform than the client asked for. The text is an engine's, because clients pull the
     /// right image when they see it.
@@ -182,7 +180,7 @@ pub enum Error {
     Refused(Refusal),
     /// An engine failed or refused a request.
     #[error(transparent)]
-    Engine(#[from] engine::Error),
+    Engine(#[from] flotilla_engine::Error),
     /// No certificate can be signed.
     #[error(transparent)]
     Certificate(#[from] AuthorityError),
@@ -233,7 +231,7 @@ impl Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::resources::Kind;
+    use flotilla_model::resources::Kind;
 
     #[test]
     fn what_is_too_much_is_said_with_all_numbers() {

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::state::{Cluster, Envelope, Refusal};
+use flotilla_state::{Cluster, Envelope, Refusal};
 
 /// The expected state, and the proposals that it rests on.
 #[derive(Debug, Default)]
@@ -93,9 +93,9 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::model::Policy;
-    use crate::model::{Caller, ClusterId, NodeId, RequestId};
-    use crate::state::{Command, Settings};
+    use flotilla_model::Policy;
+    use flotilla_model::{Caller, ClusterId, NodeId, RequestId};
+    use flotilla_state::{Command, Settings};
 
     fn envelope(command: Command) -> Envelope {
         let request = RequestId::from_bytes([2; 16]);

@@ -28,6 +28,9 @@ use api_compat::labels::HELPER;
 use api_compat::query::Query;
 use api_compat::swarm::{task_archive, task_files};
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_model::{ContainerId, TaskId};
+use flotilla_transport::{Body, BoxError};
 use futures_util::stream::{self, StreamExt as _};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -36,10 +39,8 @@ use http_body_util::{BodyExt as _, StreamBody};
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
-use super::engine_create::created;
-use super::transfer::refusal;
-use crate::engine::{Body, BoxError, EngineCall, EngineReply, Error, Host};
-use crate::model::{ContainerId, TaskId};
+use crate::engine_create::created;
+use crate::transfer::refusal;
 
 /// Where a helper has the volume.
 const IN_HELPER: &str = "/flotilla-files";
@@ -95,7 +96,7 @@ impl Upload {
             started = starting => (started, false),
         };
         let node = Arc::clone(host);
-        crate::tasks::spawn_stream(tracing::debug_span!("files"), async move {
+        flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("files"), async move {
             drop(hold);
             if !is_sent {
                 let _ = tokio::time::timeout(PATIENCE, sending).await;

@@ -9,13 +9,13 @@ use api_compat::labels::TLS;
 use api_compat::swarm::entry_spec::Tls;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
 use bytes::Bytes;
+use flotilla_model::{BlobId, Caller, FileId, RequestId, ServiceFile};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, NewFile, Refusal};
 use raft_store::{Blob, BlobError};
 
-use super::log::{COMMIT_TIMEOUT, Proposal};
-use super::{Error, Manager};
-use crate::clock;
-use crate::model::{BlobId, Caller, FileId, RequestId, ServiceFile};
-use crate::state::{Cluster, Command, NewFile, Refusal};
+use crate::log::{COMMIT_TIMEOUT, Proposal};
+use crate::{Error, Manager};
 
 /// Refuses the removal of a secret that a service's label names as its TLS certificate. The state checks those that tasks mount.
 fn check_no_service_serves(cluster: &Cluster, id: FileId) -> Result<(), Error> {

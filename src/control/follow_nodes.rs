@@ -4,13 +4,14 @@
 
 use std::sync::Arc;
 
-use super::Manager;
-use super::new_node::Member;
-use super::nodes::START_PATIENCE;
-use crate::engine::Host;
-use crate::model::{ContainerId, Endpoint, Node, NodeId};
-use crate::state::{Cause, Cluster, Tombstone};
-use crate::tasks::Stopping;
+use flotilla_engine::Host;
+use flotilla_model::{ContainerId, Endpoint, Node, NodeId};
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Cause, Cluster, Tombstone};
+
+use crate::Manager;
+use crate::new_node::Member;
+use crate::nodes::START_PATIENCE;
 
 impl Manager {
     /// Keeps the fleet as the state has the nodes, until the manager stops.

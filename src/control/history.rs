@@ -4,10 +4,11 @@
 
 use std::sync::Arc;
 
-use super::{Error, Manager};
-use crate::clock;
-use crate::history::{Entry, Kind, Subject, changes};
-use crate::scheduler::Unplaceable;
+use flotilla_planner::history::{Entry, Kind, Subject, changes};
+use flotilla_planner::scheduler::Unplaceable;
+use flotilla_runtime::clock;
+
+use crate::{Error, Manager};
 
 impl Manager {
     /// Adds an entry to the history of this manager.
@@ -43,7 +44,7 @@ impl Manager {
     /// and asks again.
     pub(super) fn refuse(&self, name: &str, why: Unplaceable) -> Error {
         if !matches!(why, Unplaceable::NoImage { .. }) {
-            self.fleet.metrics.refused(&why);
+            self.metrics.refused(&why);
             let entry = Entry::new(clock::now(), Kind::Failure, &format!("{name} was refused"));
             let subject = Subject::Container(name.to_owned());
             self.record(entry.because(&why.to_string()).about([subject]));

@@ -1,5 +1,5 @@
 //! Gathers evidence about a node whose engine does not answer: whether its host is running, and which containers still serve.
-//! [`View::lost_in`](crate::view::View::lost_in) decides with it. Every manager checks, so a new leader has the results.
+//! [`View::lost_in`](flotilla_planner::view::View::lost_in) decides with it. Every manager checks, so a new leader has the results.
 //!
 //! One connection attempt proves nothing on a lossy network, and TCP repeats a lost SYN only after a second. So a check makes
 //! many attempts at short intervals, and stops at the first reply.
@@ -12,17 +12,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_engine::Host;
+use flotilla_model::inventory::{Contact, Evidence, HostStatus, Liveness};
+use flotilla_model::{Endpoint, NodeId, RequestId};
+use flotilla_planner::view::CheckedPort;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_transport::Knock;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 
-use super::Manager;
-use super::network_checks::ask;
-use crate::clock;
-use crate::engine::{Host, Knock};
-use crate::inventory::{Contact, Evidence, HostStatus, Liveness};
-use crate::model::{Endpoint, NodeId, RequestId};
-use crate::tasks::Stopping;
-use crate::view::CheckedPort;
+use crate::Manager;
+use crate::network_checks::ask;
 
 /// The interval between the connection attempts of one check.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);

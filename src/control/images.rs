@@ -20,14 +20,14 @@ use std::time::Duration;
 use api_compat::image_ref::ImageRef;
 use api_compat::json_view::View;
 use bollard::query_parameters::TagImageOptions;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Command, ImageRemoval};
 
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Host, ListKind};
-use crate::inventory::tag_name;
-use crate::model::{Caller, ContainerId, NodeId, Platform, Realm, RequestId, Tag};
-use crate::state::{Change, Command, ImageRemoval};
-use crate::view::Image;
+use crate::{Error, Manager};
 
 /// Time limit for moving a tag.
 const TAG_PATIENCE: Duration = Duration::from_secs(30);

@@ -9,19 +9,19 @@ use bollard::query_parameters::{
     RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder, RemoveVolumeOptions,
     RenameContainerOptions, StopContainerOptions,
 };
-use http::StatusCode;
-
-use super::Manager;
-use super::name_in_use::Presence;
-use super::term::Term;
-use crate::engine::{self, Host, ListKind};
-use crate::inventory::Found;
-use crate::model::{ContainerId, NetworkId, NodeId, RequestId, VolumeKind};
-use crate::reconcile::{
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Found;
+use flotilla_model::{ContainerId, NetworkId, NodeId, RequestId, VolumeKind};
+use flotilla_planner::reconcile::{
     Job, has_lasting_user, is_late_create, is_orphaned, is_removed_unbound, is_volume_recorded_on,
 };
-use crate::state::{Cause, Command, DeferredJob, Tombstone};
-use crate::view::{View, is_anonymous};
+use flotilla_planner::view::{View, is_anonymous};
+use flotilla_state::{Cause, Command, DeferredJob, Tombstone};
+use http::StatusCode;
+
+use crate::Manager;
+use crate::name_in_use::Presence;
+use crate::term::Term;
 
 /// Time limit for the removal of a container.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
@@ -109,7 +109,7 @@ impl Manager {
                 let removal = docker.remove_volume(name, None::<RemoveVolumeOptions>);
                 let removed = host.answer(DISK_PATIENCE, removal).await;
                 // The container that mounts it may be a late create that the inventory does not show yet.
-                let is_in_use = matches!(&removed, Err(engine::Error::Refused { status, .. }) if *status == StatusCode::CONFLICT);
+                let is_in_use = matches!(&removed, Err(flotilla_engine::Error::Refused { status, .. }) if *status == StatusCode::CONFLICT);
                 let may_pass = is_in_use && !self.view(|view| has_lasting_user(view, node, name));
                 let is_done = is_final(host, name, removed, may_pass);
                 host.reread(ListKind::Volumes).await;
@@ -122,7 +122,9 @@ impl Manager {
                 let removal = docker.remove_image(image, Some(options), None);
                 let removed = host.answer(DISK_PATIENCE, removal).await;
                 let user = match &removed {
-                    Err(engine::Error::Refused { message, .. }) => blocking_container(message),
+                    Err(flotilla_engine::Error::Refused { message, .. }) => {
+                        blocking_container(message)
+                    }
                     _ => None,
                 };
                 let may_pass = user.is_some_and(|id| self.view(|view| may_be_orphan(view, id)));
@@ -284,7 +286,11 @@ impl Manager {
 }
 
 /// Renames a container on its engine. Returns once the inventory shows it.
-pub(super) async fn rename(host: &Host, id: ContainerId, name: &str) -> Result<(), engine::Error> {
+pub(super) async fn rename(
+    host: &Host,
+    id: ContainerId,
+    name: &str,
+) -> Result<(), flotilla_engine::Error> {
     let (docker, container) = (host.docker(), id.to_string());
     let name = name.to_owned();
     let change = host.change(id).await;
@@ -306,7 +312,11 @@ pub(super) async fn stop(host: &Host, container: ContainerId) {
 }
 
 /// Removes a container on its engine.
-async fn remove(host: &Host, container: ContainerId, force: bool) -> Result<(), engine::Error> {
+async fn remove(
+    host: &Host,
+    container: ContainerId,
+    force: bool,
+) -> Result<(), flotilla_engine::Error> {
     let (docker, container) = (host.docker(), container.to_string());
     let options = RemoveContainerOptionsBuilder::new().force(force).build();
     let removal = || docker.remove_container(&container, Some(options.clone()));
@@ -314,13 +324,15 @@ async fn remove(host: &Host, container: ContainerId, force: bool) -> Result<(), 
 }
 
 /// Asks for the removal of a container, again and again while the engine is already removing it. One that is gone counts as removed.
-pub(super) async fn until_gone<T, F>(mut remove: impl FnMut() -> F) -> Result<(), engine::Error>
+pub(super) async fn until_gone<T, F>(
+    mut remove: impl FnMut() -> F,
+) -> Result<(), flotilla_engine::Error>
 where
-    F: Future<Output = Result<T, engine::Error>>,
+    F: Future<Output = Result<T, flotilla_engine::Error>>,
 {
     loop {
         match remove().await.map(drop) {
-            Err(engine::Error::Refused {
+            Err(flotilla_engine::Error::Refused {
                 status, message, ..
             }) if is_at_it(status, &message) => tokio::time::sleep(LOOK_AGAIN).await,
             Err(error) if !error.is_not_found() => return Err(error),
@@ -352,12 +364,16 @@ fn may_be_orphan(view: &View<'_>, id: &str) -> bool {
 
 /// Judges the removal of a volume or an image. Returns true if no further attempt makes sense: the object is gone, or
 /// the engine refuses to remove it. `may_pass` is true if the reason for a refusal may be temporary.
-fn is_final<T>(host: &Host, what: &str, removed: Result<T, engine::Error>, may_pass: bool) -> bool {
+fn is_final<T>(
+    host: &Host,
+    what: &str,
+    removed: Result<T, flotilla_engine::Error>,
+    may_pass: bool,
+) -> bool {
     match removed {
         Err(error) if !error.is_not_found() => {
             tracing::warn!(what, node = %host.info.name, %error, "what was removed while the node was down is still there");
-            let is_refused =
-                matches!(error, engine::Error::Refused { status, .. } if status.is_client_error());
+            let is_refused = matches!(error, flotilla_engine::Error::Refused { status, .. } if status.is_client_error());
             is_refused && !may_pass
         }
         _ => true,

@@ -1,9 +1,10 @@
 //! The tokens with which machines join as managers.
 
-use super::{Error, Manager};
-use crate::clock;
-use crate::model::{Caller, RequestId};
-use crate::state::Command;
+use flotilla_model::{Caller, RequestId};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+
+use crate::{Error, Manager};
 
 impl Manager {
     /// Makes all tokens worthless that were printed so far.

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Command;
 use raft_store::{ProposeError, Status};
 
-use super::log::COMMIT_TIMEOUT;
-use super::term::Term;
-use super::{Error, Leader, Manager};
-use crate::clock;
-use crate::state::Command;
-use crate::tasks::Stopping;
+use crate::log::COMMIT_TIMEOUT;
+use crate::term::Term;
+use crate::{Error, Leader, Manager};
 
 /// The pause after a term could not begin.
 const BEGIN_AGAIN: Duration = Duration::from_millis(100);

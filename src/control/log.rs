@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use flotilla_model::{Caller, RequestId};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_state::{Change, Cluster, Command, Envelope};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use raft_store::{Blob, Pending, Place, ProposeError, Store, watch};
 
-use super::Error;
-use super::expected::{Basis, Expected};
-use crate::clock;
+use crate::Error;
+use crate::expected::{Basis, Expected};
 use crate::metrics::{Commit, Metrics};
-use crate::model::{Caller, RequestId};
-use crate::state::{self, Change, Cluster, Command, Envelope};
-use crate::tasks::spawn_stream;
 
 /// Time limit for a commit.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,7 +101,7 @@ async fn outcome(
     };
     let applied = pending.outcome().await;
     let applied = applied.map_err(|error| answer.log.not_committed(error))?;
-    let outcome = state::read_outcome(&applied.outcome).map_err(Error::Outcome)?;
+    let outcome = flotilla_state::read_outcome(&applied.outcome).map_err(Error::Outcome)?;
     answer.is_applied = outcome.is_ok();
     if answer.is_applied {
         answer.log.0.metrics.applied(commit);

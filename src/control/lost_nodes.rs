@@ -5,10 +5,10 @@
 //! | read how the node's containers were made | nothing has happened |
 //! | choose a node for each group that stays together | the same |
 //! | commit: the old placements end, the new ones reserve their nodes | the new containers are made from their recipes |
-//! | each new node makes its containers ([`made_anew`](super::made_anew)) | the same |
+//! | each new node makes its containers ([`made_anew`](crate::made_anew)) | the same |
 //!
 //! If the node returns before a replacement has started, the move is cancelled. Otherwise the old containers are stopped before the
-//! node takes new work, and [kept](super::replaced) for a while. Their volumes stay.
+//! node takes new work, and [kept](crate::replaced) for a while. Their volumes stay.
 //!
 //! **Invariant**: a container leaves its node in the same commit in which it gets another one.
 
@@ -18,17 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::create::Body;
+use flotilla_model::{BlobId, Key, NodeId, Placement, RequestId};
+use flotilla_planner::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
 use raft_store::Blob;
 
-use super::log::Proposal;
-use super::recipe::Recipe;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::model::{BlobId, NodeId, Placement, RequestId};
-use crate::reconcile::Key;
-use crate::scheduler::{Departure, Departures, NodeLossPlan, Unplaceable, WithVolumes};
-use crate::state::{Cluster, Command, Envelope, Move, MoveReason, Reservation, SAFE_MOVES};
+use crate::log::Proposal;
+use crate::recipe::Recipe;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// The pause before containers are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_secs(2);

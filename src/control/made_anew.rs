@@ -14,21 +14,21 @@ use api_compat::policies::Policies;
 use api_compat::recreate::{Endpoint, with_one_network};
 use api_compat::requested::Requested;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::inventory::{Container, tag_name};
+use flotilla_model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
+use flotilla_planner::reconcile::{Job, unchecked_replacement};
+use flotilla_planner::scheduler::{Choice, CreateOrder, numbers_kept};
+use flotilla_planner::view::{Joins, OriginalImage};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
 use http::StatusCode;
 
-use super::engine_create::{created, why_not};
-use super::log::Proposal;
-use super::recipe::{Recipe, SEVERAL_NETWORKS};
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Host};
-use crate::inventory::{Container, tag_name};
-use crate::model::{BlobId, ContainerId, NetworkId, Placement, Realm, RequestId};
-use crate::reconcile::{Job, unchecked_replacement};
-use crate::scheduler::{Choice, CreateOrder, numbers_kept};
-use crate::state::Command;
-use crate::view::{Joins, OriginalImage};
+use crate::engine_create::{created, why_not};
+use crate::log::Proposal;
+use crate::recipe::{Recipe, SEVERAL_NETWORKS};
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// Time limit for one start.
 const START_PATIENCE: Duration = Duration::from_secs(60);

@@ -6,10 +6,10 @@
 //!
 //! **Invariant**: the manager reports every setting that has no effect, with advice on what would work.
 
-use super::Member;
-use crate::model::Endpoint;
-use crate::model::{Node, NodeId};
-use crate::state::Cluster;
+use flotilla_model::{Endpoint, Node, NodeId};
+use flotilla_state::Cluster;
+
+use crate::Member;
 
 /// An engine to contact.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,9 +115,9 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::model::Policy;
-    use crate::model::{Caller, ClusterId, RequestId};
-    use crate::state::{Command, Envelope, Settings};
+    use flotilla_model::Policy;
+    use flotilla_model::{Caller, ClusterId, RequestId};
+    use flotilla_state::{Command, Envelope, Settings};
 
     fn cluster(commands: impl IntoIterator<Item = Command>) -> Cluster {
         let mut cluster = Cluster::new();
@@ -235,7 +235,7 @@ mod tests {
             endpoint: format!("tcp://10.0.0.{number}:2375"),
             address: None,
         };
-        let level = crate::state::SAFE_MOVES;
+        let level = flotilla_state::SAFE_MOVES;
         let moved = [
             Command::RaiseFeatureLevel { level },
             add(1, "alpha"),
@@ -250,7 +250,7 @@ mod tests {
         );
         let back = cluster(moved.into_iter().chain([move_to(1), move_to(1)]));
         check(&back, given(), &["alpha tcp://10.0.0.1:2375"], &[]);
-        assert!(crate::state::audit(&back).is_empty());
+        assert!(flotilla_state::audit(&back).is_empty());
     }
 
     #[test]

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use super::{Error, Manager};
-use crate::engine::{EngineReply, Host, ListKind};
-use crate::model::{Caller, Realm, Residence, VolumeSpec};
+use flotilla_engine::{EngineReply, Host, ListKind};
+use flotilla_model::{Caller, Realm, Residence, VolumeSpec};
+
+use crate::{Error, Manager};
 
 impl Manager {
     /// Drops the record of a volume that its engine lacks. If a placement keeps the record, creates the volume again instead.

@@ -27,17 +27,17 @@ use api_compat::query::Query;
 use api_compat::route::Operation;
 use bytes::Bytes;
 use dashmap::DashMap;
+use flotilla_engine::{EngineCall, Error as EngineError, Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Caller, NodeId, Realm, Tag};
+use flotilla_planner::reconcile::StaleTag;
 use futures_util::future::join_all;
 use http::HeaderValue;
 use parking_lot::Mutex;
 
-use super::term::Term;
-use super::under_way::{Mark, UnderWay};
-use super::{Error, Manager};
-use crate::engine::{EngineCall, Error as EngineError, Host, ListKind};
-use crate::inventory::tag_name;
-use crate::model::{Caller, NodeId, Realm, Tag};
-use crate::reconcile::StaleTag;
+use crate::term::Term;
+use crate::under_way::{Mark, UnderWay};
+use crate::{Error, Manager};
 
 /// Time limit for creating and removing an empty image.
 const PATIENCE: Duration = Duration::from_secs(30);

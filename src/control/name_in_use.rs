@@ -9,15 +9,15 @@
 use std::time::Duration;
 
 use api_compat::json_view::View as Json;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NodeId, Placement, Realm, RequestId};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
 use http::StatusCode;
 
-use super::create::CREATE_TIMEOUT;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, Host};
-use crate::inventory::Container;
-use crate::model::{ContainerId, NodeId, Placement, Realm, RequestId};
-use crate::state::Command;
+use crate::create::CREATE_TIMEOUT;
+use crate::{Error, Manager};
 
 /// Time limit for an engine's answer. After that, the container counts as existing.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);

@@ -9,19 +9,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use flotilla_engine::Host;
+use flotilla_model::admin_api::NetworkCheck;
+use flotilla_model::{ContainerId, Network};
+use flotilla_planner::overlay::protocol::Order;
+use flotilla_planner::overlay::{Said, problems, warnings};
+use flotilla_planner::view::Switches;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Command;
+use futures_util::{StreamExt as _, stream};
 
-use super::Manager;
-use crate::api::NetworkCheck;
-use crate::clock;
-use crate::engine::Host;
-use crate::model::{ContainerId, Network};
-use crate::overlay::protocol::Order;
-use crate::overlay::{Said, problems, warnings};
-use crate::state::Command;
-use crate::tasks::Stopping;
-use crate::view::Switches;
+use crate::Manager;
 
 /// The pause between two rounds.
 const PAUSE: Duration = Duration::from_secs(15);

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::inventory::{Facts, Node};
-use crate::model::{ClusterId, Endpoint, NodeName};
-use crate::view::Settings;
+use flotilla_model::inventory::{Facts, Node};
+use flotilla_model::{ClusterId, Endpoint, NodeName};
+use flotilla_planner::view::Settings;
 
 /// An engine that should be in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

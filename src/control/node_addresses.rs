@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_engine::Host;
+use flotilla_model::{Endpoint, NodeId};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
 use futures_util::{StreamExt as _, stream};
 
-use super::Manager;
-use crate::clock;
-use crate::engine::Host;
-use crate::model::{Endpoint, NodeId};
-use crate::tasks::Stopping;
+use crate::Manager;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_LOOKUPS: usize = 8;

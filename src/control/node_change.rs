@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Error;
-use crate::model::{Availability, Node};
+use flotilla_model::{Availability, Node};
+
+use crate::Error;
 
 /// An operator's changes to a node. Fields that are `None` stay as they are.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -48,7 +49,7 @@ impl NodeChange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     #[test]
     fn labels_are_added_changed_and_removed() {
@@ -70,7 +71,7 @@ mod tests {
             };
             assert_eq!(told, expected);
             if let Ok(labels) = labels {
-                world.apply(crate::state::Command::UpdateNode {
+                world.apply(flotilla_state::Command::UpdateNode {
                     node: node(1),
                     name: None,
                     address: None,

@@ -1,17 +1,18 @@
 //! Changes where managers reach a node's engine. The node keeps its id, and with it all that it has.
 //!
 //! The leader checks the engine at the new endpoint and commits the change. Other managers follow the state
-//! ([`follow_nodes`](super::follow_nodes)).
+//! ([`follow_nodes`](crate::follow_nodes)).
 //!
 //! **Invariant**: the former endpoint is never contacted, and the new one is committed only if the node's own engine answers there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::nodes::FIRST_LISTS;
-use super::{Error, Manager, Member};
-use crate::model::{Endpoint, Node, NodeId};
-use crate::state::{Command, Refusal};
+use flotilla_model::{Endpoint, Node, NodeId};
+use flotilla_state::{Command, Refusal};
+
+use crate::nodes::FIRST_LISTS;
+use crate::{Error, Manager, Member};
 
 impl Manager {
     /// Gives a node another endpoint. Without `address`, an address that came from the former endpoint follows the new one.
@@ -78,7 +79,7 @@ fn address_at(node: &Node, endpoint: &Endpoint) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     #[test]
     fn the_address_follows_the_endpoint_unless_it_was_chosen() {

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_engine::Host;
+use flotilla_model::inventory::{Health, Liveness};
+use flotilla_model::{Key, ManagerId, NodeId};
+use flotilla_runtime::clock;
+use flotilla_state::Command;
+use flotilla_transport::full;
 use http::{Request, StatusCode};
 
-use super::term::Term;
-use super::{Error, Leader, Manager};
-use crate::clock;
-use crate::engine::{Host, full};
-use crate::inventory::{Health, Liveness};
-use crate::model::{ManagerId, NodeId};
-use crate::reconcile::Key;
-use crate::state::Command;
+use crate::term::Term;
+use crate::{Error, Leader, Manager};
 
 /// The path by which a manager asks another one whether it reaches the node whose id follows.
 pub const REACHED_PATH: &str = "/flotilla/v1/managers/reached/";

@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_engine::{Absence, Host, another_engine};
+use flotilla_model::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
+use flotilla_model::{Endpoint, NO_NODES, NetworkId, NodeId, NodeName};
+use flotilla_planner::reconcile::engine_facts;
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Cluster, Command, Refusal};
 use jiff::Timestamp;
 use tokio::sync::MutexGuard;
 
-use super::membership::contacts;
-use super::{Error, Manager, Member, NodeChange, new_node};
-use crate::clock;
-use crate::engine::{self, Absence, Host, another_engine};
-use crate::inventory::{Facts, Liveness, NodeInfo, RunState, Unlisted};
-use crate::model::{Endpoint, NO_NODES, NetworkId, NodeId, NodeName};
-use crate::reconcile::engine_facts;
-use crate::state::{Cluster, Command, Refusal};
-use crate::tasks::Stopping;
-use crate::view::View;
+use crate::membership::contacts;
+use crate::{Error, Manager, Member, NodeChange, new_node};
 
 /// The longest time that a starting manager waits for a silent engine.
 pub(super) const START_PATIENCE: Duration = Duration::from_millis(1500);
@@ -340,12 +340,11 @@ impl Manager {
         let contact = self.fleet.contact(&member.endpoint, &name);
         // The reader knows the endpoint. The provisional name would only confuse.
         contact.await.map_err(|error| match error {
-            engine::Error::Unreachable { source, .. } => source.to_string(),
-            engine::Error::Incompatible { why, .. }
-            | engine::Error::InvalidResponse { why, .. } => why,
-            error @ (engine::Error::Down { .. } | engine::Error::Refused { .. }) => {
-                error.to_string()
-            }
+            flotilla_engine::Error::Unreachable { source, .. } => source.to_string(),
+            flotilla_engine::Error::Incompatible { why, .. }
+            | flotilla_engine::Error::InvalidResponse { why, .. } => why,
+            error @ (flotilla_engine::Error::Down { .. }
+            | flotilla_engine::Error::Refused { .. }) => error.to_string(),
         })
     }
 

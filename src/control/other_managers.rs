@@ -4,26 +4,26 @@
 //!
 //! **Invariant**: a command that is passed on more than once takes effect once, because its request id stays the same.
 
-use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dashmap::DashMap;
+use flotilla_engine::Client;
+use flotilla_model::{Caller, ManagerId, RequestId};
+use flotilla_planner::scheduler::Shared;
+use flotilla_runtime::clock;
+use flotilla_state::{Change, Command};
+use flotilla_transport::{Dial, PeerDialer, full};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use raft_store::ProposeError;
 use serde::{Deserialize, Serialize};
 
-use super::log::{COMMIT_TIMEOUT, Proposal};
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{self, Client, Dial, full};
-use crate::model::{Caller, ManagerId, RequestId};
-use crate::scheduler::Shared;
-use crate::state::{self, Change, Command};
+use crate::log::{COMMIT_TIMEOUT, Proposal};
+use crate::{Error, Manager};
 
 /// The path by which a manager passes a command on to the leader.
 pub const COMMANDS_PATH: &str = "/flotilla/v1/managers/commands";
@@ -47,27 +47,15 @@ pub fn as_forwarded<F: Future>(handling: F) -> impl Future<Output = F::Output> {
     FORWARDED.scope((), handling)
 }
 
-/// Dials the other managers.
-pub trait Managers: fmt::Debug + Send + Sync {
-    /// The way to a manager. Both ends prove who they are.
-    fn dial(&self, manager: ManagerId) -> Arc<dyn Dial>;
-
-    /// The newest feature level that all managers understand.
-    fn feature_level(&self) -> u32;
-
-    /// The addresses at which hosts reach the managers, this one included.
-    fn addresses(&self) -> Vec<Ipv4Addr>;
-}
-
 /// The connections to other managers.
 #[derive(Debug)]
 pub(super) struct Others {
-    managers: Arc<dyn Managers>,
+    managers: Arc<dyn PeerDialer>,
     clients: DashMap<ManagerId, Arc<Client>>,
 }
 
 impl Others {
-    pub(super) fn new(managers: Arc<dyn Managers>) -> Self {
+    pub(super) fn new(managers: Arc<dyn PeerDialer>) -> Self {
         Self {
             managers,
             clients: DashMap::new(),
@@ -86,7 +74,7 @@ impl Others {
     fn client(&self, manager: ManagerId) -> Arc<Client> {
         let client = self.clients.entry(manager).or_insert_with(|| {
             let name = "manager".parse().expect("a valid name");
-            Arc::new(Client::new(name, self.managers.dial(manager)))
+            Arc::new(Client::new(name, Arc::clone(&self.managers).dial(manager)))
         });
         Arc::clone(&client)
     }
@@ -151,8 +139,8 @@ impl Manager {
         &self,
         manager: ManagerId,
         target: &str,
-        request: Request<engine::Body>,
-    ) -> Result<Response<Incoming>, engine::Error> {
+        request: Request<flotilla_transport::Body>,
+    ) -> Result<Response<Incoming>, flotilla_engine::Error> {
         self.others.client(manager).send_bare(target, request).await
     }
 
@@ -227,7 +215,7 @@ impl Manager {
                 Leader::Nobody => None,
             };
             if let Some(outcome) = outcome {
-                let outcome = state::read_outcome(&outcome).map_err(Error::Outcome)?;
+                let outcome = flotilla_state::read_outcome(&outcome).map_err(Error::Outcome)?;
                 return outcome.map_err(Error::Refused);
             }
             if clock::instant() >= deadline {
@@ -252,7 +240,7 @@ impl Manager {
     }
 
     /// Commits a command that another manager has passed on. Returns its outcome as the log has it.
-    pub async fn commit_passed_on(&self, body: &[u8]) -> Result<state::Outcome, Error> {
+    pub async fn commit_passed_on(&self, body: &[u8]) -> Result<flotilla_state::Outcome, Error> {
         let PassedOn {
             request,
             caller,

@@ -8,10 +8,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::paths::{check_answer, question};
-use super::{Error, Manager};
-use crate::model::{ManagerId, Node, NodeId};
-use crate::state::{Cluster, Command, SERVICES};
+use flotilla_model::{ManagerId, Node, NodeId};
+use flotilla_state::{Cluster, Command, SERVICES};
+
+use crate::paths::{check_answer, question};
+use crate::{Error, Manager};
 
 /// Time limit for the engine's answer.
 const PATIENCE: Duration = Duration::from_secs(10);

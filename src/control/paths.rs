@@ -12,11 +12,11 @@ use std::borrow::Cow;
 
 use api_compat::ApiVersion;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::NodeName;
 use http::StatusCode;
 
-use super::Error;
-use crate::engine::{EngineCall, EngineReply};
-use crate::model::NodeName;
+use crate::Error;
 
 /// An engine's message for a missing path.
 const MISSING: &str = "bind source path does not exist";

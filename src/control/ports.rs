@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::{NodeId, PortClaim};
+use flotilla_transport::full;
 use futures_util::future::{BoxFuture, join_all};
 use http::{Method, Request};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Manager};
-use crate::engine::full;
-use crate::model::{NodeId, PortClaim};
+use crate::{Error, Manager};
 
 /// The path by which a manager says which ports an engine is about to use.
 pub const PORTS_PATH: &str = "/flotilla/v1/managers/ports";

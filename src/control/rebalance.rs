@@ -9,15 +9,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::recipe::Recipe;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::api::{self, GroupMove};
-use crate::clock;
-use crate::model::{self, RequestId};
-use crate::scheduler::{NodeLossPlan, Rebalancing, at_most, first_moves, shown_rebalance};
-use crate::state::MoveReason;
-use crate::view::View;
+use flotilla_model::RequestId;
+use flotilla_model::admin_api::{self, GroupMove};
+use flotilla_planner::scheduler::{
+    NodeLossPlan, Rebalancing, at_most, first_moves, shown_rebalance,
+};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_state::MoveReason;
+
+use crate::recipe::Recipe;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// The time for which each node must have been ready when an operator asks.
 const CALM: Duration = Duration::from_secs(60);
@@ -41,7 +44,7 @@ struct Known {
 
 impl Manager {
     /// Plans the moves that would bring the nodes closer to the goal. Moves nothing.
-    pub async fn plan_rebalance(&self, limit: Option<u32>) -> api::Rebalance {
+    pub async fn plan_rebalance(&self, limit: Option<u32>) -> admin_api::Rebalance {
         let known = self.read_crowded().await;
         self.schedule(|scheduler, view| {
             let planned = scheduler.rebalance(view, &known.plans, at_most(limit));
@@ -50,7 +53,7 @@ impl Manager {
     }
 
     /// Begins the first of these moves, unless some are under way.
-    pub async fn rebalance(&self, limit: Option<u32>) -> Result<api::Rebalance, Error> {
+    pub async fn rebalance(&self, limit: Option<u32>) -> Result<admin_api::Rebalance, Error> {
         self.begin_moves(&self.term(), limit, CALM).await
     }
 
@@ -59,7 +62,7 @@ impl Manager {
         term: &Term,
         limit: Option<u32>,
         calm: Duration,
-    ) -> Result<api::Rebalance, Error> {
+    ) -> Result<admin_api::Rebalance, Error> {
         let known = self.read_crowded().await;
         let mut answer = None;
         let begun = term.log.decide(|cluster| {
@@ -126,7 +129,7 @@ impl Manager {
         loop {
             tokio::time::sleep(pause).await;
             pause = LOOK_AGAIN;
-            if self.cluster().policy().rebalance == model::Rebalance::Off {
+            if self.cluster().policy().rebalance == flotilla_model::Rebalance::Off {
                 continue;
             }
             match self.begin_moves(&term, None, CALM_FOR_LONG).await {
@@ -146,7 +149,7 @@ impl Manager {
             return advice;
         }
         let is_asked = |view: &View<'_>| {
-            view.policy().rebalance == model::Rebalance::Off
+            view.policy().rebalance == flotilla_model::Rebalance::Off
                 && view.why_not_now(CALM).is_none()
                 && view.moving().is_empty()
         };

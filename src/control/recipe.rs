@@ -11,14 +11,13 @@ use api_compat::json_view::{Malformed, View};
 use api_compat::query::Query;
 use api_compat::recreate::{create_body, update_body, without_networks};
 use bytes::Bytes;
+use flotilla_model::RequestId;
+use flotilla_model::encryption::Unsealable;
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::view::Image;
 use raft_store::BlobError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-
-use crate::model::RequestId;
-use crate::scheduler::CreateOrder;
-use crate::seal::Unsealable;
-use crate::view::Image;
 
 /// Size limit for a recipe. A larger one would delay the writes beside it.
 const MOST_BYTES: usize = 4 << 20;
@@ -62,7 +61,7 @@ pub enum Error {
     },
 }
 
-impl From<Error> for super::Error {
+impl From<Error> for crate::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Disk(error @ (BlobError::Late | BlobError::Stopped(_))) => Self::Late(error),

@@ -3,15 +3,15 @@
 //! **Invariant**: a recipe is in memory only while it is written or read.
 
 use bytes::Bytes;
+use flotilla_model::{BlobId, RequestId};
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
 use raft_store::Blob;
 
-use super::Manager;
-use super::log::COMMIT_TIMEOUT;
-use super::recipe::{Error, Recipe};
-use crate::clock;
-use crate::model::{BlobId, RequestId};
-use crate::scheduler::CreateOrder;
-use crate::view::Image;
+use crate::Manager;
+use crate::log::COMMIT_TIMEOUT;
+use crate::recipe::{Error, Recipe};
 
 impl Manager {
     /// The encrypted recipe of a new container. `None` if it is too large.

@@ -7,26 +7,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::asked_names;
 use api_compat::create::Body;
 use api_compat::json_view::Malformed;
 use api_compat::network_members::with_aliases;
 use api_compat::policies::Policies;
-use api_compat::restart_policy;
+use api_compat::{asked_names, restart_policy};
+use flotilla_engine::EngineCall;
+use flotilla_model::inventory::Container;
+use flotilla_model::{BlobId, Caller, Key, RequestId};
+use flotilla_planner::scheduler::wishes_if_lost;
+use flotilla_runtime::clock;
+use flotilla_state::{Command, NewRecipe, Refusal, SAFE_MOVES};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::log::Proposal;
-use super::recipe::Recipe;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::EngineCall;
-use crate::inventory::Container;
-use crate::model::{BlobId, Caller, RequestId};
-use crate::reconcile::Key;
-use crate::scheduler::wishes_if_lost;
-use crate::state::{Command, NewRecipe, Refusal, SAFE_MOVES};
+use crate::log::Proposal;
+use crate::recipe::Recipe;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// Reads at once. After an upgrade, all containers may be due.
 const AT_ONCE: usize = 4;

@@ -7,19 +7,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempts::Turn;
-use super::log::{Proposal, Proposed};
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::inventory::Container;
-use crate::model::{Caller, ContainerId, NodeId, RequestId};
-use crate::reconcile::{
-    Action, Job, Key, Progress, all_keys, changed_keys, reconcile, services_of,
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, ContainerId, Key, NodeId, RequestId};
+use flotilla_planner::reconcile::{
+    Action, Job, Progress, all_keys, changed_keys, reconcile, services_of,
 };
-use crate::state::{Cluster, Command, Refusal};
-use crate::tasks::Stopping;
-use crate::view::{Sight, View};
+use flotilla_planner::view::{Sight, View};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::{Cluster, Command, Refusal};
+
+use crate::attempts::Turn;
+use crate::log::{Proposal, Proposed};
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// The interval between checks of all objects.
 const ALL_AGAIN: Duration = Duration::from_secs(180);

@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use flotilla_model::{ContainerId, NetworkId};
 use flotilla_switch::dns::EMBEDDED_SERVER;
-
-use crate::model::{ContainerId, NetworkId};
 
 /// Each attempt creates a container, so a rewrite that keeps failing is given up until its target changes.
 const MAX_ATTEMPTS: u32 = 5;

@@ -15,15 +15,15 @@ use std::time::Duration;
 use api_compat::json_view::View as Json;
 use api_compat::route::Operation;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, superseded};
+use flotilla_model::{ContainerId, Realm, RequestId};
+use flotilla_state::{Command, Refusal};
 use http::StatusCode;
 use serde_json::json;
 
-use super::jobs::{STOP_PATIENCE, stop};
-use super::{Error, Manager};
-use crate::engine::{self, EngineCall, Host};
-use crate::inventory::{Container, superseded};
-use crate::model::{ContainerId, Realm, RequestId};
-use crate::state::{Command, Refusal};
+use crate::jobs::{STOP_PATIENCE, stop};
+use crate::{Error, Manager};
 
 /// Time limit for one request that does not wait for the container's process.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -153,7 +153,7 @@ impl Manager {
     }
 
     /// Returns true if an engine's error means that the container is gone. Logs any other.
-    fn is_gone_after(&self, host: &Host, id: ContainerId, error: &engine::Error) -> bool {
+    fn is_gone_after(&self, host: &Host, id: ContainerId, error: &flotilla_engine::Error) -> bool {
         if error.is_not_found() {
             self.fleet.inventory.remove(&id);
         } else {
@@ -163,10 +163,10 @@ impl Manager {
     }
 }
 
-async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, engine::Error> {
+async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, flotilla_engine::Error> {
     let call = EngineCall::get(format!("/containers/{id}/json"));
     let body = host.within(TIMEOUT, host.ask(call)).await?.body;
-    let root = Json::parse(&body).map_err(|error| engine::Error::InvalidResponse {
+    let root = Json::parse(&body).map_err(|error| flotilla_engine::Error::InvalidResponse {
         node: host.info.name.clone(),
         why: error.to_string(),
     })?;
@@ -197,7 +197,7 @@ async fn disable(
     id: ContainerId,
     seen: &Inspected,
     is_graceful: bool,
-) -> Result<(), engine::Error> {
+) -> Result<(), flotilla_engine::Error> {
     let (query, timeout) = match is_graceful {
         true => ("", STOP_PATIENCE),
         false => ("?t=0", TIMEOUT),
@@ -205,7 +205,8 @@ async fn disable(
     let call = EngineCall::post(format!("/containers/{id}/stop{query}"), None);
     match host.within(timeout, host.ask(call)).await {
         Ok(_) => {}
-        Err(engine::Error::Refused { status, .. }) if status == StatusCode::NOT_MODIFIED => {}
+        Err(flotilla_engine::Error::Refused { status, .. })
+            if status == StatusCode::NOT_MODIFIED => {}
         Err(error) => return Err(error),
     }
     let policy = Bytes::from_static(br#"{"RestartPolicy":{"Name":"no"}}"#);
@@ -218,7 +219,7 @@ async fn disconnect(
     host: &Host,
     id: ContainerId,
     networks: &[String],
-) -> Result<(), engine::Error> {
+) -> Result<(), flotilla_engine::Error> {
     for network in networks {
         let body = json!({ "Container": id, "Force": true }).to_string();
         let target = Operation::NetworkDisconnect.target(&[network.as_str()]);

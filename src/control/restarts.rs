@@ -11,14 +11,14 @@
 use std::sync::Arc;
 
 use api_compat::restart_policy::RestartPolicy;
+use flotilla_engine::Host;
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, ContainerId, Placement, RequestId};
+use flotilla_state::{Command, MOVES, Refusal, RestartStep};
 
-use super::jobs::stop;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::engine::Host;
-use crate::inventory::Container;
-use crate::model::{Caller, ContainerId, Placement, RequestId};
-use crate::state::{Command, MOVES, Refusal, RestartStep};
+use crate::jobs::stop;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 impl Manager {
     /// The restart policy that a client asked for, of a container that the cluster restarts. `None` for any other.

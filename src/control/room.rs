@@ -2,11 +2,12 @@
 //!
 //! **Invariant**: lack of room is an error, and what would be if another node was lost at worst a warning.
 
-use super::Error;
-use crate::model::{Placement, Resources};
-use crate::scheduler::{Growth, Scheduler};
-use crate::state::Refusal;
-use crate::view::View;
+use flotilla_model::{Placement, Resources};
+use flotilla_planner::scheduler::{Growth, Scheduler};
+use flotilla_planner::view::View;
+use flotilla_state::Refusal;
+
+use crate::Error;
 
 /// Fails if the node lacks resources for a container that starts again. Returns a warning if there is one.
 pub(super) fn check_start(

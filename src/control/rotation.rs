@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use api_compat::swarm::file_spec::FileSpec;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::EngineCall;
+use flotilla_model::admin_api::{RotatedBy, RotatedService, Rotation};
+use flotilla_model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, NewFile};
 use futures_util::{StreamExt as _, stream};
 use raft_store::Blob;
 
-use super::log::Proposal;
-use super::rotation_plan::{may_change, plan};
-use super::task_files::WithFiles;
-use super::{Error, Manager};
-use crate::api::{RotatedBy, RotatedService, Rotation};
-use crate::clock;
-use crate::engine::EngineCall;
-use crate::model::{Caller, FileId, Placement, RequestId, ServiceFile, ServiceId, Task};
-use crate::state::{Cluster, Command, NewFile};
+use crate::log::Proposal;
+use crate::rotation_plan::{may_change, plan};
+use crate::task_files::WithFiles;
+use crate::{Error, Manager};
 
 /// The number of tasks that get their files at once.
 const AT_ONCE: usize = 16;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::{self, TaskFile};
+use flotilla_model::ServiceId;
+use flotilla_model::admin_api::{RotatedBy, RotatedService};
+use flotilla_state::{Cluster, NewFile};
 
-use super::Error;
-use super::service_change::read;
-use crate::api::{RotatedBy, RotatedService};
-use crate::model::ServiceId;
-use crate::state::{Cluster, NewFile};
+use crate::Error;
+use crate::service_change::read;
 
 /// The way for each service that has the file.
 pub(super) fn plan(

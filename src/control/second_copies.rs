@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Manager;
-use crate::clock;
+use flotilla_runtime::clock;
+
+use crate::Manager;
 
 /// The pause between two looks at the images. It also leaves the network to others after each copy.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);

@@ -10,13 +10,13 @@ use api_compat::swarm::entry_spec::EntrySpec;
 use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec, replaces_tasks};
 use api_compat::swarm::task_spec::TaskSpec;
-
-use super::Error;
-use crate::model::{
+use flotilla_model::{
     FileId, JoinedNetwork, NetworkId, Protocol, ScaleSpec, Scaling, Sealed, Service, ServiceId,
     ServicePort, VersionedSpec, with_replicas,
 };
-use crate::state::{Cluster, Refusal, SAFE_MOVES, ServiceChange, WantedService};
+use flotilla_state::{Cluster, Refusal, SAFE_MOVES, ServiceChange, WantedService};
+
+use crate::Error;
 
 /// The ports from which the cluster chooses for a service that publishes one without a number, as swarm mode does.
 const PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
@@ -317,8 +317,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::{Command, FEATURE_LEVEL};
-    use crate::view::tests::World;
+    use flotilla_planner::view::testing::World;
+    use flotilla_state::{Command, FEATURE_LEVEL};
 
     fn spec(image: &str, targets: &[u16]) -> String {
         let ports: Vec<_> = targets.iter().map(|it| json!({"TargetPort": it})).collect();

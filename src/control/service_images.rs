@@ -1,7 +1,7 @@
 //! Brings the image of a service into the cluster if no node has it. From there it goes to the nodes that need it, like any
-//! other ([`images`](super::images)).
+//! other ([`images`](crate::images)).
 //!
-//! **Invariant**: an image that a node has is not pulled here ([`tag_pulls`](super::tag_pulls) does that), and all tasks of a service wait for the same pull.
+//! **Invariant**: an image that a node has is not pulled here ([`tag_pulls`](crate::tag_pulls) does that), and all tasks of a service wait for the same pull.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use api_compat::image_ref::ImageRef;
 use api_compat::query::Query;
 use api_compat::route::Operation;
 use dashmap::DashMap;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::tag_name;
+use flotilla_model::{Availability, NodeId, Service};
+use flotilla_planner::view::{Image, View};
+use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request, Response};
 use hyper::body::Incoming;
 use tokio::sync::Mutex;
 
-use super::Manager;
-use super::transfer::{Reason, finished};
-use crate::engine::{Host, ListKind, empty};
-use crate::inventory::tag_name;
-use crate::model::{Availability, NodeId, Service};
-use crate::view::{Image, View};
+use crate::Manager;
+use crate::transfer::{Reason, finished};
 
 /// Header with the registry credentials.
 const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry-auth");

@@ -15,22 +15,21 @@
 use std::path::Path;
 use std::time::Duration;
 
-use api_compat::json_view;
-use api_compat::labels;
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_files::is_within;
 use api_compat::swarm::task_spec::{Placement as Wishes, RestartCondition};
+use api_compat::{json_view, labels};
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::{ContainerId, Node, NodeId, Owner, Placement, Service};
+use flotilla_planner::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
+use flotilla_state::Cluster;
 use http::{HeaderValue, Method};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::jobs::stop;
-use super::paths::{check_answer, question};
-use super::{Error, Manager};
-use crate::engine::{self, EngineCall, Host};
-use crate::model::{ContainerId, Node, NodeId, Owner, Placement, Service};
-use crate::scheduler::{binds_engine_socket, is_engine_socket, requires_role};
-use crate::state::Cluster;
+use crate::jobs::stop;
+use crate::paths::{check_answer, question};
+use crate::{Error, Manager};
 
 /// The directory's path in a container.
 const FOLDER: &str = "/.flotilla";
@@ -133,7 +132,7 @@ impl Manager {
         node: NodeId,
         folder: &Path,
         opened: Timestamp,
-    ) -> Result<(), engine::Error> {
+    ) -> Result<(), flotilla_engine::Error> {
         let Some(host) = self.fleet.host(&node) else {
             return Ok(());
         };
@@ -170,7 +169,7 @@ impl Manager {
         placement: &Placement,
         host: &Host,
         id: ContainerId,
-    ) -> Result<(), engine::Error> {
+    ) -> Result<(), flotilla_engine::Error> {
         let Some(spec) = spec_with_socket(cluster, placement) else {
             return Ok(());
         };

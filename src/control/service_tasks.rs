@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | pull the image if it is a tag, or if no node has it | the same |
 //! | commit: the task has a node, and room there | the next leader makes the container |
-//! | the node makes the container from its recipe ([`made_anew`](super::made_anew)) | the same |
+//! | the node makes the container from its recipe ([`made_anew`](crate::made_anew)) | the same |
 //! | the node starts it, once the task's time has come | the same |
 //!
 //! **Invariant**: a task gets its node in the same commit as its container gets the room there, by the rules for any other
@@ -17,18 +17,18 @@ use std::time::{Duration, Instant};
 use api_compat::ApiVersion;
 use api_compat::query::Query;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{BlobId, Key, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
+use flotilla_planner::reconcile::failed_task;
+use flotilla_planner::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command};
 use futures_util::StreamExt as _;
 
-use super::log::Proposal;
-use super::recipe::Recipe;
-use super::service_sockets::with_managers_socket;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::model::{BlobId, NodeId, RequestId, ServiceId, Slot, Task, TaskId};
-use crate::reconcile::{Key, failed_task};
-use crate::scheduler::{Obstacle, Refusal, Unplaceable, Waiting};
-use crate::state::{Cluster, Command};
+use crate::log::Proposal;
+use crate::recipe::Recipe;
+use crate::service_sockets::with_managers_socket;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// The pause before tasks are looked at again for which no node had room.
 const ROOM_AGAIN: Duration = Duration::from_millis(500);

@@ -1,16 +1,17 @@
 //! What clients ask of the swarm and its services: changes of what is wanted. What follows is decided by
-//! [`reconcile`](crate::reconcile), which the commit wakes.
+//! [`reconcile`](flotilla_planner::reconcile), which the commit wakes.
 //!
 //! **Invariant**: a client has its answer once its wish is committed, and never waits for a task.
 
 use std::sync::Arc;
 
-use super::log::Proposal;
-use super::service_change::{ServiceOrder, Specs, read};
-use super::{Error, Manager, generated_names};
-use crate::clock;
-use crate::model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
-use crate::state::{Cluster, Command, Refusal};
+use flotilla_model::{Caller, Protocol, RequestId, Sealed, Service, ServiceId};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Refusal};
+
+use crate::log::Proposal;
+use crate::service_change::{ServiceOrder, Specs, read};
+use crate::{Error, Manager, generated_names};
 
 /// The swarm.
 impl Manager {

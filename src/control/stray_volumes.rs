@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use bollard::query_parameters::RemoveVolumeOptions;
+use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_model::inventory::Volumes;
+use flotilla_planner::reconcile::{StrayVerdict, stray_verdict};
+use flotilla_state::Command;
 
-use super::{Error, Manager};
-use crate::engine::{self, EngineCall, Host, ListKind};
-use crate::inventory::Volumes;
-use crate::reconcile::{StrayVerdict, stray_verdict};
-use crate::state::Command;
+use crate::{Error, Manager};
 
 /// Time limit for an engine to measure its volumes. It walks through all their files.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -85,7 +85,11 @@ impl Manager {
         Ok(true)
     }
 
-    async fn remove_if_still_stray(&self, host: &Host, name: &str) -> Result<bool, engine::Error> {
+    async fn remove_if_still_stray(
+        &self,
+        host: &Host,
+        name: &str,
+    ) -> Result<bool, flotilla_engine::Error> {
         let node = host.info.id;
         let _turn = self.volume_turns.to_remove(node).await;
         let states = [self.cluster(), self.term().log.expected()];

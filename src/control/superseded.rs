@@ -20,13 +20,13 @@ use std::time::Duration;
 
 use api_compat::ApiVersion;
 use api_compat::json_view::View;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::ContainerId;
+use flotilla_model::inventory::superseded;
 use http::StatusCode;
 
-use super::Manager;
-use super::jobs::rename;
-use crate::engine::{self, EngineCall, EngineReply, Host};
-use crate::inventory::superseded;
-use crate::model::ContainerId;
+use crate::Manager;
+use crate::jobs::rename;
 
 /// Time limit for one stop. For a container that takes longer, the stop is repeated.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
@@ -64,7 +64,8 @@ impl Manager {
                 }
                 // The container is gone.
                 Err(error) if error.is_not_found() => return true,
-                Err(engine::Error::Refused { status, .. }) if status == StatusCode::CONFLICT => {}
+                Err(flotilla_engine::Error::Refused { status, .. })
+                    if status == StatusCode::CONFLICT => {}
                 Err(error) => {
                     tracing::warn!(container = %id, node = %host.info.name, %error, "a superseded container was not renamed");
                     return false;

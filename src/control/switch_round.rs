@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use flotilla_model::{ContainerId, NetworkId, NodeId};
+use flotilla_planner::overlay::protocol::{Configuration, Resolution, Zone};
+use flotilla_planner::view::{DnsClient, View, other_zones};
 use serde::Serialize;
 
-use super::redirects::Target;
-use crate::model::{ContainerId, NetworkId, NodeId};
-use crate::overlay::protocol::{Configuration, Resolution, Zone};
-use crate::view::{DnsClient, View, other_zones};
+use crate::redirects::Target;
 
 /// The results that the networks of a round share.
 #[derive(Debug, Default)]

@@ -11,24 +11,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_engine::Host;
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, Key, NetworkId};
+use flotilla_planner::overlay::Answer;
+use flotilla_planner::overlay::protocol::Order;
+use flotilla_runtime::clock;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::Manager;
-use super::networks::DefaultOptions;
-use super::redirects::{Redirects, Target};
-use super::switch_round::{Round, Update};
-use super::switches_told::{Known, Next, SwitchesTold};
-use super::term::Term;
-use crate::clock;
-use crate::engine::{self, Host};
-use crate::inventory::Container;
-use crate::model::{ContainerId, NetworkId};
-use crate::overlay::Answer;
-use crate::overlay::protocol::Order;
-use crate::reconcile::Key;
+use crate::Manager;
+use crate::networks::DefaultOptions;
+use crate::redirects::{Redirects, Target};
+use crate::switch_round::{Round, Update};
+use crate::switches_told::{Known, Next, SwitchesTold};
+use crate::term::Term;
 
 /// The time for which changes are collected.
 const TOGETHER: Duration = Duration::from_millis(50);
@@ -287,7 +286,7 @@ fn lines(one: &Update) -> String {
     format!("\n{}", orders.concat())
 }
 
-async fn say(host: &Host, one: &Update) -> Result<Answer, engine::Error> {
+async fn say(host: &Host, one: &Update) -> Result<Answer, flotilla_engine::Error> {
     let lines = lines(one);
     let answer = |said: &[u8]| Answer::read(said, one.configuration.revision);
     let saying = host.say(one.switch, &lines, answer);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::ContainerId;
+use flotilla_model::ContainerId;
 
 /// What switches are known to have, and which of them are being told something.
 #[derive(Debug, Default)]

@@ -15,18 +15,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_compat::image_ref::ImageRef;
+use flotilla_model::{NodeId, Service, ServiceId};
+use flotilla_planner::scheduler::Waiting;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::watch;
 
-use super::Manager;
-use super::service_images::{PULL_STALLS, begin_pull};
-use super::term::Term;
-use super::transfer::{finished, refusal};
-use crate::clock;
-use crate::model::{NodeId, Service, ServiceId};
-use crate::scheduler::Waiting;
-use crate::tasks::spawn_stream;
+use crate::Manager;
+use crate::service_images::{PULL_STALLS, begin_pull};
+use crate::term::Term;
+use crate::transfer::{finished, refusal};
 
 /// The time for which tasks wait for a registry's first response. The pull itself continues.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::swarm::task_state::TaskState;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::{ContainerId, Owner, Placement, TaskId};
+use flotilla_planner::view::View;
+use flotilla_state::Command;
 
-use super::engine_create::{is_name_taken, why_not};
-use super::jobs::{stop, until_gone};
-use super::task_files::WithFiles;
-use super::term::Term;
-use super::{Error, Manager, file_upload};
-use crate::engine::{self, EngineCall, EngineReply, Host};
-use crate::model::{ContainerId, Owner, Placement, TaskId};
-use crate::state::Command;
-use crate::view::View;
+use crate::engine_create::{is_name_taken, why_not};
+use crate::jobs::{stop, until_gone};
+use crate::task_files::WithFiles;
+use crate::term::Term;
+use crate::{Error, Manager, file_upload};
 
 /// Time limit for the removal of a container.
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
@@ -120,7 +120,7 @@ impl Manager {
     }
 }
 
-async fn remove(host: &Host, id: ContainerId) -> Result<(), engine::Error> {
+async fn remove(host: &Host, id: ContainerId) -> Result<(), flotilla_engine::Error> {
     let target = format!("/containers/{id}?force=1&v=1");
     until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }

@@ -11,14 +11,14 @@ use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::task_archive::{self, Entry};
 use api_compat::swarm::task_files::{self, TaskFile};
 use api_compat::swarm::task_payloads::{self, Payload};
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::{ContainerId, NodeId, Owner, Placement, Slot, Task, TaskId};
+use flotilla_planner::scheduler::{has_files, with_node_facts};
+use flotilla_runtime::clock;
+use flotilla_state::Cluster;
 
-use super::file_upload::Upload;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Host};
-use crate::model::{ContainerId, NodeId, Owner, Placement, Slot, Task, TaskId};
-use crate::scheduler::{has_files, with_node_facts};
-use crate::state::Cluster;
+use crate::file_upload::Upload;
+use crate::{Error, Manager};
 
 /// A task that has secrets or configs.
 pub(super) struct WithFiles {

@@ -9,26 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use flotilla_model::{ContainerId, Key, NetworkId, NodeId, RequestId, ServiceId, TaskId};
+use flotilla_planner::reconcile::StaleTag;
+use flotilla_planner::scheduler::Scheduler;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Tasks;
+use flotilla_state::Cluster;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use raft_store::{ProposeError, Store};
 
-use super::Error;
-use super::attempts::Attempts;
-use super::autoscale::Autoscaler;
-use super::log::Log;
-use super::recipes_due::RecipesDue;
-use super::switches::SwitchesDue;
-use super::tag_pulls::TagPulls;
-use super::under_way::{Mark, UnderWay};
-use super::work_queue::WorkQueue;
-use crate::clock;
+use crate::Error;
+use crate::attempts::Attempts;
+use crate::autoscale::Autoscaler;
+use crate::log::Log;
 use crate::metrics::Metrics;
-use crate::model::{ContainerId, NetworkId, NodeId, RequestId, ServiceId, TaskId};
-use crate::reconcile::{Key, StaleTag};
-use crate::scheduler::Scheduler;
-use crate::state::Cluster;
-use crate::tasks::Tasks;
+use crate::recipes_due::RecipesDue;
+use crate::switches::SwitchesDue;
+use crate::tag_pulls::TagPulls;
+use crate::under_way::{Mark, UnderWay};
+use crate::work_queue::WorkQueue;
 
 /// One term of leadership.
 #[derive(Debug)]

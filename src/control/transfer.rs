@@ -19,6 +19,13 @@ use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
 use bytes::BytesMut;
 use dashmap::{DashMap, Entry};
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_state::Command;
+use flotilla_transport::{Body, empty};
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -28,13 +35,7 @@ use hyper::body::Incoming;
 use raft_store::watch;
 use tokio::sync::Semaphore;
 
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{self, Body, EngineCall, EngineReply, Host, ListKind, empty};
-use crate::model::{Caller, NodeId};
-use crate::state::Command;
-use crate::tasks::spawn_stream;
-use crate::view::Image;
+use crate::{Error, Manager};
 
 /// Limit for the number of images that a node receives at a time.
 const AT_ONCE: usize = 2;
@@ -85,7 +86,7 @@ impl Reason {
         Self { text, ..self }
     }
 
-    pub(super) fn of(error: &engine::Error) -> Self {
+    pub(super) fn of(error: &flotilla_engine::Error) -> Self {
         Self {
             text: error.to_string(),
             is_transient: error.is_transient(),

@@ -9,7 +9,7 @@ use dashmap::DashMap;
 
 /// The marked keys, such as requests or nodes, each with its number of marks.
 #[derive(Debug, Clone)]
-pub(crate) struct UnderWay<K: Hash + Eq>(Arc<DashMap<K, usize>>);
+pub struct UnderWay<K: Hash + Eq>(Arc<DashMap<K, usize>>);
 
 impl<K: Hash + Eq> Default for UnderWay<K> {
     fn default() -> Self {
@@ -19,14 +19,14 @@ impl<K: Hash + Eq> Default for UnderWay<K> {
 
 /// A mark on one key. It ends when dropped.
 #[derive(Debug)]
-pub(crate) struct Mark<K: Hash + Eq> {
+pub struct Mark<K: Hash + Eq> {
     all: UnderWay<K>,
     key: K,
 }
 
 impl<K: Hash + Eq + Clone> UnderWay<K> {
     /// Marks a key.
-    pub(crate) fn mark(&self, key: K) -> Mark<K> {
+    pub fn mark(&self, key: K) -> Mark<K> {
         *self.0.entry(key.clone()).or_default() += 1;
         Mark {
             all: self.clone(),
@@ -35,7 +35,7 @@ impl<K: Hash + Eq + Clone> UnderWay<K> {
     }
 
     /// Returns true if the key has a mark.
-    pub(crate) fn contains(&self, key: &K) -> bool {
+    pub fn contains(&self, key: &K) -> bool {
         self.0.contains_key(key)
     }
 }

@@ -23,18 +23,18 @@ use api_compat::create::Create;
 use api_compat::json_view::View;
 use bytes::Bytes;
 use dashmap::DashMap;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
+use flotilla_planner::reconcile::{missing_volumes, replaced_stray};
+use flotilla_planner::scheduler::is_made_before;
+use flotilla_state::{Command, Refusal, Reservation};
 use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
-use super::log::Proposal;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::engine::{EngineCall, EngineReply, Host, ListKind};
-use crate::model::{Caller, NodeId, Realm, RequestId, Residence, Volume, VolumeKind, VolumeSpec};
-use crate::reconcile::{missing_volumes, replaced_stray};
-use crate::scheduler::is_made_before;
-use crate::state::{Command, Refusal, Reservation};
+use crate::log::Proposal;
+use crate::term::Term;
+use crate::{Error, Manager};
 
 /// Time limit for creating a volume. Third-party drivers may be slow.
 const MAKE_PATIENCE: Duration = Duration::from_secs(60);
@@ -166,7 +166,7 @@ impl Manager {
         made: bool,
         caller: &Caller,
     ) -> Result<(), Error> {
-        let request = RequestId::from_bytes(crate::clock::random_bytes());
+        let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
         let add = Command::AddVolume { spec, on, made };
         self.commit_for(request, caller.clone(), add)
             .await
@@ -214,7 +214,9 @@ impl Manager {
                 && record.is_some_and(|it| it.residence == Residence::On { node, made: false })
         };
         let mut mounted = wanted.volumes.iter();
-        if crate::clock::instant() >= until || !mounted.any(|volume| is_at_risk(&volume.name)) {
+        if flotilla_runtime::clock::instant() >= until
+            || !mounted.any(|volume| is_at_risk(&volume.name))
+        {
             return Ok(());
         }
         tokio::time::sleep_until(until.into()).await;
@@ -470,7 +472,7 @@ async fn forget_volume(
     due: Vec<NodeId>,
     caller: &Caller,
 ) -> Result<bool, Error> {
-    let request = RequestId::from_bytes(crate::clock::random_bytes());
+    let request = RequestId::from_bytes(flotilla_runtime::clock::random_bytes());
     let name = name.to_owned();
     let forget = Command::RemoveVolume { name, on, due };
     match term

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Manager;
-use crate::clock;
-use crate::model::NodeId;
-use crate::state::{MoveReason, why_not_twice};
+use flotilla_model::NodeId;
+use flotilla_runtime::clock;
+use flotilla_state::{MoveReason, why_not_twice};
+
+use crate::Manager;
 
 /// The time for which an answer is given again. Lists of containers are often read many times a second.
 const VALID: Duration = Duration::from_secs(2);

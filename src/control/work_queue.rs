@@ -5,10 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use flotilla_model::Key;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-
-use crate::reconcile::Key;
 
 /// The queue.
 #[derive(Debug, Default)]
@@ -104,12 +103,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::model::ServiceId;
+    use flotilla_model::ServiceId;
 
     #[test]
     fn an_object_that_rests_is_due_afterwards_and_holds_up_no_other() {
         let [large, small] = [1, 2].map(|number| Key::Service(ServiceId::from_number(number)));
-        let (queue, now) = (WorkQueue::default(), crate::clock::instant());
+        let (queue, now) = (WorkQueue::default(), flotilla_runtime::clock::instant());
         let at = |millis| now + Duration::from_millis(millis);
         queue.rest(large, at(100));
         queue.add([large, small]);

@@ -4,7 +4,7 @@
 
 use askama::Template;
 
-use super::{Cell, Role};
+use crate::{Cell, Role};
 
 /// A change that a form asks for. Its field `name` says of what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use api_compat::labels;
 use askama::Template;
+use flotilla_model::Resources;
+use flotilla_model::admin_api::{Decision, Standing};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_planner::view::View;
 
-use super::action::Buttons;
-use super::files::Place;
-use super::logs::Source;
-use super::page::counted;
-use super::pool::Headline;
-use super::{Action, Cell, Page, Role, Table, Tone, link};
-use crate::api::{Decision, Standing};
-use crate::inventory::{Container, RunState};
-use crate::model::Resources;
-use crate::view::View;
+use crate::action::Buttons;
+use crate::files::Place;
+use crate::logs::Source;
+use crate::page::counted;
+use crate::pool::Headline;
+use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The label with the name of a task's service.
 const SERVICE: &str = "com.docker.swarm.service.name";

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use api_compat::query::Query;
 use askama::Template;
+use flotilla_model::admin_api::Plan;
 
-use super::container::{Ranking, left};
-use super::{NewWorkload, Page};
-use crate::api::Plan;
+use crate::container::{Ranking, left};
+use crate::{NewWorkload, Page};
 
 /// The fields that are folded away while they are empty.
 const FOLDED: [&str; 6] = [

@@ -3,10 +3,11 @@
 use api_compat::query::Query;
 use askama::Template;
 
-pub use super::archive::Content;
-use super::archive::Item;
-use super::{Cell, Page, Table, Tone};
-use crate::model::resources::Kind;
+pub use crate::archive::Content;
+use flotilla_model::resources::Kind;
+
+use crate::archive::Item;
+use crate::{Cell, Page, Table, Tone};
 
 /// A path in a container. Shown as the form that leads to another one.
 #[derive(Debug, Template)]
@@ -138,8 +139,8 @@ fn resolved(folder: &str, path: &str) -> String {
 mod tests {
     use tar::EntryType::{self, Directory, Regular, Symlink};
 
-    use super::super::tests::check;
     use super::*;
+    use crate::tests::check;
 
     fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());

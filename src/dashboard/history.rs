@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use super::table::ROWS;
-use super::{Cell, Page, Search, Table, Tone, link};
-use crate::history::{Entry, Kind, Subject};
+use flotilla_planner::history::{Entry, Kind, Subject};
+
+use crate::table::ROWS;
+use crate::{Cell, Page, Search, Table, Tone, link};
 
 /// Most entries on the page of a container, service or node.
 const OWN: usize = 15;
@@ -86,8 +87,8 @@ mod tests {
     use api_compat::query::Query;
     use jiff::Timestamp;
 
-    use super::super::tests::check;
     use super::*;
+    use crate::tests::check;
 
     #[test]
     fn a_search_finds_a_loss_and_what_came_of_it() {

@@ -2,13 +2,13 @@
 
 use api_compat::labels;
 use askama::Template;
+use flotilla_model::resources::Kind;
+use flotilla_planner::view::View;
 use serde_json::Value;
 
-use super::project::Project;
-use super::table::ROWS;
-use super::{Cell, Page, Role, Search, Table, container, link, service};
-use crate::model::resources::Kind;
-use crate::view::View;
+use crate::project::Project;
+use crate::table::ROWS;
+use crate::{Cell, Page, Role, Search, Table, container, link, service};
 
 #[derive(Template)]
 #[template(source = "<pre>{{ self.0 }}</pre>", ext = "html")]

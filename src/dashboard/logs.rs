@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use api_compat::query::Query;
 use askama::Template;
+use flotilla_model::inventory::Container;
 use jiff::Timestamp;
 
-use super::container::name_cell;
-use super::{Cell, Page, Search};
-use crate::inventory::Container;
+use crate::container::name_cell;
+use crate::{Cell, Page, Search};
 
 /// Most lines that are kept, and so searched.
 const KEPT: usize = 2000;
@@ -148,9 +148,9 @@ fn plain(line: &str) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::super::tests::check;
     use super::*;
-    use crate::view::tests::{World, reservation};
+    use crate::tests::check;
+    use flotilla_planner::view::testing::{World, reservation};
 
     #[test]
     fn lines_are_merged_searched_and_bounded() {

@@ -3,9 +3,8 @@
 //! **Invariant**: the command and the request make the same thing.
 
 use api_compat::query::Query;
+use flotilla_model::parse::{read_cpus, read_size};
 use serde_json::{Value, json};
-
-use crate::config::{read_cpus, read_size};
 
 /// Most replicas that the form makes. Each is planned while the visitor types.
 const REPLICAS: u32 = 1000;

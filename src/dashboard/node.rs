@@ -1,12 +1,13 @@
 //! A node, and what would happen without it.
 
-use super::action::Buttons;
-use super::page::counted;
-use super::pool::{Card, Cards, Headline};
-use super::{Action, Cell, Page, Role, Table, Tone, container, link};
-use crate::api::Loss;
-use crate::model::{Node, Resources};
-use crate::view::View;
+use flotilla_model::admin_api::Loss;
+use flotilla_model::{Node, Resources};
+use flotilla_planner::view::View;
+
+use crate::action::Buttons;
+use crate::page::counted;
+use crate::pool::{Card, Cards, Headline};
+use crate::{Action, Cell, Page, Role, Table, Tone, container, link};
 
 /// The page of a node whose containers use so much.
 pub fn page(view: &View<'_>, node: &Node, used: Option<Resources>, role: Role) -> Page {

@@ -3,7 +3,7 @@
 use api_compat::query::Query;
 use askama::Template;
 
-use super::Role;
+use crate::Role;
 
 /// The screens in the menu, with their addresses.
 const MENU: &[(&str, &str)] = &[

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use askama::Template;
+use flotilla_model::admin_api::Loss;
+use flotilla_model::resources::Kind;
+use flotilla_model::{NO_NODES, Node, NodeId, Resources};
+use flotilla_planner::view::View;
 
-use super::container::{name_cell, tone};
-use super::page::counted;
-use super::waiting::Trouble;
-use super::{Cell, Page, Search, Tone, link};
-use crate::api::Loss;
-use crate::model::resources::Kind;
-use crate::model::{NO_NODES, Node, NodeId, Resources};
-use crate::view::View;
+use crate::container::{name_cell, tone};
+use crate::page::counted;
+use crate::waiting::Trouble;
+use crate::{Cell, Page, Search, Tone, link};
 
 /// Most nodes on one page.
 const NODES: usize = 12;

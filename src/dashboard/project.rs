@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::labels;
+use flotilla_model::Service;
+use flotilla_model::inventory::Container;
+use flotilla_planner::view::View;
 
-use super::action::Buttons;
-use super::container::{self, Failure, Failures, has_failed};
-use super::logs::Source;
-use super::pool::Headline;
-use super::service::{self, Progress};
-use super::waiting::{Trouble, Troubles};
-use super::{Action, Cell, Page, Role, Table, Tone};
-use crate::inventory::Container;
-use crate::model::Service;
-use crate::view::View;
+use crate::action::Buttons;
+use crate::container::{self, Failure, Failures, has_failed};
+use crate::logs::Source;
+use crate::pool::Headline;
+use crate::service::{self, Progress};
+use crate::waiting::{Trouble, Troubles};
+use crate::{Action, Cell, Page, Role, Table, Tone};
 
 /// The label with the name of a service's stack.
 const STACK: &str = "com.docker.stack.namespace";

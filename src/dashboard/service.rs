@@ -5,18 +5,18 @@ use std::sync::Arc;
 use api_compat::swarm::service_spec::Mode;
 use api_compat::swarm::task_state::TaskState;
 use askama::Template;
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{Service, Slot, Task, UpdateState};
+use flotilla_planner::scheduler::Obstacle;
+use flotilla_planner::view::View;
 
-use super::action::Buttons;
-use super::container::{Failure, Failures, address};
-use super::logs::Source;
-use super::pool::Headline;
-use super::versions::Versions;
-use super::waiting::{Trouble, Troubles};
-use super::{Action, Cell, Page, Role, Table, Tone, link};
-use crate::api::ScaleDecision;
-use crate::model::{Service, Slot, Task, UpdateState};
-use crate::scheduler::Obstacle;
-use crate::view::View;
+use crate::action::Buttons;
+use crate::container::{Failure, Failures, address};
+use crate::logs::Source;
+use crate::pool::Headline;
+use crate::versions::Versions;
+use crate::waiting::{Trouble, Troubles};
+use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
 /// The columns of [`row`].
 pub(super) const COLUMNS: &[&str] = &["Service", "State", "Image", "Ports"];

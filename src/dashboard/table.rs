@@ -3,7 +3,7 @@
 use api_compat::query::Query;
 use askama::Template;
 
-use super::{Tone, link};
+use crate::{Tone, link};
 
 /// Most rows of a table on one page.
 pub(super) const ROWS: usize = 100;

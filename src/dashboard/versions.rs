@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::swarm::normalize;
 use askama::Template;
+use flotilla_model::Service;
 use serde_json::Value;
 
-use super::{Cell, Role, Table};
-use crate::model::Service;
+use crate::{Cell, Role, Table};
 
 /// The path of the environment variables in a spec.
 const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use flotilla_model::{Node, Service, Task};
+use flotilla_planner::scheduler::{Incompatible, Obstacle};
+use flotilla_planner::view::View;
 
-use super::page::counted;
-use super::service::{Progress, last_failure};
-use super::{Cell, Page, Search, Table, Tone, link};
-use crate::model::{Node, Service, Task};
-use crate::scheduler::{Incompatible, Obstacle};
-use crate::view::View;
+use crate::page::counted;
+use crate::service::{Progress, last_failure};
+use crate::{Cell, Page, Search, Table, Tone, link};
 
 /// Most troubles on one page.
 const TROUBLES: usize = 10;

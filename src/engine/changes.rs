@@ -6,11 +6,9 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::{Key, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::model::NodeId;
-use crate::reconcile::Key;
 
 /// Notes of changes, taken by the one task that acts on them.
 #[derive(Debug, Default)]

@@ -10,62 +10,20 @@ use std::time::Duration;
 
 use api_compat::older_client::OlderClient;
 use api_compat::version::ApiVersion;
-use bytes::{Bytes, BytesMut};
+use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API};
+use flotilla_transport::{
+    Body, BoxError, Connection, Dial, Dialling, Knock, empty, full, io_cause,
+};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, Uri};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::{Connected, Connection as PoolInfo};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::call::{EngineCall, EngineReply};
-use super::dial::{Connection, Dial, Dialling, Knock};
-use super::error::Error;
-use crate::model::{ApiRange, NodeName, OLDEST_ENGINE_API};
-
-/// The error of a body.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-
-/// The body of a request to an engine, or of a reply to a client.
-pub type Body = UnsyncBoxBody<Bytes, BoxError>;
-
-/// Creates a body of known bytes.
-pub fn full(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into())
-        .map_err(|never| match never {})
-        .boxed_unsync()
-}
-
-/// Creates an empty body.
-pub fn empty() -> Body {
-    full(Bytes::new())
-}
-
-/// The reason why a body could not be read whole.
-#[derive(Debug)]
-pub enum NotWhole {
-    /// The body is longer than allowed.
-    TooLong,
-    /// The body broke off.
-    Broken(BoxError),
-}
-
-/// Reads a body to its end, up to `max` bytes.
-pub async fn read_whole(mut body: Body, max: usize) -> Result<Bytes, NotWhole> {
-    let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let Ok(data) = frame.map_err(NotWhole::Broken)?.into_data() else {
-            continue;
-        };
-        if whole.len() + data.len() > max {
-            return Err(NotWhole::TooLong);
-        }
-        whole.extend_from_slice(&data);
-    }
-    Ok(whole.freeze())
-}
+use crate::call::{EngineCall, EngineReply};
+use crate::error::Error;
 
 /// Largest reply that is read whole: 256 MiB, or some 200,000 containers.
 const REPLY_MAX_BYTES: usize = 256 << 20;
@@ -108,7 +66,7 @@ impl Client {
     /// Creates a client that has not connected yet.
     pub fn new(node: NodeName, dial: Arc<dyn Dial>) -> Self {
         let pool = |read_bytes, idle| {
-            hyper_util::client::legacy::Client::builder(crate::tasks::Connections)
+            hyper_util::client::legacy::Client::builder(flotilla_runtime::spawn::Connections)
                 .pool_idle_timeout(idle)
                 .pool_max_idle_per_host(32)
                 .pool_timer(TokioTimer::new())
@@ -230,7 +188,7 @@ impl Client {
         let reply = tokio::select! {
             biased;
             reply = &mut reply => {
-                crate::tasks::spawn_stream(tracing::debug_span!("reply"), async move {
+                flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("reply"), async move {
                     // The error reaches whoever reads the reply.
                     let _ = connection.await;
                 });
@@ -342,7 +300,7 @@ impl Client {
             .handshake(TokioIo::new(connection))
             .await
             .map_err(|error| self.unreachable(&error))?;
-        crate::tasks::spawn_stream(tracing::debug_span!("upgradable"), async move {
+        flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("upgradable"), async move {
             // The error reaches whoever waits for the reply.
             let _ = connection.with_upgrades().await;
         });
@@ -404,20 +362,6 @@ impl Client {
             source: io_cause(error.as_ref()),
         }
     }
-}
-
-/// Finds the transport's own error inside hyper's, so that callers can tell "refused" from "slow".
-pub fn io_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
-    let mut next = Some(error);
-    let mut last = error;
-    while let Some(cause) = next {
-        if let Some(io) = cause.downcast_ref::<io::Error>() {
-            return io::Error::new(io.kind(), io.to_string());
-        }
-        last = cause;
-        next = cause.source();
-    }
-    io::Error::other(last.to_string())
 }
 
 /// The engine's API versions, read on every request and written on every reconnect.

@@ -2,9 +2,8 @@
 
 use std::io;
 
+use flotilla_model::NodeName;
 use http::StatusCode;
-
-use crate::model::NodeName;
 
 /// The reason why a request to one engine failed.
 #[derive(Debug, thiserror::Error)]

@@ -7,12 +7,12 @@ use api_compat::json_view::View;
 use api_compat::version::ApiVersion;
 use bollard::models::{SystemInfo, SystemVersion};
 use bytes::Bytes;
+use flotilla_model::inventory::Facts;
+use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API, Resources};
+use flotilla_transport::advice_for_refusal;
 use jiff::Timestamp;
 
-use super::dial::advice_for_refusal;
-use super::error::Error;
-use crate::inventory::Facts;
-use crate::model::{ApiRange, NodeName, OLDEST_ENGINE_API, Resources};
+use crate::error::Error;
 
 /// Reads both answers. `now` stands in for the time of an engine that does not tell it.
 pub(super) fn read(

@@ -9,28 +9,28 @@ use std::time::Duration;
 use api_compat::event;
 use api_compat::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
+use flotilla_model::inventory::{Container, Facts, Health, Liveness, Node, NodeInfo, Unlisted};
+use flotilla_model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Tasks;
+use flotilla_transport::{Dials, Knock, Resolving, empty};
 use futures_util::future::join_all;
 use http::Request;
 use jiff::Timestamp;
 use raft_store::watch;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
-use super::client::{Client, empty};
-use super::dial::{Dials, Knock, Resolving};
-use super::error::Error;
-use super::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
-use super::host::Host;
-use super::reads::read_facts;
-use super::ring::Ring;
-use super::shared_inventory::SharedInventory;
-use super::turns::Turns;
-use super::usage::Usage;
-use super::watcher::Watcher;
-use crate::clock;
-use crate::inventory::{Container, Facts, Health, Liveness, Node, NodeInfo, Unlisted};
-use crate::metrics::Metrics;
-use crate::model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
-use crate::tasks::Tasks;
+use crate::RequestMetrics;
+use crate::client::Client;
+use crate::error::Error;
+use crate::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
+use crate::host::Host;
+use crate::reads::read_facts;
+use crate::ring::Ring;
+use crate::shared_inventory::SharedInventory;
+use crate::turns::Turns;
+use crate::usage::Usage;
+use crate::watcher::Watcher;
 
 /// Pause before an engine is probed again that did not answer.
 const AFTER_SILENCE: Duration = Duration::from_millis(200);
@@ -73,7 +73,7 @@ pub struct Fleet {
     /// The events of all nodes.
     pub ring: Arc<Ring>,
     /// The counters of this manager.
-    pub metrics: Arc<Metrics>,
+    pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
     /// The turns for first contacts and first lists.
     pub turns: Arc<Turns>,
@@ -96,7 +96,7 @@ impl Fleet {
             joining: Mutex::default(),
             inventory: Arc::default(),
             ring: Arc::new(Ring::new()),
-            metrics: Arc::default(),
+            metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
             turns: Arc::default(),
             inspects: Arc::new(Semaphore::new(INSPECTS_AT_ONCE)),
@@ -295,7 +295,7 @@ impl Fleet {
             given_up: AtomicBool::new(false),
             commands,
             hint: Notify::new(),
-            metrics: Arc::clone(&self.metrics),
+            metrics: self.metrics.clone(),
             inventory: Arc::clone(&self.inventory),
         });
         self.inventory.put_node(host.observed());
@@ -396,7 +396,7 @@ impl Fleet {
     }
 
     /// The signal that the manager is stopping.
-    pub fn stopping(&self) -> crate::tasks::Stopping {
+    pub fn stopping(&self) -> flotilla_runtime::spawn::Stopping {
         self.tasks.stopping()
     }
 
@@ -412,7 +412,7 @@ async fn probe_until_stopped(
     lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
     nodes: watch::Receiver<usize>,
     timeout: watch::Receiver<Duration>,
-    mut stopping: crate::tasks::Stopping,
+    mut stopping: flotilla_runtime::spawn::Stopping,
 ) {
     let begin = if host.is_up() {
         Monitor::new
@@ -442,7 +442,7 @@ async fn probe_until_stopped(
             pinged
         };
         if signal == Signal::Answered {
-            host.metrics.engine_answered("probe", began);
+            host.metrics.observe("probe", began);
         }
         pause = match signal {
             Signal::Answered => probe_pause(*nodes.borrow(), clock::now()),

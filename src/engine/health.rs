@@ -6,9 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use flotilla_model::inventory::Liveness;
 use jiff::Timestamp;
-
-use crate::inventory::Liveness;
 
 /// The result of one probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,7 +86,7 @@ impl Monitor {
 
     /// Returns true if the engine is away and its containers may still run ([`Health::may_still_run`]).
     ///
-    /// [`Health::may_still_run`]: crate::inventory::Health::may_still_run
+    /// [`Health::may_still_run`]: flotilla_model::inventory::Health::may_still_run
     pub(super) fn may_still_run(&self, now: Instant, timeout: Duration) -> bool {
         let refusal = self.last_refusal;
         let is_late = |refusal| now.duration_since(refusal) < timeout;
@@ -158,7 +157,7 @@ mod tests {
 
     /// Feeds a script of `signal@milliseconds`, and compares the liveness after each.
     fn check(script: &str, expected: &str) {
-        let start = crate::clock::instant();
+        let start = flotilla_runtime::clock::instant();
         let mut monitor = Monitor::new(start);
         let verdicts: Vec<_> = script
             .split(' ')
@@ -233,7 +232,7 @@ mod tests {
     #[test]
     fn a_host_that_refuses_is_there_until_it_falls_silent() {
         let timeout = Duration::from_secs(3);
-        let start = crate::clock::instant();
+        let start = flotilla_runtime::clock::instant();
         let mut monitor = Monitor::new(start);
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut check = |signal, second, expected| {

@@ -11,26 +11,26 @@ use std::time::{Duration, Instant};
 use api_compat::version::ApiVersion;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bollard::Docker;
+use flotilla_model::inventory::{
+    Details, Evidence, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node,
+    NodeInfo, Volumes,
+};
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_runtime::clock;
+use flotilla_transport::{Body, Connection};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use raft_store::watch;
 use tokio::sync::{mpsc, oneshot};
 
-use super::call::{EngineCall, EngineReply};
-use super::client::{Body, Client};
-use super::dial::Connection;
-use super::error::Error;
-use super::shared_inventory::SharedInventory;
-use super::sizes::call_past_removals;
-use super::typed::{from_bollard, typed};
-use crate::clock;
-use crate::inventory::{
-    Details, Evidence, Facts, FoundImages, Health, Images, Liveness, Look, Networks, Node,
-    NodeInfo, Volumes,
-};
-use crate::metrics::Metrics;
-use crate::model::{ContainerId, RequestId};
+use crate::RequestMetrics;
+use crate::call::{EngineCall, EngineReply};
+use crate::client::Client;
+use crate::error::Error;
+use crate::shared_inventory::SharedInventory;
+use crate::sizes::call_past_removals;
+use crate::typed::{from_bollard, typed};
 
 /// Time for which requests wait for the first lists of a node, from the moment at which this manager has met it.
 const FIRST_LISTS: Duration = Duration::from_secs(30);
@@ -120,7 +120,7 @@ pub struct Host {
     pub(super) given_up: AtomicBool,
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) hint: tokio::sync::Notify,
-    pub(super) metrics: Arc<Metrics>,
+    pub(super) metrics: RequestMetrics,
     pub(super) inventory: Arc<SharedInventory>,
 }
 
@@ -435,7 +435,7 @@ impl Host {
         tokio::select! {
             biased;
             reply = call_past_removals(call, |call| self.client.call(call)) => {
-                self.noted(reply).inspect(|_| self.metrics.engine_answered(kind, began))
+                self.noted(reply).inspect(|_| self.metrics.observe(kind, began))
             }
             lost = self.lost() => Err(lost),
         }

@@ -22,15 +22,15 @@ use api_compat::filters::Filters;
 use api_compat::json_view::View;
 use api_compat::query::Query;
 use api_compat::route::Operation;
+use flotilla_model::inventory::{FoundImages, Look};
 use http::StatusCode;
 use jiff::Timestamp;
 
-use super::call::EngineCall;
-use super::error::Error;
-use super::host::{Host, ListKind};
-use super::images_due::{Key, Task, Touched, key, names_left};
-use super::reads::{in_time, read_list};
-use crate::inventory::{FoundImages, Look};
+use crate::call::EngineCall;
+use crate::error::Error;
+use crate::host::{Host, ListKind};
+use crate::images_due::{Key, Task, Touched, key, names_left};
+use crate::reads::{in_time, read_list};
 
 /// With more touched images than this, the list is read instead.
 const SINGLY_MAX: usize = 32;

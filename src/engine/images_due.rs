@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::event::Event;
-
-use crate::inventory::{FoundImages, Images};
+use flotilla_model::inventory::{FoundImages, Images};
 
 /// Events of one engine may be out of order by less than this.
 const OUT_OF_ORDER_NANOS: i64 = 1_000_000_000;

@@ -12,20 +12,21 @@ use api_compat::inspect::{Link, Summary};
 use api_compat::json_view::{Malformed, View};
 use api_compat::network_list::is_builtin;
 use api_compat::version::ApiVersion;
+use flotilla_model::generic::Wishes;
+use flotilla_model::inventory::{Container, Facts, Images, Networks, RunState, Volumes};
+use flotilla_model::{ContainerId, NetworkId, PublishedPort, Resources};
+use flotilla_runtime::clock;
+use flotilla_transport::empty;
 use http::Request;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
-use super::call::EngineCall;
-use super::client::{Client, empty};
-use super::error::Error;
-use super::facts;
-use super::host::{Host, ListKind};
-use super::typed::{from_bollard, typed};
-use crate::clock;
-use crate::inventory::{Container, Facts, Images, Networks, RunState, Volumes};
-use crate::model::generic::Wishes;
-use crate::model::{ContainerId, NetworkId, PublishedPort, Resources};
+use crate::call::EngineCall;
+use crate::client::Client;
+use crate::error::Error;
+use crate::facts;
+use crate::host::{Host, ListKind};
+use crate::typed::{from_bollard, typed};
 
 /// Time limit for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

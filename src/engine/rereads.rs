@@ -284,7 +284,7 @@ mod tests {
 
     /// Runs a script of one object, and compares the watcher's steps: `start`, `wake:N`.
     fn check(script: &str, expected: &str) {
-        let start = crate::clock::instant();
+        let start = flotilla_runtime::clock::instant();
         let mut rereads = Rereads::<(), u32>::default();
         let mut done = vec![];
         let note = |step: Step, done: &mut Vec<String>| {
@@ -401,7 +401,7 @@ mod tests {
     #[test]
     fn an_object_is_read_again_when_it_was_asked_for() {
         let mut rereads = Rereads::<u8, u32>::default();
-        let now = crate::clock::instant();
+        let now = flotilla_runtime::clock::instant();
         rereads.again_at(&1, now + EVENT_PATIENCE);
         assert_eq!(rereads.next_deadline(), Some(now + EVENT_PATIENCE));
         assert!(rereads.overdue(now).is_empty());

@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api_compat::event::Origin;
 use bytes::Bytes;
+use flotilla_model::inventory::NodeInfo;
 use raft_store::watch;
-
-use crate::inventory::NodeInfo;
 
 /// Events kept, in memory only.
 const CAPACITY: usize = 20_000;

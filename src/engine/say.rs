@@ -3,15 +3,15 @@
 //! **Invariant**: the connection is closed afterwards, and the container's input stays open for others.
 
 use api_compat::version::ApiVersion;
+use flotilla_model::ContainerId;
+use flotilla_transport::empty;
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::client::empty;
-use super::error::Error;
-use super::host::Host;
-use crate::model::ContainerId;
+use crate::error::Error;
+use crate::host::Host;
 
 /// The size of the buffer for answers.
 const BUFFER_BYTES: usize = 4096;

@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use flotilla_model::inventory::{
+    Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, Order, Standing,
+};
+use flotilla_model::{ContainerId, Key, NetworkId, NodeId, PublishedPort};
+use flotilla_runtime::clock;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raft_store::watch;
 
-use super::changes::Changes;
-use crate::clock;
-use crate::inventory::{Contact, Container, Found, Inventory, Node, NodeCounts, NodeTotals, Order};
-use crate::model::{ContainerId, NetworkId, NodeId, PublishedPort};
-use crate::reconcile::Key;
-use crate::view::Standing;
+use crate::changes::Changes;
 
 /// The observed state of all engines.
 #[derive(Debug, Default)]
@@ -418,7 +418,7 @@ impl SharedInventory {
     }
 
     /// See [`Inventory::unmanaged_generic`].
-    pub fn unmanaged_generic(&self, node: &NodeId) -> crate::model::generic::Taken {
+    pub fn unmanaged_generic(&self, node: &NodeId) -> flotilla_model::generic::Taken {
         self.read().unmanaged_generic(node)
     }
 

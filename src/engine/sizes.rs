@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 
-use super::call::{EngineCall, EngineReply};
-use super::error::Error;
+use crate::call::{EngineCall, EngineReply};
+use crate::error::Error;
 
 /// The pauses before the repetitions. A container whose layer is lost for good makes the request fail after the last.
 const BACKOFF: [Duration; 4] = [

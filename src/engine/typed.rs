@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use api_compat::version::ApiVersion;
 use bollard::{BollardRequest, Docker};
+use flotilla_transport::io_cause;
 use http_body_util::BodyExt as _;
 
-use super::client::{Client, io_cause};
-use super::error::Error;
+use crate::client::Client;
+use crate::error::Error;
 
 /// No time limit: each caller has its own.
 const REPLY_TIMEOUT_SECONDS: u64 = u64::MAX;

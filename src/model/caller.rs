@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::ClientName;
+use crate::ClientName;
 
 /// A namespace. There is only one today. Tenants can get their own without a new storage format.
 #[derive(
@@ -53,7 +53,7 @@ impl Caller {
     }
 
     /// A manager that acts by itself.
-    pub fn manager(id: super::ManagerId) -> Self {
+    pub fn manager(id: crate::ManagerId) -> Self {
         Self {
             identity: format!("manager {id}"),
             realm: Realm::DEFAULT,

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Serial;
+use crate::Serial;
 
 /// The record of a client's certificate that the cluster signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

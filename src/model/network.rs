@@ -6,7 +6,7 @@ use flotilla_switch::Subnet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{NetworkId, NodeId, Realm};
+use crate::{NetworkId, NodeId, Realm};
 
 /// A network of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

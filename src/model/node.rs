@@ -8,8 +8,8 @@ use api_compat::version::ApiVersion;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::generic::Counts;
-use super::{ManagerId, NodeId, NodeName, Resources, Sealed};
+use crate::generic::Counts;
+use crate::{ManagerId, NodeId, NodeName, Resources, Sealed};
 
 /// The error when a request needs a node and the cluster has none.
 pub const NO_NODES: &str = "the cluster has no nodes: add one with `flotilla node add ENDPOINT`, where ENDPOINT is \

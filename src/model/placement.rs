@@ -6,8 +6,8 @@ use api_compat::restart_policy::RestartPolicy;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::generic::Counts;
-use super::{
+use crate::generic::Counts;
+use crate::{
     BlobId, ContainerId, NetworkId, NodeId, OnNodeLoss, PortClaim, Realm, RequestId, Resources,
     Restarts, ServiceId, TaskId, Volume,
 };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use flotilla_switch::Subnet;
 use serde::{Deserialize, Serialize};
 
-use super::{HostOptions, Resources};
+use crate::{HostOptions, Resources};
 
 /// The settings by which the cluster decides. A container's own settings win.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use api_compat::json_view::View;
 use api_compat::swarm::service_spec::ServiceSpec;
 use serde::{Deserialize, Serialize};
 
-use super::{ScaleSpec, VersionedSpec};
+use crate::{ScaleSpec, VersionedSpec};
 
 /// The place of the number in a spec.
 const REPLICAS: [&str; 3] = ["Mode", "Replicated", "Replicas"];

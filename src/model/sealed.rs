@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::read_hex;
+use crate::ids::read_hex;
 
 /// Bytes that only managers can decrypt. In the log they are hexadecimal text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::NodeId;
+use crate::NodeId;
 
 /// The changes of one write.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use api_compat::swarm::task_state::TaskState;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     FileId, NetworkId, NodeId, Owner, Protocol, RequestId, Scaling, Sealed, ServiceId, Slot, TaskId,
 };
 

@@ -8,7 +8,7 @@ use api_compat::swarm::file_spec::Kind;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{BlobId, FileId};
+use crate::{BlobId, FileId};
 
 /// A secret or a config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Realm;
+use crate::Realm;
 
 /// An image's name, and the image that it stands for on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

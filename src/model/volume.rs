@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{NodeId, Realm};
+use crate::{NodeId, Realm};
 
 /// The label with which a user sets a volume's kind: `shared` or `per-node`.
 pub const KIND_LABEL: &str = api_compat::labels::VOLUME;

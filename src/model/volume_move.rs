@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{NodeId, Realm, RequestId};
+use crate::{NodeId, Realm, RequestId};
 
 /// Volumes that go to another node together, because their containers cannot be without each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

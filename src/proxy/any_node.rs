@@ -9,11 +9,11 @@ use api_compat::error::ApiError;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use super::Proxy;
-use super::exchange::Exchange;
-use super::forward::{forward, with_query};
-use super::nodes::{nobody, order_by_health, up};
-use super::reply::Outcome;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::nodes::{nobody, order_by_health, up};
+use crate::reply::Outcome;
 
 /// Time limit for a registry's answer.
 const REGISTRY_PATIENCE: Duration = Duration::from_secs(15);

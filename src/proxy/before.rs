@@ -8,18 +8,18 @@ use std::time::Duration;
 use api_compat::error::ApiError;
 use api_compat::json_view::View as Json;
 use api_compat::route::Operation;
+use flotilla_control::Leader;
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_transport::full;
 use http::StatusCode;
 
-use super::exchange::{Exchange, read_body};
-use super::leader::{LOOK_AGAIN, UNTIL_FOUND};
-use super::operations::{effect, is_start_or_stop, removes_from_the_state};
-use super::repeated::status_of;
-use super::reply::{self, Outcome, Reply};
-use super::verdict::{Refused, is_inconclusive, lost_status};
-use super::{Proxy, images, networks, services, volumes};
-use crate::control::Leader;
-use crate::engine::full;
-use crate::model::{ContainerId, RequestId};
+use crate::exchange::{Exchange, read_body};
+use crate::leader::{LOOK_AGAIN, UNTIL_FOUND};
+use crate::operations::{effect, is_start_or_stop, removes_from_the_state};
+use crate::repeated::status_of;
+use crate::reply::{self, Outcome, Reply};
+use crate::verdict::{Refused, is_inconclusive, lost_status};
+use crate::{Proxy, images, networks, services, volumes};
 
 /// The time in which this manager observes that a container is gone.
 const UNTIL_GONE: Duration = Duration::from_secs(1);

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
-use http::{HeaderValue, Request, StatusCode};
-
-use super::Proxy;
-use super::exchange::{Peer, read_body};
-use super::reply::{self, Outcome, Reply, from_manager};
-use crate::balance::TAKEN_PORTS_PATH;
-use crate::control::{
+use flotilla_control::{
     APPLIED, COMMANDS_PATH, CONNECTIONS_PATH, HINTS_PATH, PORTS_PATH, REACHED_PATH, TRAFFIC_PATH,
     WAKE_PATH,
 };
-use crate::engine::Body;
+use flotilla_ingress::TAKEN_PORTS_PATH;
+use flotilla_transport::Body;
+use http::{HeaderValue, Request, StatusCode};
+
+use crate::Proxy;
+use crate::exchange::{Peer, read_body};
+use crate::reply::{self, Outcome, Reply, from_manager};
 
 /// The path by which a manager asks which container the name that follows means.
 pub(super) const CONTAINERS_PATH: &str = "/flotilla/v1/managers/containers/";
@@ -88,7 +88,7 @@ async fn find_container(proxy: &Proxy, path: &str) -> Outcome {
     let name = path.strip_prefix(CONTAINERS_PATH).unwrap_or_default();
     let refreshed = proxy.manager.refresh_named(name).await;
     refreshed.map_err(from_manager)?;
-    if proxy.container(name).is_err() && !super::leader::catch_up_on(proxy, name).await {
+    if proxy.container(name).is_err() && !crate::leader::catch_up_on(proxy, name).await {
         return Err(ApiError::unavailable(
             "this manager's state may be outdated",
         ));

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use api_compat::query::Query;
+use flotilla_control::Lent;
+use flotilla_engine::Host;
+use flotilla_model::NetworkId;
 
-use super::Proxy;
-use super::reply::from_manager;
-use crate::control::Lent;
-use crate::engine::Host;
-use crate::model::NetworkId;
+use crate::Proxy;
+use crate::reply::from_manager;
 
 /// The network that the steps of a build join.
 pub(super) enum BuildNetwork {

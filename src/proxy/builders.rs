@@ -13,16 +13,16 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use dashmap::{DashMap, Entry};
+use flotilla_control::Manager;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Images;
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::moved;
+use flotilla_runtime::spawn::spawn_stream;
 
-use super::exchange::Exchange;
-use super::listen::OpenGuard;
-use super::{Proxy, nodes};
-use crate::control::Manager;
-use crate::engine::{Host, ListKind};
-use crate::inventory::Images;
-use crate::model::{Caller, NodeId};
-use crate::tasks::spawn_stream;
-use crate::view::moved;
+use crate::exchange::Exchange;
+use crate::listen::OpenGuard;
+use crate::{Proxy, nodes};
 
 /// Nodes whose engine has this label set to `false` do not build.
 const BUILDER_LABEL: &str = api_compat::labels::BUILDER;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use flotilla_engine::{Host, ListKind};
+use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-
-use crate::engine::{Body, BoxError, Host, ListKind};
 
 /// Reads the images of all these nodes again, in parallel.
 pub(super) async fn reread_all(hosts: &[Arc<Host>]) {

@@ -3,7 +3,7 @@
 //! A client that is refused early may still be writing. If the connection closed under it, the client would see a
 //! broken pipe and never the refusal. Go's servers read on for 256 KiB, and so does Flotilla.
 //!
-//! A longer body is cut off. The connection then notes that, and does not close at once ([`super::linger`]).
+//! A longer body is cut off. The connection then notes that, and does not close at once ([`crate::linger`]).
 //!
 //! **Invariant**: the reading is limited in bytes and time, and never delays the answer.
 
@@ -14,12 +14,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::{Body, BoxError};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-
-use crate::engine::{Body, BoxError};
-use crate::tasks::spawn_stream;
 
 /// The limit of Go's `net/http`.
 const MOST_BYTES: usize = 256 << 10;

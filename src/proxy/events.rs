@@ -15,6 +15,10 @@ use api_compat::filters::Filters;
 use api_compat::timestamp;
 use api_compat::version::ApiVersion;
 use bytes::{Bytes, BytesMut};
+use flotilla_engine::{Happened, Ring};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_transport::BoxError;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
@@ -24,12 +28,9 @@ use jiff::Timestamp;
 use raft_store::watch;
 use tokio::time::Instant;
 
-use super::Proxy;
-use super::exchange::Exchange;
-use super::reply::{self, Outcome};
-use crate::clock;
-use crate::engine::{BoxError, Happened, Ring};
-use crate::tasks::Stopping;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
 
 /// Events to filter before other tasks get their turn.
 const BATCH: usize = 128;

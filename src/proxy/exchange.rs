@@ -6,15 +6,15 @@ use api_compat::query::Query;
 use api_compat::route::Match;
 use api_compat::version::ApiVersion;
 use bytes::Bytes;
+use flotilla_model::{Caller, ManagerId, Serial};
+use flotilla_transport::{Body, NotWhole, empty, full, read_whole};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, Request};
 
-use super::looked_up::LookedUp;
-use super::node_scope::Scope;
-use super::repeated::Attempt;
-use super::web_pages::Transport;
-use crate::engine::{Body, NotWhole, empty, full, read_whole};
-use crate::model::{Caller, ManagerId, Serial};
+use crate::looked_up::LookedUp;
+use crate::node_scope::Scope;
+use crate::repeated::Attempt;
+use crate::web_pages::Transport;
 
 /// The client at the other end of a connection.
 #[derive(Debug, Clone)]

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::NodeId;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::StatusCode;
 
-use super::containers::in_the_clients_words;
-use super::exchange::Exchange;
-use super::forward::{forward, with_query};
-use super::reply::{self, Outcome, from_engine};
-use super::{Proxy, splice, unknown};
-use crate::engine::{EngineCall, Host};
-use crate::model::NodeId;
+use crate::containers::in_the_clients_words;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, from_engine};
+use crate::{Proxy, splice, unknown};
 
 /// Most exec instances whose node is remembered. For older ones the engines are asked.
 const REMEMBERED: usize = 10_000;

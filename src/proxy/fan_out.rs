@@ -6,14 +6,14 @@ use std::time::Duration;
 use api_compat::error::ApiError;
 use api_compat::event::Event;
 use api_compat::progress::{each_once, say_the_same};
+use flotilla_engine::{EngineCall, EngineReply, Error, Host, Ring};
+use flotilla_model::NO_NODES;
+use flotilla_model::inventory::NodeInfo;
+use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::{HeaderValue, StatusCode};
 
-use super::reply::{PARTIAL, Reply, from_engine};
-use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Error, Host, Ring};
-use crate::inventory::NodeInfo;
-use crate::model::NO_NODES;
+use crate::reply::{PARTIAL, Reply, from_engine};
 
 /// One node's answer.
 pub(crate) struct Part {

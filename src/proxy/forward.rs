@@ -11,6 +11,8 @@ use api_compat::older_client::OlderClient;
 use api_compat::query::Query;
 use api_compat::route::Operation;
 use bytes::Bytes;
+use flotilla_engine::{EngineReply, Error, Host};
+use flotilla_transport::{BoxError, NotWhole, full, read_whole};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Request};
 use http_body::{Body as HttpBody, Frame, SizeHint};
@@ -18,9 +20,8 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use tokio::time::Sleep;
 
-use super::exchange::Exchange;
-use super::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
-use crate::engine::{BoxError, EngineReply, Error, Host, NotWhole, full, read_whole};
+use crate::exchange::Exchange;
+use crate::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 
 /// Passes the request on under another path. `target` is the path and the query.
 pub(crate) async fn forward(host: &Arc<Host>, target: &str, exchange: Exchange) -> Outcome {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::Proxy;
-use super::fan_out::{self, Part};
-use super::short_lists::{Gathered, List};
-use crate::engine::EngineCall;
+use flotilla_engine::EngineCall;
+
+use crate::Proxy;
+use crate::fan_out::{self, Part};
+use crate::short_lists::{Gathered, List};
 
 /// Time limit for the engines to list what is not kept here.
 const PATIENCE: Duration = Duration::from_secs(2);

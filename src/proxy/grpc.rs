@@ -8,6 +8,8 @@
 use std::sync::Arc;
 
 use api_compat::json_view::View;
+use flotilla_runtime::spawn::{Connections, Stopping, spawn_stream};
+use flotilla_transport::{BoxError, empty};
 use http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -17,12 +19,10 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::sync::Mutex;
 
-use super::exchange::{Peer, read_body};
-use super::http2::{CONNECTION_WINDOW, HEADERS_MAX_BYTES, STREAM_WINDOW};
-use super::reply::Reply;
-use super::{Proxy, listen};
-use crate::engine::{BoxError, empty};
-use crate::tasks::{Connections, Stopping, spawn_stream};
+use crate::exchange::{Peer, read_body};
+use crate::http2::{CONNECTION_WINDOW, HEADERS_MAX_BYTES, STREAM_WINDOW};
+use crate::reply::Reply;
+use crate::{Proxy, listen};
 
 const MEDIA_TYPE: &str = "application/grpc";
 /// gRPC's status code `UNAVAILABLE`.

@@ -1,22 +1,22 @@
 //! Serves clients that speak HTTP/2 on the API socket, with prior knowledge or after ALPN, as Docker Engine 29 does.
 //!
-//! gRPC calls go to the client's builder ([`super::grpc`]). All other requests are handled as if they had come by HTTP/1.1.
+//! gRPC calls go to the client's builder ([`crate::grpc`]). All other requests are handled as if they had come by HTTP/1.1.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use flotilla_runtime::spawn::{Connections, Stopping};
 use http::header::HOST;
 use http::{HeaderValue, Request, Uri, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioIo, TokioTimer};
 
-use super::Proxy;
-use super::drain_body::CutOff;
-use super::exchange::Peer;
-use super::grpc::{self, Relay};
-use super::rewound::Rewound;
-use crate::tasks::{Connections, Stopping};
+use crate::Proxy;
+use crate::drain_body::CutOff;
+use crate::exchange::Peer;
+use crate::grpc::{self, Relay};
+use crate::rewound::Rewound;
 
 /// The first line that an HTTP/2 client sends.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";

@@ -11,26 +11,25 @@ use std::time::Duration;
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
 use bytes::Bytes;
+use flotilla_control::{Leader, as_forwarded};
+use flotilla_engine::{Change, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, ManagerId, RequestId, admin_api};
+use flotilla_runtime::clock;
+use flotilla_transport::{Body, full};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
-use super::Proxy;
-use super::before::Before;
-use super::between_managers::CONTAINERS_PATH;
-use super::exchange::{Exchange, Peer, read_body};
-use super::leader_wait::LeaderWait;
-use super::operations::{Effect, effect, goes_by_images, is_about_the_state};
-use super::repeated::{Attempt, says_not_leader, status_of};
-use super::reply::{self, Outcome};
-use super::reused_name::ReuseGuard;
-use super::{builders, flotilla, is_id_of};
-use crate::api;
-use crate::clock;
-use crate::control::{Leader, as_forwarded};
-use crate::engine::{Body, Change, Host, full};
-use crate::inventory::Container;
-use crate::model::{ContainerId, ManagerId, RequestId};
+use crate::before::Before;
+use crate::between_managers::CONTAINERS_PATH;
+use crate::exchange::{Exchange, Peer, read_body};
+use crate::leader_wait::LeaderWait;
+use crate::operations::{Effect, effect, goes_by_images, is_about_the_state};
+use crate::repeated::{Attempt, says_not_leader, status_of};
+use crate::reply::{self, Outcome};
+use crate::reused_name::ReuseGuard;
+use crate::{Proxy, builders, flotilla, is_id_of};
 
 /// The time for which a client waits until this manager has observed a container that the leader has made.
 const UNTIL_SHOWN: Duration = Duration::from_secs(10);
@@ -42,7 +41,7 @@ pub(super) const UNTIL_FOUND: Duration = Duration::from_secs(2);
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// The paths that each manager answers itself: the list of managers as it sees them, and a backup, which is large.
-const OWN_PATHS: [&str; 2] = [api::MANAGERS, api::BACKUP];
+const OWN_PATHS: [&str; 2] = [admin_api::MANAGERS, admin_api::BACKUP];
 
 /// Reads which attempt a request is, and its caller.
 pub(super) fn attempt(headers: &HeaderMap, peer: &mut Peer) -> Attempt {
@@ -190,7 +189,7 @@ pub(super) async fn answer_elsewhere(
     };
     let mut attempt = Attempt::first(new_request());
     let is_removal = flotilla::removes_what_is_there(proxy, request.method(), request.uri().path());
-    let is_step_down = request.uri().path() == format!("{}/step-down", api::MANAGERS);
+    let is_step_down = request.uri().path() == format!("{}/step-down", admin_api::MANAGERS);
     let mut asked = Leader::Nobody;
     let mut patience = LeaderWait::default();
     loop {
@@ -236,7 +235,7 @@ pub(super) async fn answer_elsewhere(
 
 /// Returns true for a request for a link to the dashboard. It leads to the manager that is asked, which therefore makes it.
 pub(super) fn asks_for_link(request: &Request<Body>) -> bool {
-    request.method() == Method::POST && request.uri().path() == api::LINKS
+    request.method() == Method::POST && request.uri().path() == admin_api::LINKS
 }
 
 fn copy(request: &Request<Body>, body: &Bytes) -> Request<Body> {

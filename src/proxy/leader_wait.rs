@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use api_compat::error::ApiError;
-
-use crate::clock;
-use crate::control::Leader;
+use flotilla_control::Leader;
+use flotilla_runtime::clock;
 
 /// Time limit for an election.
 const WITHOUT_LEADER: Duration = Duration::from_secs(5);

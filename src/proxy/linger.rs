@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-use super::drain_body::CutOff;
+use crate::drain_body::CutOff;
 
 /// The limit of Go's `net/http`.
 const MOMENT: Duration = Duration::from_millis(500);

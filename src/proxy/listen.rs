@@ -4,39 +4,35 @@
 //! the head of each connection's first request is read here, and such a request is spliced as raw bytes. Everything else
 //! goes to hyper, with those bytes put back.
 
-use std::fmt;
 use std::fs::Permissions;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use api_compat::error::ApiError;
 use bytes::BytesMut;
+use flotilla_model::{Caller, ManagerId};
+use flotilla_runtime::fd_budget::{as_stranger, is_one_too_many};
+use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_transport::{Connection, keep_alive};
 use futures_util::FutureExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raft_store::watch;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::Proxy;
-use super::drain_body::CutOff;
-use super::eager::Eager;
-use super::exchange::Peer;
-use super::http2;
-use super::linger::Lingering;
-use super::node_scope::Scope;
-use super::raw_hijack;
-use super::raw_http;
-use super::rewound::Rewound;
-use super::tls::{self, Met};
-use super::web_pages::Transport;
-use crate::descriptors::{as_stranger, is_one_too_many};
-use crate::engine::{Connection, keep_alive};
-use crate::model::{Caller, ManagerId};
-use crate::tasks::{Stopping, spawn_stream};
+use crate::drain_body::CutOff;
+use crate::eager::Eager;
+use crate::exchange::Peer;
+use crate::linger::Lingering;
+use crate::node_scope::Scope;
+use crate::rewound::Rewound;
+use crate::tls::{self, Met};
+use crate::web_pages::Transport;
+use crate::{Proxy, http2, raw_hijack, raw_http};
 
 /// Largest request head, as in Go's servers.
 const HEAD_MAX_BYTES: usize = (1 << 20) + 4096;

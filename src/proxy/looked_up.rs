@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use api_compat::filters::Filters;
 use api_compat::labels::project_in;
 use api_compat::route::Operation;
+use flotilla_planner::scheduler::Shared;
+use flotilla_planner::view::called;
 
-use super::Proxy;
-use super::exchange::Exchange;
-use crate::scheduler::Shared;
-use crate::view::called;
+use crate::Proxy;
+use crate::exchange::Exchange;
 
 /// Most objects remembered per client.
 const MOST: usize = 64;

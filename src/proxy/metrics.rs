@@ -4,12 +4,12 @@
 
 use api_compat::error::ApiError;
 use api_compat::query::Query;
+use flotilla_control::Leader;
+use flotilla_control::metrics::{CONTENT_TYPE, Gauges};
 use http::{Method, Request, StatusCode};
 
-use super::Proxy;
-use super::reply::{self, Outcome};
-use crate::control::Leader;
-use crate::metrics::{CONTENT_TYPE, Gauges};
+use crate::Proxy;
+use crate::reply::{self, Outcome};
 
 /// Returns true for a request for the metrics.
 pub(super) fn is_scrape<B>(request: &Request<B>) -> bool {
@@ -35,7 +35,7 @@ pub(super) fn answer(proxy: &Proxy, query: Option<&str>) -> Outcome {
             .filter_map(|one| proxy.manager.explain_scaling(one));
         scaled.for_each(|decision| gauges.scaling(&decision));
     }
-    let text = proxy.fleet.metrics.text(gauges);
+    let text = proxy.manager.metrics.text(gauges);
     let text = text.map_err(|_| ApiError::internal("the metrics cannot be written"))?;
     Ok(reply::with_type(StatusCode::OK, CONTENT_TYPE, text.into()))
 }

@@ -20,17 +20,18 @@ use api_compat::route::Operation;
 use api_compat::version::{ApiVersion, split_version_prefix};
 use api_compat::{info, labels, network_create, network_overlay};
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_planner::view::called;
+use flotilla_transport::{Body, BoxError};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 
-use super::exchange::{Exchange, read_body};
-use super::forward::{forward, with_query};
-use super::reply::{self, Outcome, Reply, from_engine};
-use super::{Proxy, events, networks, services, splice};
-use crate::engine::{Body, BoxError, EngineCall, Host};
-use crate::view::called;
+use crate::exchange::{Exchange, read_body};
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, Reply, from_engine};
+use crate::{Proxy, events, networks, services, splice};
 
 /// What a client's requests refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

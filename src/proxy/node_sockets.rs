@@ -11,17 +11,17 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_engine::Host;
+use flotilla_model::{NodeId, NodeName};
+use flotilla_runtime::fd_budget::is_one_too_many;
+use flotilla_runtime::spawn::{Stopping, spawn_stream};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::UnixStream;
 
-use super::listen::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
-use super::reply::from_engine;
-use super::{Proxy, raw_hijack, splice};
-use crate::descriptors::is_one_too_many;
-use crate::engine::Host;
-use crate::model::{NodeId, NodeName};
-use crate::tasks::{Stopping, spawn_stream};
+use crate::listen::{ACCEPT_PAUSE, CROWDED_PAUSE, Listener, refuse_as_too_many};
+use crate::reply::from_engine;
+use crate::{Proxy, raw_hijack, splice};
 
 /// The path of a node's socket: `/run/flotilla-host1.sock` beside `/run/flotilla.sock`.
 pub(super) fn beside(pool: &Path, node: &NodeName) -> PathBuf {

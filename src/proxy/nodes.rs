@@ -7,13 +7,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_engine::{Error, Host};
+use flotilla_model::NO_NODES;
+use flotilla_model::inventory::{Liveness, NodeInfo};
 
-use super::Proxy;
-use super::fan_out::Missing;
-use super::reply::{Reply, from_engine};
-use crate::engine::{Error, Host};
-use crate::inventory::{Liveness, NodeInfo};
-use crate::model::NO_NODES;
+use crate::Proxy;
+use crate::fan_out::Missing;
+use crate::reply::{Reply, from_engine};
 
 /// The nodes that are not down, sorted by name.
 pub(super) fn up(proxy: &Proxy) -> Vec<Arc<Host>> {

@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_control::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
+use flotilla_ingress::Unresolved;
+use flotilla_planner::scheduler::ENGINE_SOCKETS;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
 use jiff::Timestamp;
 
-use super::Proxy;
-use super::listen::{Listener, serve, serve_scoped};
-use super::node_scope::Scope;
-use crate::balance::Unresolved;
-use crate::clock;
-use crate::control::{ENGINE_SOCKET, NODE_MARK, NODE_SOCKET, SOCKET};
-use crate::scheduler::ENGINE_SOCKETS;
-use crate::tasks::Stopping;
+use crate::Proxy;
+use crate::listen::{Listener, serve, serve_scoped};
+use crate::node_scope::Scope;
 
 /// Pause between two looks. What the engine sees may change.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);

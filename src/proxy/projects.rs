@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use api_compat::error::ApiError;
+use flotilla_engine::Host;
+use flotilla_model::NodeId;
+use flotilla_planner::view::ProjectHome;
 
-use super::{Proxy, node_sockets};
-use crate::engine::Host;
-use crate::model::NodeId;
-use crate::view::ProjectHome;
+use crate::{Proxy, node_sockets};
 
 /// Refuses a request about a project that exists on several nodes. This stops compose in time: it looks for a project's
 /// containers before it changes any, and labels everything that it creates.

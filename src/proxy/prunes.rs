@@ -8,10 +8,10 @@ use std::time::Duration;
 use api_compat::filters::Filters;
 use api_compat::query::Query;
 use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
 
-use super::Proxy;
-use super::forward::{engines_query, with_query};
-use crate::engine::{EngineCall, Host};
+use crate::Proxy;
+use crate::forward::{engines_query, with_query};
 
 /// Time limit for one node's prune.
 pub(super) const PRUNE_PATIENCE: Duration = Duration::from_secs(300);

@@ -10,14 +10,13 @@ use bytes::Bytes;
 use http::Method;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::Proxy;
-use super::exchange::Peer;
-use super::forward::with_query;
-use super::node_scope::{Scope, own_host};
-use super::raw_http::{Hijack, as_a_reply, is_detached};
-use super::reply::from_engine;
-use super::rewound::Rewound;
-use super::{leader, splice};
+use crate::exchange::Peer;
+use crate::forward::with_query;
+use crate::node_scope::{Scope, own_host};
+use crate::raw_http::{Hijack, as_a_reply, is_detached};
+use crate::reply::from_engine;
+use crate::rewound::Rewound;
+use crate::{Proxy, leader, splice};
 
 /// Time limit for the request of a client that is refused in any case.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use api_compat::route::{self, Lookup, Match, Operation};
 use api_compat::version::ApiVersion;
 use http::HeaderMap;
 
-use super::web_pages::{Sender, Transport};
+use crate::web_pages::{Sender, Transport};
 
 /// Largest body of an exec start, which holds only three switches.
 const BODY_MAX_BYTES: usize = 64 << 10;

@@ -4,13 +4,13 @@
 //! **Invariant**: a client that asked once gets the answer of a change that was made once.
 
 use api_compat::error::ApiError;
+use flotilla_control::Error;
+use flotilla_model::{Caller, RequestId};
+use flotilla_state::Refusal;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::exchange::Peer;
-use super::reply::Outcome;
-use crate::control::Error;
-use crate::model::{Caller, RequestId};
-use crate::state::Refusal;
+use crate::exchange::Peer;
+use crate::reply::Outcome;
 
 /// The header with the caller, from the manager that it asked.
 const CALLER: &str = "flotilla-caller";
@@ -108,8 +108,8 @@ pub(super) fn status_of(outcome: &Outcome) -> StatusCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::ManagerId;
-    use crate::proxy::web_pages::Transport;
+    use crate::web_pages::Transport;
+    use flotilla_model::ManagerId;
 
     #[test]
     fn an_update_is_not_out_of_sequence_with_itself() {

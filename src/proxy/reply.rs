@@ -7,16 +7,14 @@ use api_compat::headers::{Identity, RAW_STREAM, is_hop_by_hop};
 use api_compat::image_ref::Named;
 use api_compat::route::BAD_REQUEST_BODY;
 use api_compat::version::Unsupported;
+use flotilla_model::{ContainerId, NameKind};
+use flotilla_planner::scheduler::Unplaceable;
+use flotilla_state::Refusal;
+use flotilla_transport::certificates::AuthorityError;
+use flotilla_transport::{Body, empty, full};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use raft_store::ProposeError;
-
-use crate::certificates::AuthorityError;
-use crate::control;
-use crate::engine::{self, Body, empty, full};
-use crate::model::{ContainerId, NameKind};
-use crate::scheduler::Unplaceable;
-use crate::state::Refusal;
 
 /// A reply on its way to a client.
 pub(crate) type Reply = Response<Body>;
@@ -43,7 +41,7 @@ pub(crate) fn ok_json(value: &impl serde::Serialize) -> Outcome {
 }
 
 /// Passes on an engine's reply that was read whole.
-pub(crate) fn passed_on(answer: engine::EngineReply) -> Reply {
+pub(crate) fn passed_on(answer: flotilla_engine::EngineReply) -> Reply {
     let mut reply = Response::new(full(answer.body));
     *reply.status_mut() = answer.status;
     *reply.headers_mut() = answer.headers;
@@ -52,9 +50,9 @@ pub(crate) fn passed_on(answer: engine::EngineReply) -> Reply {
 }
 
 /// Turns a manager's error into the client's.
-pub(crate) fn from_manager(error: control::Error) -> ApiError {
+pub(crate) fn from_manager(error: flotilla_control::Error) -> ApiError {
     match error {
-        control::Error::NameInUse { name, holder } => {
+        flotilla_control::Error::NameInUse { name, holder } => {
             let holder = holder.map_or_else(
                 || "that is being created".to_owned(),
                 |id| format!("\"{id}\""),
@@ -64,75 +62,80 @@ pub(crate) fn from_manager(error: control::Error) -> ApiError {
                  rename) that container to be able to reuse that name."
             ))
         }
-        control::Error::NetworkInUse { network, holders } => network_in_use(&network, &holders),
-        control::Error::Unplaceable(why) => from_scheduler(why),
-        control::Error::OtherPlatform { .. } | control::Error::NetworkGone { .. } => {
+        flotilla_control::Error::NetworkInUse { network, holders } => {
+            network_in_use(&network, &holders)
+        }
+        flotilla_control::Error::Unplaceable(why) => from_scheduler(why),
+        flotilla_control::Error::OtherPlatform { .. }
+        | flotilla_control::Error::NetworkGone { .. } => ApiError::not_found(error.to_string()),
+        flotilla_control::Error::ServiceNetworkMissing { .. } => {
             ApiError::not_found(error.to_string())
         }
-        control::Error::ServiceNetworkMissing { .. } => ApiError::not_found(error.to_string()),
-        control::Error::NoSuchPath { .. } | control::Error::NetworkUsedByService { .. } => {
+        flotilla_control::Error::NoSuchPath { .. }
+        | flotilla_control::Error::NetworkUsedByService { .. } => {
             ApiError::bad_parameter(error.to_string())
         }
-        control::Error::NetworkNotMade { status, .. } => ApiError {
+        flotilla_control::Error::NetworkNotMade { status, .. } => ApiError {
             status,
             message: error.to_string(),
         },
-        control::Error::LostMakingNetwork { .. }
-        | control::Error::NameNotReleased { .. }
-        | control::Error::NetworkNotGone { .. }
-        | control::Error::NetworkMayBeInUse { .. }
-        | control::Error::NotBrought { .. }
-        | control::Error::Late(_) => ApiError::unavailable(error.to_string()),
-        control::Error::Refused(Refusal::NameTaken {
+        flotilla_control::Error::LostMakingNetwork { .. }
+        | flotilla_control::Error::NameNotReleased { .. }
+        | flotilla_control::Error::NetworkNotGone { .. }
+        | flotilla_control::Error::NetworkMayBeInUse { .. }
+        | flotilla_control::Error::NotBrought { .. }
+        | flotilla_control::Error::Late(_) => ApiError::unavailable(error.to_string()),
+        flotilla_control::Error::Refused(Refusal::NameTaken {
             kind: NameKind::Network,
             name,
             ..
         }) => ApiError::conflict(format!("network with name {name} already exists")),
-        control::Error::Refused(refusal @ Refusal::NetworkInUse { .. }) => ApiError {
+        flotilla_control::Error::Refused(refusal @ Refusal::NetworkInUse { .. }) => ApiError {
             status: StatusCode::FORBIDDEN,
             message: format!("error while removing network: {refusal}"),
         },
-        control::Error::Refused(
+        flotilla_control::Error::Refused(
             refusal @ (Refusal::IngressTaken { .. }
             | Refusal::HostPortTaken { .. }
             | Refusal::NoPreviousSpec { .. }),
         ) => ApiError::bad_parameter(refusal.to_string()),
-        control::Error::Refused(Refusal::FileNameTaken { kind, name }) => kind.taken(&name),
-        control::Error::Refused(Refusal::FileInUse {
+        flotilla_control::Error::Refused(Refusal::FileNameTaken { kind, name }) => {
+            kind.taken(&name)
+        }
+        flotilla_control::Error::Refused(Refusal::FileInUse {
             kind,
             name,
             services,
         }) => kind.in_use(&name, &services),
-        control::Error::Unreadable { .. } => ApiError::internal(error.to_string()),
-        control::Error::Refused(
+        flotilla_control::Error::Unreadable { .. } => ApiError::internal(error.to_string()),
+        flotilla_control::Error::Refused(
             refusal @ (Refusal::NoSuchService { .. } | Refusal::NoSuchFile { .. }),
         ) => ApiError::not_found(refusal.to_string()),
-        control::Error::Refused(refusal @ (Refusal::NoSwarm | Refusal::SwarmInUse { .. })) => {
-            ApiError::unavailable(refusal.to_string())
-        }
+        flotilla_control::Error::Refused(
+            refusal @ (Refusal::NoSwarm | Refusal::SwarmInUse { .. }),
+        ) => ApiError::unavailable(refusal.to_string()),
         // An engine's status for it.
-        control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
+        flotilla_control::Error::Refused(refusal @ Refusal::OutOfSequence) => {
             ApiError::internal(refusal.to_string())
         }
-        control::Error::NoRoomToGrow { .. } | control::Error::Rescheduled { .. } => {
-            ApiError::conflict(error.to_string())
-        }
-        control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
-        control::Error::Engine(error) => from_engine(error),
-        control::Error::Certificate(AuthorityError::Request(_)) => {
+        flotilla_control::Error::NoRoomToGrow { .. }
+        | flotilla_control::Error::Rescheduled { .. } => ApiError::conflict(error.to_string()),
+        flotilla_control::Error::Refused(refusal) => ApiError::conflict(refusal.to_string()),
+        flotilla_control::Error::Engine(error) => from_engine(error),
+        flotilla_control::Error::Certificate(AuthorityError::Request(_)) => {
             ApiError::bad_parameter(error.to_string())
         }
-        control::Error::Certificate(error) => ApiError::internal(error.to_string()),
-        control::Error::Conflict(why) => ApiError::conflict(why),
+        flotilla_control::Error::Certificate(error) => ApiError::internal(error.to_string()),
+        flotilla_control::Error::Conflict(why) => ApiError::conflict(why),
         // Another manager passes the request on to the new leader when it sees this status.
-        control::Error::Commit(error @ ProposeError::NotLeader { .. }) => ApiError {
+        flotilla_control::Error::Commit(error @ ProposeError::NotLeader { .. }) => ApiError {
             status: StatusCode::MISDIRECTED_REQUEST,
             message: error.to_string(),
         },
-        control::Error::Commit(error) => {
+        flotilla_control::Error::Commit(error) => {
             ApiError::unavailable(format!("the change was not committed: {error}"))
         }
-        control::Error::Outcome(error) => ApiError::internal(error.to_string()),
+        flotilla_control::Error::Outcome(error) => ApiError::internal(error.to_string()),
     }
 }
 
@@ -272,9 +275,9 @@ pub(crate) fn with_type(status: StatusCode, content_type: &'static str, body: Ve
 }
 
 /// Turns an engine's failure into the client's error. The engine's own message is passed on word for word.
-pub(crate) fn from_engine(error: engine::Error) -> ApiError {
+pub(crate) fn from_engine(error: flotilla_engine::Error) -> ApiError {
     match error {
-        engine::Error::Refused {
+        flotilla_engine::Error::Refused {
             node,
             status,
             message,
@@ -282,26 +285,25 @@ pub(crate) fn from_engine(error: engine::Error) -> ApiError {
             status,
             message: format!("[node {node}] {message}"),
         },
-        engine::Error::Refused {
+        flotilla_engine::Error::Refused {
             status, message, ..
         } => ApiError { status, message },
-        engine::Error::Unreachable { .. } | engine::Error::Down { .. } => {
+        flotilla_engine::Error::Unreachable { .. } | flotilla_engine::Error::Down { .. } => {
             ApiError::unavailable(error.to_string())
         }
-        engine::Error::InvalidResponse { .. } | engine::Error::Incompatible { .. } => {
-            ApiError::internal(error.to_string())
-        }
+        flotilla_engine::Error::InvalidResponse { .. }
+        | flotilla_engine::Error::Incompatible { .. } => ApiError::internal(error.to_string()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::NodeName;
     use api_compat::version::ApiVersion;
+    use flotilla_model::NodeName;
 
     #[track_caller]
-    fn check(error: impl Into<control::Error>, status: u16, message: &str) {
+    fn check(error: impl Into<flotilla_control::Error>, status: u16, message: &str) {
         let error = from_manager(error.into());
         assert_eq!((error.status.as_u16(), &*error.message), (status, message));
     }
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn an_engines_own_words_stay_as_they_are() {
-        let refused = |status: StatusCode| engine::Error::Refused {
+        let refused = |status: StatusCode| flotilla_engine::Error::Refused {
             node: node(),
             status,
             message: "it said no".to_owned(),
@@ -326,13 +328,13 @@ mod tests {
 
     #[test]
     fn a_client_learns_whether_trying_again_may_help() {
-        let down = engine::Error::Down {
+        let down = flotilla_engine::Error::Down {
             node: node(),
             last_seen: "last seen 41s ago".to_owned(),
         };
         let said = "node host1 is not reachable (last seen 41s ago)";
         check(down, 503, said);
-        let invalid = engine::Error::InvalidResponse {
+        let invalid = flotilla_engine::Error::InvalidResponse {
             node: node(),
             why: "no JSON".to_owned(),
         };
@@ -347,7 +349,7 @@ mod tests {
     #[test]
     fn conflicts_read_as_an_engine_writes_them() {
         let id = ContainerId::from_bytes([0xab; 32]);
-        let in_use = |holder| control::Error::NameInUse {
+        let in_use = |holder| flotilla_control::Error::NameInUse {
             name: "web".to_owned(),
             holder,
         };
@@ -359,7 +361,7 @@ mod tests {
         };
         check(in_use(None), 409, &said("that is being created"));
         check(in_use(Some(id)), 409, &said(&format!("\"{id}\"")));
-        let network = control::Error::NetworkInUse {
+        let network = flotilla_control::Error::NetworkInUse {
             network: "back".to_owned(),
             holders: vec![("web".to_owned(), id)],
         };

@@ -5,11 +5,11 @@
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use flotilla_model::Realm;
 use jiff::Timestamp;
 
-use super::Proxy;
-use super::exchange::Exchange;
-use crate::model::Realm;
+use crate::Proxy;
+use crate::exchange::Exchange;
 
 /// The time at which the name was assigned, as known before the first attempt.
 #[derive(Debug, Default)]

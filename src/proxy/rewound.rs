@@ -5,9 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, Bytes};
+use flotilla_transport::Connection;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::engine::Connection;
 
 /// A connection with the bytes that were read from it put back.
 pub(crate) struct Rewound {

@@ -5,11 +5,10 @@
 use std::sync::Arc;
 
 use api_compat::json_view::View as Json;
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
 use serde_json::value::RawValue;
-
-use crate::inventory::Node;
-use crate::model::NodeId;
-use crate::view::View;
 
 /// The elements of one node's list.
 pub(super) type List = Arc<Vec<Box<RawValue>>>;
@@ -56,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     #[test]
     fn ready_nodes_come_first_and_a_fresh_list_replaces_its_own() {

@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use bytes::BytesMut;
+use flotilla_engine::Host;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::empty;
 use http::header::UPGRADE;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
@@ -17,10 +20,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::exchange::Exchange;
-use super::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
-use crate::engine::{self, Host, empty};
-use crate::tasks::spawn_stream;
+use crate::exchange::Exchange;
+use crate::reply::{Outcome, Reply, from_engine, strip_hop_by_hop};
 
 /// Size of the buffer of each direction.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -52,7 +53,7 @@ pub(crate) async fn ask(
     host: &Host,
     target: &str,
     exchange: Exchange,
-) -> Result<Response<Incoming>, engine::Error> {
+) -> Result<Response<Incoming>, flotilla_engine::Error> {
     let (parts, body) = exchange.request.into_parts();
     let mut upstream = Request::new(body);
     *upstream.method_mut() = parts.method;

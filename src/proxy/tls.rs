@@ -12,6 +12,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api_compat::error::ApiError;
+use flotilla_model::{Caller, ClientCertificate, ClientName, Serial};
+use flotilla_peers::{Managers, Purpose, Visit};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Cluster;
+use flotilla_transport::Connection;
+use flotilla_transport::certificates::{HostNames, Subject};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rustix::net::{Shutdown, shutdown};
@@ -21,16 +28,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::exchange::Peer;
-use super::web_pages::Transport;
-use super::{Proxy, raw_hijack};
-use crate::certificates::{HostNames, Subject};
-use crate::clock;
-use crate::engine::Connection;
-use crate::managers::{Managers, Purpose, Visit};
-use crate::model::{Caller, ClientCertificate, ClientName, Serial};
-use crate::state::Cluster;
-use crate::tasks::Stopping;
+use crate::exchange::Peer;
+use crate::web_pages::Transport;
+use crate::{Proxy, raw_hijack};
 
 /// Time limit for a client's handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_model::ContainerId;
+use flotilla_runtime::clock;
+use flotilla_transport::full;
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode};
 
-use super::exchange::Exchange;
-use super::forward::with_query;
-use super::{Proxy, nodes};
-use crate::clock;
-use crate::engine::{EngineCall, full};
-use crate::model::ContainerId;
+use crate::exchange::Exchange;
+use crate::forward::with_query;
+use crate::{Proxy, nodes};
 
 /// Time limit for the engine. Without its answer, the object is simply missing.
 const PATIENCE: Duration = Duration::from_secs(1);

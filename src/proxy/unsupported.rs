@@ -8,13 +8,13 @@ use api_compat::error::ApiError;
 use api_compat::filters::{self, Filters};
 use api_compat::json_view::View;
 use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
 use http::StatusCode;
 
-use super::exchange::Exchange;
-use super::forward::{forward, with_query};
-use super::reply::{self, Outcome, Reply};
-use super::{Proxy, any_node, fan_out};
-use crate::engine::EngineCall;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, Reply};
+use crate::{Proxy, any_node, fan_out};
 
 /// Time limit for the engines to list their plugins.
 const LIST_PATIENCE: Duration = Duration::from_secs(2);

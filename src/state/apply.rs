@@ -1,10 +1,10 @@
 //! Applies one command after the other. Each sibling file has the commands of one noun.
 
-use super::command::Command;
-use super::envelope::Envelope;
-use super::networks::NewNetwork;
-use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob, Founding};
+use crate::command::Command;
+use crate::envelope::Envelope;
+use crate::networks::NewNetwork;
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, DeferredJob, Founding};
 
 impl Cluster {
     /// Applies one command. A refused command changes nothing but the time.

@@ -3,17 +3,16 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::model::{
-    Name, NameHolder, Network, Node, NodeId, Overlay, Placement, Realised, Residence, Task, Volume,
-    VolumeOrigin,
+use flotilla_model::{
+    Division, Name, NameHolder, Network, Node, NodeId, Overlay, Placement, Realised, Residence,
+    Task, Volume, VolumeOrigin,
 };
-use crate::overlay::Division;
 
-use super::index::{Index, names, volumes};
-use super::node_numbers::FORMER;
-use super::ports::held;
-use super::tombstones::Tombstones;
-use super::{Cluster, DeferredJob, FEATURE_LEVEL};
+use crate::index::{Index, names, volumes};
+use crate::node_numbers::FORMER;
+use crate::ports::held;
+use crate::tombstones::Tombstones;
+use crate::{Cluster, DeferredJob, FEATURE_LEVEL};
 
 /// A broken invariant, in words.
 #[derive(Debug, Clone, PartialEq, Eq)]

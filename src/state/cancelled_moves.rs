@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::moves::PAST_IDS;
-use super::ports::is_held;
-use super::refusal::{Change, Refusal};
-use super::tombstones::Cause;
-use super::{Cluster, DeferredJob};
-use crate::model::{Name, NodeId, Original, Placement, RequestId, Residence, Volume};
+use flotilla_model::{Name, NodeId, Original, Placement, RequestId, Residence, Volume};
+
+use crate::moves::PAST_IDS;
+use crate::ports::is_held;
+use crate::refusal::{Change, Refusal};
+use crate::tombstones::Cause;
+use crate::{Cluster, DeferredJob};
 
 impl Cluster {
     /// The replacement of the container that `request` had, as long as that move can be cancelled.

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use flotilla_model::{ClientCertificate, ClientName, Serial};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Cluster};
-use crate::model::{ClientCertificate, ClientName, Serial};
+use crate::{Change, Cluster};
 
 /// The time for which expired certificates stay in the list.
 const KEPT_AFTER_EXPIRY: SignedDuration = SignedDuration::from_hours(7 * 24);

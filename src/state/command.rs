@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::restart_policy::RestartPolicy;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use super::{
-    Authority, DeferredJob, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep, SAFE_MOVES,
-    SERVICES, ServiceChange, TLS_FILES, TaskStep, WantedService,
-};
-use crate::model::generic::Counts;
-use crate::model::{
+use flotilla_model::generic::Counts;
+use flotilla_model::{
     Availability, BlobId, ClientName, ClusterId, ContainerId, EngineFacts, FileId, IfLost,
     ManagerId, NetworkId, NodeId, NodeName, OnNodeLoss, Overlay, Owner, Policy, PortClaim,
     RequestId, Resources, Sealed, Serial, ServiceId, VolumeMove, VolumeSpec,
+};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Authority, DeferredJob, MOVES, NEWER_SETTINGS, NewFile, OVERLAYS, RestartStep, SAFE_MOVES,
+    SERVICES, ServiceChange, TLS_FILES, TaskStep, WantedService,
 };
 
 /// A change that the leader has decided on. The command or its envelope carries all times and new ids. Every command
@@ -569,7 +569,7 @@ pub enum Command {
     StepTasks {
         /// The service.
         service: ServiceId,
-        /// [`Service::tasks_made`](crate::model::Service::tasks_made) when the leader decided. New tasks are refused if there
+        /// [`Service::tasks_made`](flotilla_model::Service::tasks_made) when the leader decided. New tasks are refused if there
         /// are others since.
         made: u64,
         /// The steps.
@@ -680,7 +680,7 @@ pub struct NewRecipe {
     pub request: RequestId,
     /// The sealed recipe.
     pub recipe: BlobId,
-    /// [`Placement::recipe_outdated`](crate::model::Placement::recipe_outdated) when the engine was asked. If the container
+    /// [`Placement::recipe_outdated`](flotilla_model::Placement::recipe_outdated) when the engine was asked. If the container
     /// was changed again, the recipe is not taken.
     pub outdated: u64,
     /// The container has a restart policy.

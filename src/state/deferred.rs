@@ -3,13 +3,13 @@
 //! **Invariant**: every job belongs to a node of the cluster. A job about a container belongs to a placement or a
 //! tombstone.
 
+use flotilla_model::{NetworkId, NodeId, Placement, RequestId};
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
-use super::command::ImageRemoval;
-use super::refusal::{Change, Refusal};
-use super::tombstones::{Cause, Tombstone};
-use crate::model::{NetworkId, NodeId, Placement, RequestId};
+use crate::Cluster;
+use crate::command::ImageRemoval;
+use crate::refusal::{Change, Refusal};
+use crate::tombstones::{Cause, Tombstone};
 
 /// A task for a node's engine once the node is back.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

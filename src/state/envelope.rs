@@ -3,11 +3,11 @@
 //! **Invariant**: a command that this binary does not fully understand is never applied in part.
 
 use bytes::Bytes;
+use flotilla_model::{Caller, RequestId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Command;
-use crate::model::{Caller, RequestId};
+use crate::Command;
 
 /// The layout of envelopes that this binary writes.
 pub const FORMAT: u32 = 1;

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::{BlobId, FileId, ServiceFile};
 use serde::{Deserialize, Serialize};
 
-use super::refusal::{Change, Refusal};
-use super::{Cluster, SAFE_MOVES, removals};
-use crate::model::{BlobId, FileId, ServiceFile};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, SAFE_MOVES, removals};
 
 /// A secret or a config that a client creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

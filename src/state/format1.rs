@@ -7,13 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_model::{NetworkId, NodeId, Placement, RequestId};
 use jiff::{SignedDuration, Timestamp};
 use raft_store::RestoreError;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{Cause, Cluster, Command, DeferredJob, Envelope};
-use crate::model::{NetworkId, NodeId, Placement, RequestId};
+use crate::{Cause, Cluster, Command, DeferredJob, Envelope};
 
 type Object = Map<String, Value>;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::Tag;
+use flotilla_model::Tag;
 
 /// The ids of images that have more than one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,7 +81,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::model::Realm;
+    use flotilla_model::Realm;
 
     /// `tags` has one word per tag: `image+alternate_id+alternate_id`. `seen` has one word per pair.
     fn check(tags: &str, seen: &str, id: &str, wanted: &str) {

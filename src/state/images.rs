@@ -11,10 +11,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::{Realm, Tag};
+use flotilla_model::{Realm, Tag};
 
-use super::Cluster;
-use super::refusal::Change;
+use crate::Cluster;
+use crate::refusal::Change;
 
 impl Cluster {
     pub(super) fn point_tag(&mut self, realm: Realm, name: String, image: String) -> Change {

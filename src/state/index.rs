@@ -5,17 +5,16 @@
 use std::net::Ipv4Addr;
 
 use api_compat::swarm::file_spec::Kind;
-use imbl::{OrdMap, OrdSet};
-
-use crate::model::{
+use flotilla_model::generic::Counts;
+use flotilla_model::{
     ContainerId, FileId, Name, NameHolder, Network, NetworkId, Node, NodeId, NodeName, Placement,
     Protocol, Realm, RequestId, Resources, Service, ServiceFile, ServiceId, Slot, Task, TaskId,
     Volume,
 };
+use imbl::{OrdMap, OrdSet};
 
-use super::ports::PortBook;
-use super::service_networks::referenced_networks;
-use crate::model::generic::Counts;
+use crate::ports::PortBook;
+use crate::service_networks::referenced_networks;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Index {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use raft_store::{BlobId, Machine, RestoreError};
 
-use super::Cluster;
-use super::envelope::Envelope;
-use super::refusal::{Change, Refusal};
+use crate::Cluster;
+use crate::envelope::Envelope;
+use crate::refusal::{Change, Refusal};
 
 /// The result of a command.
 pub type Outcome = Result<Change, Refusal>;

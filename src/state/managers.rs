@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::model::{ManagerId, Node, NodeId};
+use flotilla_model::{ManagerId, Node, NodeId};
 
-use super::Cluster;
-use super::refusal::{Change, Refusal};
+use crate::Cluster;
+use crate::refusal::{Change, Refusal};
 
 impl Cluster {
     /// The node whose machine has this manager.

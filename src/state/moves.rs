@@ -2,22 +2,21 @@
 //!
 //! The new container is another placement with the same name, which knows the ids that its container had before. The old
 //! one is stopped by a deferred job: once its node is back, or if the node was there all the time, once the new one runs.
-//! Then it is [kept](super::replaced) for a while, or removed.
+//! Then it is [kept](crate::replaced) for a while, or removed.
 //!
 //! **Invariant**: a container and the one that replaces it never have a placement at the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::model::{BlobId, NodeId, Original, Placement, PortOrigin, Realm, RequestId};
+use flotilla_model::{BlobId, NodeId, Original, Placement, PortOrigin, Realm, RequestId};
 
-use super::MOVES;
-use super::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
-use super::networks::remember;
-use super::ports::is_held;
-use super::refusal::{Change, Refusal};
-use super::tombstones::{Cause, Tombstone};
-use super::{Cluster, DeferredJob};
+use crate::command::{Move, MoveReason, NewRecipe, NewVolume, Reservation};
+use crate::networks::remember;
+use crate::ports::is_held;
+use crate::refusal::{Change, Refusal};
+use crate::tombstones::{Cause, Tombstone};
+use crate::{Cluster, DeferredJob, MOVES};
 
 /// Limit for the earlier ids by which a container is found.
 pub(super) const PAST_IDS: usize = 16;

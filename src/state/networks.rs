@@ -11,15 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{
-    Name, NameHolder, NameKind, Network, NetworkId, NodeId, Overlay, Placement, Realised, Realm,
-    RequestId,
+use flotilla_model::{
+    Division, Name, NameHolder, NameKind, Network, NetworkId, NodeId, Overlay, Placement, Realised,
+    Realm, RequestId,
 };
-use crate::overlay::Division;
 
-use super::node_numbers::{give, next_number};
-use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob, SAFE_MOVES, removals};
+use crate::node_numbers::{give, next_number};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, DeferredJob, SAFE_MOVES, removals};
 
 /// The number of disconnects that a placement remembers.
 const DISCONNECTS_KEPT: usize = 16;

@@ -11,10 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{NetworkId, NodeId, Overlay};
-use crate::overlay::Division;
+use flotilla_model::{Division, NetworkId, NodeId, Overlay};
 
-use super::Cluster;
+use crate::Cluster;
 
 /// The number of former numbers that a network remembers: switches have a rule for each.
 pub(super) const FORMER: usize = 100;

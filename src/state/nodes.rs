@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
-
-use crate::model::{
+use flotilla_model::{
     Availability, Endpoint, EngineFacts, Node, NodeId, NodeName, NodeStatus, Sealed,
 };
+use jiff::Timestamp;
 
-use super::refusal::{Change, Refusal};
-use super::{Cluster, MOVES, Retired};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, MOVES, Retired};
 
 impl Cluster {
     pub(super) fn add_node(

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::generic::Counts;
-use crate::model::{
+use flotilla_model::generic::Counts;
+use flotilla_model::{
     Availability, BlobId, ContainerId, Name, NameHolder, NameKind, NodeId, Placement, PortClaim,
     PublishedPort, Realm, RequestId, Resources, Restarts,
 };
 
-use super::command::{Keep, Reservation};
-use super::ports::is_held;
-use super::refusal::{Change, Refusal};
-use super::tombstones::{Cause, Tombstone};
-use super::{Cluster, DeferredJob};
+use crate::command::{Keep, Reservation};
+use crate::ports::is_held;
+use crate::refusal::{Change, Refusal};
+use crate::tombstones::{Cause, Tombstone};
+use crate::{Cluster, DeferredJob};
 
 impl Cluster {
     pub(super) fn reserve(

@@ -2,11 +2,10 @@
 
 use std::net::IpAddr;
 
-use imbl::{OrdMap, OrdSet};
-
-use crate::model::{
+use flotilla_model::{
     NodeId, Placement, PortClaim, PortOrigin, Protocol, PublishedPort, RandomPorts, RequestId,
 };
+use imbl::{OrdMap, OrdSet};
 
 /// Records which placement holds which host port. The order is by number first: a search on one node and a search in
 /// the whole cluster both look only at the holders of one number.

@@ -1,15 +1,15 @@
 //! The results of commands.
 
 use api_compat::swarm::file_spec::Kind;
-use flotilla_switch::Subnet;
-use serde::{Deserialize, Serialize};
-
-use super::restarts::why_not_twice;
-use crate::model::generic::Scarcity;
-use crate::model::{
+use flotilla_model::generic::Scarcity;
+use flotilla_model::{
     Availability, ClusterId, ContainerId, FileId, ManagerId, NameKind, NetworkId, NodeId, NodeName,
     NodeStatus, PublishedPort, RequestId, Serial, ServiceId, Shortfall,
 };
+use flotilla_switch::Subnet;
+use serde::{Deserialize, Serialize};
+
+use crate::restarts::why_not_twice;
 
 /// The change that a command made. A repeated command gives the same one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,12 @@
 //!
 //! **Invariant**: every record belongs to a node of the cluster, and ends when its container is adopted or restored.
 
+use flotilla_model::{ContainerId, NodeId, Placement, RequestId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Change;
-use super::{Cluster, DeferredJob, SAFE_MOVES};
-use crate::model::{ContainerId, NodeId, Placement, RequestId};
+use crate::refusal::Change;
+use crate::{Cluster, DeferredJob, SAFE_MOVES};
 
 /// A container that was rescheduled and is kept on its former node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,12 +5,11 @@
 //! **Invariant**: a step that belongs to an earlier run of the container changes nothing.
 
 use api_compat::restart_policy::RestartPolicy;
+use flotilla_model::{ContainerId, NodeId, Placement, RequestId, Restarts};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{ContainerId, NodeId, Placement, RequestId, Restarts};
-
-use super::Cluster;
-use super::refusal::{Change, Refusal};
+use crate::Cluster;
+use crate::refusal::{Change, Refusal};
 
 /// A step in the life of a container that the cluster restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

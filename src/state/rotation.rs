@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
 
-use super::refusal::{Change, Refusal};
-use super::{Cluster, NewFile, ServiceChange, WantedService};
-use crate::model::{FileId, Service, ServiceFile, ServiceId, VersionedSpec};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, NewFile, ServiceChange, WantedService};
 
 impl Cluster {
     /// The services that have a secret or a config, with its present data or with former data.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::model::{NetworkId, Service, ServiceId};
+use flotilla_model::{NetworkId, Service, ServiceId};
 
-use super::{Cluster, key};
+use crate::{Cluster, key};
 
 impl Cluster {
     /// The services that have an address of their own in a network, by address.

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 
 use api_compat::swarm::service_spec::FailureAction;
+use flotilla_model::{NetworkId, Service, ServiceId, UpdateState, VersionedSpec};
 
-use super::Cluster;
-use crate::model::{NetworkId, Service, ServiceId, UpdateState, VersionedSpec};
+use crate::Cluster;
 
 impl Cluster {
     /// Returns a service that prevents the removal of a network.

@@ -1,7 +1,7 @@
 //! Commands about the swarm and its services.
 //!
 //! A change of a service only says what is wanted. What follows for its tasks is decided by
-//! [`reconcile`](crate::reconcile), step by step.
+//! [`reconcile`](flotilla_planner::reconcile), step by step.
 //!
 //! **Invariant**: each task has the spec from which it is made, for as long as there is a record of it.
 
@@ -9,16 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
-use imbl::ordmap::DiffItem;
-use serde::{Deserialize, Serialize};
-
-use crate::model::{
+use flotilla_model::{
     FileId, JoinedNetwork, NodeId, Owner, Protocol, Scaling, Sealed, Service, ServiceFile,
     ServiceId, ServicePort, Slot, SwarmMode, Task, TaskId, Update, UpdateState, VersionedSpec,
 };
+use imbl::ordmap::DiffItem;
+use serde::{Deserialize, Serialize};
 
-use super::refusal::{Change, Refusal};
-use super::{Cluster, SAFE_MOVES, removals};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, SAFE_MOVES, removals};
 
 /// What a client wants of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,9 +146,9 @@ impl Cluster {
     /// proportion to the changes, and to the number of services if a node has changed.
     pub fn services_changed_since(&self, before: &Self) -> BTreeSet<ServiceId> {
         let services = before.services.diff(&self.services);
-        let mut changed: BTreeSet<_> = services.map(|item| super::key(&item)).collect();
+        let mut changed: BTreeSet<_> = services.map(|item| crate::key(&item)).collect();
         let tasks = before.tasks.diff(&self.tasks);
-        changed.extend(tasks.map(|item| super::key(&item).0));
+        changed.extend(tasks.map(|item| crate::key(&item).0));
         for placement in self.placements_changed_since(before) {
             if let Owner::Task { service, .. } = &placement.owner {
                 changed.insert(*service);

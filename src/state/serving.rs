@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use api_compat::swarm::service_spec::{PublishMode, ServiceSpec};
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{ContainerId, Owner, Placement, ServiceId, Task};
 use jiff::Timestamp;
 
-use super::Cluster;
-use crate::model::{ContainerId, Owner, Placement, ServiceId, Task};
+use crate::Cluster;
 
 /// The time for which a task may begin to answer after its last step. Its program may have to open its port first.
 const SOON: Duration = Duration::from_secs(30);

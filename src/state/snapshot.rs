@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_model::{
+    BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId, Placement, ServiceId, Tag,
+    Volume, VolumeMove,
+};
 use imbl::OrdMap;
 use jiff::Timestamp;
 use raft_store::RestoreError;
 use serde::{Deserialize, Serialize};
 
-use super::envelope::FEATURE_LEVEL;
-use super::index::Index;
-use super::services::ServiceRecords;
-use super::tombstones::Tombstones;
-use super::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
-use crate::model::{
-    BlobId, ClientCertificate, FileId, Network, NetworkId, Node, NodeId, Placement, ServiceId, Tag,
-    Volume, VolumeMove,
-};
+use crate::envelope::FEATURE_LEVEL;
+use crate::index::Index;
+use crate::services::ServiceRecords;
+use crate::tombstones::Tombstones;
+use crate::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
 
 /// The layout of snapshots that this binary writes.
 const FORMAT: u32 = 1;

@@ -6,13 +6,13 @@
 //!
 //! **Invariant**: a volume whose record includes the node is never a stray there.
 
+use flotilla_model::{NodeId, Placement, Realm, Residence, VolumeSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::command::NewVolume;
-use super::refusal::Change;
-use super::{Cluster, DeferredJob, SAFE_MOVES};
-use crate::model::{NodeId, Placement, Realm, Residence, VolumeSpec};
+use crate::command::NewVolume;
+use crate::refusal::Change;
+use crate::{Cluster, DeferredJob, SAFE_MOVES};
 
 /// The period in which abandoned creates had reserved a volume on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

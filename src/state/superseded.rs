@@ -8,11 +8,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{ContainerId, Name, NodeId, Placement, RequestId, Residence};
+use flotilla_model::{ContainerId, Name, NodeId, Placement, RequestId, Residence};
 
-use super::Cluster;
-use super::refusal::{Change, Refusal};
-use super::tombstones::{Cause, Tombstone};
+use crate::Cluster;
+use crate::refusal::{Change, Refusal};
+use crate::tombstones::{Cause, Tombstone};
 
 impl Cluster {
     /// Returns true if a node's volume of this name is superseded. Only a request that names the node can mean it.

@@ -9,17 +9,16 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use api_compat::swarm::task_state::TaskState;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-
-use crate::model::{
+use flotilla_model::{
     Attempts, NetworkId, Owner, Placement, Realm, RequestId, Restarts, Service, ServiceId, Slot,
     Task, TaskId, TaskMove, Update, UpdateState,
 };
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
-use super::command::Reservation;
-use super::refusal::{Change, Refusal};
-use super::{Cluster, SAFE_MOVES};
+use crate::command::Reservation;
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, SAFE_MOVES};
 
 /// A step of one task, or of the update that replaces tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

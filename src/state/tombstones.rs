@@ -2,11 +2,10 @@
 //!
 //! **Invariant**: every tombstone expires, and their number has a limit.
 
+use flotilla_model::{ContainerId, NodeId, RequestId};
 use imbl::{OrdMap, OrdSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{ContainerId, NodeId, RequestId};
 
 /// The record of a request that is over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,15 +12,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flotilla_model::{
+    NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeMove, VolumeMovePhase,
+};
 use imbl::ordmap::DiffItem;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::model::{
-    NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeMove, VolumeMovePhase,
-};
-
-use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob};
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, DeferredJob};
 
 /// The time for which the end of a move is remembered.
 const REMEMBERED: SignedDuration = SignedDuration::from_hours(24);

@@ -10,13 +10,13 @@
 //! **Invariant**: a volume on one node stays there, used or not, as long as it has a record. No container on another
 //! node can mount it.
 
-use crate::model::{
+use flotilla_model::{
     Name, NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeOrigin, VolumeSpec,
 };
 
-use super::command::NewVolume;
-use super::refusal::{Change, Refusal};
-use super::{Cluster, DeferredJob, SAFE_MOVES};
+use crate::command::NewVolume;
+use crate::refusal::{Change, Refusal};
+use crate::{Cluster, DeferredJob, SAFE_MOVES};
 
 impl Cluster {
     pub(super) fn add_volume(

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use flotilla::api::State;
+use flotilla_model::admin_api::State;
 use integration::bench::{Client, Table, make, quantile};
 use integration::fake_engine::Condition;
 use integration::harness;

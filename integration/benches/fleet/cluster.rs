@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use flotilla::api::{self, Manager, ManagerRole, Node, State};
+use flotilla_model::admin_api::{self, Manager, ManagerRole, Node, State};
 use integration::bench::{Client, Table, Usage};
 use integration::fake_engine::{Fleet, Spec, Transport};
 use integration::flotilla::Flotilla;
@@ -149,7 +149,7 @@ impl Cluster {
     pub(crate) fn until_all(&self, state: State) -> Result<()> {
         let mut client = self.client()?;
         seldom(&format!("all nodes to be {state:?}"), || {
-            let nodes: Vec<Node> = client.json(api::NODES)?;
+            let nodes: Vec<Node> = client.json(admin_api::NODES)?;
             let so = nodes.iter().filter(|node| node.status.state == state);
             Ok(so.count() == self.size.engines)
         })
@@ -158,7 +158,7 @@ impl Cluster {
     /// Waits until all managers vote and have all decisions.
     pub(crate) fn until_voting(&self) -> Result<()> {
         wait::until_true("all managers to vote", PATIENCE, || {
-            let seen: Vec<Manager> = self.client()?.json(api::MANAGERS)?;
+            let seen: Vec<Manager> = self.client()?.json(admin_api::MANAGERS)?;
             let votes =
                 |one: &&Manager| one.role != ManagerRole::Learner && one.behind.unwrap_or(0) == 0;
             Ok(seen.iter().filter(votes).count() == self.managers.len())
@@ -169,7 +169,7 @@ impl Cluster {
     pub(crate) fn leader(&self) -> Result<usize> {
         wait::until("a leader", PATIENCE, || {
             let seen: Vec<Manager> =
-                Client::connect(&self.managers[0].unix())?.json(api::MANAGERS)?;
+                Client::connect(&self.managers[0].unix())?.json(admin_api::MANAGERS)?;
             let leader = seen.into_iter().find(|one| one.role == ManagerRole::Leader);
             let address = leader.and_then(|leader| leader.address);
             Ok(self

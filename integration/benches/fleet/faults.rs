@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use api_compat::route::Operation;
-use flotilla::api::{self, Node, State};
+use flotilla_model::admin_api::{self, Node, State};
 use integration::bench::{Client, Table, make, quantile};
 use integration::fake_engine::Condition;
 use integration::{harness, wait};
@@ -57,7 +57,7 @@ fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
     shared(&endpoint, 4, MOVED, |client, number| {
         make(client, &format!("moved-{number}"), Some(name)).map(drop)
     })?;
-    let mut node = || client.json::<Node>(&format!("{}/{name}", api::NODES));
+    let mut node = || client.json::<Node>(&format!("{}/{name}", admin_api::NODES));
     // Right after a probe is the worst moment.
     let seen = node()?.last_seen;
     wait::until_true("a probe", PATIENCE, || Ok(node()?.last_seen != seen))?;

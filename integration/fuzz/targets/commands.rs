@@ -2,7 +2,7 @@
 
 #![cfg_attr(not(test), no_main)]
 
-use flotilla::state::{Cluster, Envelope, FEATURE_LEVEL};
+use flotilla_state::{Cluster, Envelope, FEATURE_LEVEL};
 use raft_store::Machine;
 
 #[cfg(not(test))]

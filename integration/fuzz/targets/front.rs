@@ -4,7 +4,7 @@
 
 use std::sync::Mutex;
 
-use flotilla::sim::Exposed;
+use flotilla_sim::Exposed;
 use tokio::runtime::{Builder, Runtime};
 
 #[cfg(not(test))]

@@ -15,12 +15,10 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use integration::client::Docker;
 use integration::flotilla::Flotilla;
-use integration::http;
-use integration::install;
 use integration::lab::{Lab, Spec};
 use integration::managers::Managers;
 use integration::pool::Pool;
-use integration::wait;
+use integration::{http, install, wait};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Three throw-away Docker engines pooled by Flotilla, and a short tour with the stock CLI.

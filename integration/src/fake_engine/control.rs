@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use bytes::Bytes;
-use flotilla::sim::engine::{Said, error};
+use fake_engine::{Said, error};
 use http::{Method, Response};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;

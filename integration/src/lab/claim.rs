@@ -2,12 +2,11 @@
 //!
 //! **Invariant**: a lab's folder names its owner from the moment it exists.
 
-use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::Signal;

@@ -3,8 +3,7 @@
 //! **Invariant**: the same random numbers falsify the same answer in the same way.
 
 use rand::Rng;
-use rand::seq::IndexedRandom as _;
-use rand::seq::SliceRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use serde_json::{Map, Value, json};
 
 /// On average one of this many answers is changed.

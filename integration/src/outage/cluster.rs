@@ -1,12 +1,11 @@
 //! Managers on machines of their own, and the workload on their three hosts.
 
-use std::fmt;
 use std::net::Ipv4Addr;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use flotilla::api::{self, Manager, ManagerRole, Node, State};
+use flotilla_model::admin_api::{self, Manager, ManagerRole, Node, State};
 
 use super::Snapshot;
 use crate::flotilla::Flotilla;
@@ -167,7 +166,7 @@ impl<'lab> Cluster<'lab> {
         if let [only] = &self.machines[..] {
             return Ok(only.ip());
         }
-        let managers: Vec<Manager> = ask(&self.pool().manager.unix(), api::MANAGERS)?;
+        let managers: Vec<Manager> = ask(&self.pool().manager.unix(), admin_api::MANAGERS)?;
         let leader = managers.iter().find(|it| it.role == ManagerRole::Leader);
         let address = leader.and_then(|leader| leader.address.as_deref()?.split(':').next());
         Ok(address.context("there is no leader")?.parse()?)
@@ -177,14 +176,14 @@ impl<'lab> Cluster<'lab> {
     pub fn wait_until_ready(&self) -> Result<()> {
         wait::until_true("all managers and nodes to be ready", SETTLED, || {
             for pool in &self.pools {
-                let managers: Vec<Manager> = ask(&pool.manager.unix(), api::MANAGERS)?;
+                let managers: Vec<Manager> = ask(&pool.manager.unix(), admin_api::MANAGERS)?;
                 let voters = managers.iter().filter(|it| it.role != ManagerRole::Learner);
                 let has_leader = managers.iter().any(|it| it.role == ManagerRole::Leader);
                 ensure!(
                     has_leader && voters.count() == self.pools.len(),
                     "{managers:?}"
                 );
-                let nodes: Vec<Node> = ask(&pool.manager.unix(), api::NODES)?;
+                let nodes: Vec<Node> = ask(&pool.manager.unix(), admin_api::NODES)?;
                 let is_ready = |node: &&Node| node.status.state == State::Ready && node.counted;
                 ensure!(nodes.iter().filter(is_ready).count() == HOSTS, "{nodes:?}");
             }
@@ -194,7 +193,7 @@ impl<'lab> Cluster<'lab> {
 
     /// Waits until the first manager sees this host's node as down.
     pub fn wait_until_down(&self, host: &Host) -> Result<()> {
-        let path = format!("{}/{}", api::NODES, host.name());
+        let path = format!("{}/{}", admin_api::NODES, host.name());
         wait::until_true(&format!("{} to be down", host.name()), SETTLED, || {
             let node: Node = ask(&self.pool().manager.unix(), &path)?;
             Ok(node.status.state == State::Down)

@@ -4,12 +4,11 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use integration::client::Output;
-use integration::flotilla;
 use integration::harness::{Case, case};
 use integration::images::noise;
 use integration::lab::{Authority, Lab};
 use integration::pool::Pool;
-use integration::wire;
+use integration::{flotilla, wire};
 use tempfile::TempDir;
 
 use crate::{SOON, contains};

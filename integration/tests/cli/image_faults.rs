@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use integration::counter::{Counter, Moment, Watcher};
 use integration::harness::{Case, case};
-use integration::images;
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::registry::Registry;
-use integration::wait;
+use integration::{images, wait};
 
 use crate::{SOON, contains, now};
 

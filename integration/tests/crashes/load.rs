@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use flotilla::sim::checker::{Action, Operation, Outcome, With};
+use fake_engine::checker::{Action, Operation, Outcome, With};
 use integration::http;
 use raft_store::sim::Dice;
 

@@ -16,18 +16,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use flotilla::data::Data;
-use flotilla::sim::checker::{Action, Contents, Operation, Outcome, Placed, check};
-use flotilla::state::audit;
-use integration::contents;
+use fake_engine::checker::{Action, Contents, Operation, Outcome, Placed, check};
+use flotilla_peers::storage::data_dir::Data;
+use flotilla_state::audit;
 use integration::counter::{Counter, Moment, Watcher};
 use integration::flotilla::Flotilla;
 use integration::harness::{self, Case, case};
-use integration::http;
 use integration::lab::{Lab, Spec};
 use integration::pool::Pool;
 use integration::small_disk::SmallDisk;
-use integration::wait;
+use integration::{contents, http, wait};
 use raft_store::sim::Dice;
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -8,10 +8,9 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use integration::harness;
 use integration::lab::{Host, Lab};
 use integration::managers::Managers;
-use integration::wait;
+use integration::{harness, wait};
 
 use super::{MOVED, SETTLED, ended, is_retired, not_kept, running};
 
@@ -242,7 +241,7 @@ impl Work<'_, '_> {
     fn until_down(&self, host: &Host) -> Result<()> {
         wait::until_true("the loss to be noticed", SETTLED, || {
             let state = self.managers.state_seen_by(0, host.name())?;
-            Ok(state == flotilla::api::State::Down)
+            Ok(state == flotilla_model::admin_api::State::Down)
         })
     }
 

@@ -16,14 +16,13 @@ use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use flotilla::sim::checker::Existing;
+use fake_engine::checker::Existing;
 use integration::compose::Project;
 use integration::harness::{self, Case, case};
-use integration::http;
 use integration::lab::{Host, Lab};
 use integration::outage::lab_spec;
 use integration::pool::Pool;
-use integration::wait;
+use integration::{http, wait};
 
 /// Time limit until the work of a silent host runs elsewhere. Debug builds on a busy machine need more than the 8 s that the
 /// bench asks for.

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use integration::harness::{Case, case};
 use integration::lab::{Host, Lab, Traffic};
 use integration::outage::Fault::{
-    CutFromHosts, CutToHosts, HungEngine, Isolation, IsolationWithStaggeredReturn, Latency,
+    self, CutFromHosts, CutToHosts, HungEngine, Isolation, IsolationWithStaggeredReturn, Latency,
     LeaderIsolation, PacketLoss,
 };
-use integration::outage::{CONTAINERS, Cluster, Fault, Setup, Snapshot, Transport};
+use integration::outage::{CONTAINERS, Cluster, Setup, Snapshot, Transport};
 use integration::wait;
 
 use super::MOVED;

@@ -14,7 +14,7 @@ use std::net::TcpStream;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
-use flotilla::api::State;
+use flotilla_model::admin_api::State;
 use integration::clock::Clock;
 use integration::harness::{self, Case, case};
 use integration::lab::{Lab, Spec};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use flotilla::api::{self, State};
+use flotilla_model::admin_api::{self, State};
 use integration::client::Docker;
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
@@ -139,7 +139,7 @@ fn missed_by_leader(lab: &Lab, managers: &Managers<'_>, leader: usize) -> Result
     wait::until_true("the leader to say why", SETTLED, || {
         let shown = http::get(
             &managers.unix(leader),
-            &format!("{}/{node}", api::NODES),
+            &format!("{}/{node}", admin_api::NODES),
             SETTLED,
         )?;
         has(&shown.text(), "but not the one that leads").map(|()| true)
@@ -271,8 +271,8 @@ fn kept(manager: &Flotilla) -> Result<String> {
 /// A manager that is alone has all nodes and all that was kept, and makes changes.
 fn goes_on(manager: &Flotilla, before: &str) -> Result<()> {
     wait::until_true("all nodes", SETTLED, || {
-        let reply = http::get(&manager.unix(), api::NODES, SETTLED)?;
-        let nodes: Vec<api::Node> = serde_json::from_slice(&reply.body)?;
+        let reply = http::get(&manager.unix(), admin_api::NODES, SETTLED)?;
+        let nodes: Vec<admin_api::Node> = serde_json::from_slice(&reply.body)?;
         let ready = nodes
             .iter()
             .filter(|node| node.status.state == State::Ready && node.counted);

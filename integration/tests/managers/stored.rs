@@ -2,13 +2,12 @@
 //!
 //! **Invariant**: they run in an empty network namespace, so the addresses in a fixture reach nothing.
 
-use std::fs;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Result, anyhow, ensure};
-use flotilla::api::{self, Node};
+use flotilla_model::admin_api::{self, Node};
 use integration::flotilla::Flotilla;
 use integration::lab::{ClientNetwork, Lab};
 use integration::managers::SETTLED;
@@ -102,9 +101,11 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
         })?;
         let docker = managers[0].docker()?;
         wait::until_true("a leader", SETTLED, || {
-            let seen = http::get(&managers[0].unix(), api::MANAGERS, REQUEST_TIMEOUT)?;
-            let seen: Vec<api::Manager> = serde_json::from_slice(&seen.body)?;
-            Ok(seen.iter().any(|one| one.role == api::ManagerRole::Leader))
+            let seen = http::get(&managers[0].unix(), admin_api::MANAGERS, REQUEST_TIMEOUT)?;
+            let seen: Vec<admin_api::Manager> = serde_json::from_slice(&seen.body)?;
+            Ok(seen
+                .iter()
+                .any(|one| one.role == admin_api::ManagerRole::Leader))
         })?;
         docker
             .run_with(&["secret", "create", "added", "-"], b"new")?
@@ -152,7 +153,7 @@ fn manager_on(release: &str, directory: &str, arguments: &[&str]) -> Result<Flot
 }
 
 fn nodes(manager: &Flotilla) -> Result<Vec<Node>> {
-    let reply = http::get(&manager.unix(), api::NODES, REQUEST_TIMEOUT)?;
+    let reply = http::get(&manager.unix(), admin_api::NODES, REQUEST_TIMEOUT)?;
     let mut nodes: Vec<Node> = serde_json::from_slice(&reply.body)?;
     // Engines that have not joined have no name.
     nodes.retain(|node| node.spec.name.is_some());

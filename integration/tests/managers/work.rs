@@ -9,11 +9,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use flotilla::sim::checker::{Action, Operation, Outcome, With, check};
+use fake_engine::checker::{Action, Operation, Outcome, With, check};
 use integration::client::{Docker, Output, Terminal};
-use integration::http;
 use integration::managers::Managers;
-use integration::wait;
+use integration::{http, wait};
 
 /// Names that the clients of all managers compete for.
 const SHARED: u64 = 2;

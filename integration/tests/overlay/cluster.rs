@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use integration::compose::Project;
-use integration::http;
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
-use integration::wait;
+use integration::{http, wait};
 
 use crate::RESTART;
 use crate::joined::{self, silence};

@@ -5,13 +5,15 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flotilla::overlay::protocol::configuration::{FORMAT, Path};
-use flotilla::overlay::protocol::{Configuration, Device, Member, Mode, Order, Peer, Report};
-use flotilla::overlay::{Division, Switch, SwitchImage, bridge};
-use integration::http;
+use flotilla_model::Division;
+use flotilla_planner::overlay::protocol::configuration::{FORMAT, Path};
+use flotilla_planner::overlay::protocol::{
+    Configuration, Device, Member, Mode, Order, Peer, Report,
+};
+use flotilla_planner::overlay::{Switch, bridge};
 use integration::lab::{EngineVersion, Host, Lab};
-use integration::wait;
 use integration::wire::Wire;
+use integration::{http, wait};
 
 /// Time limit for a request to an engine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -97,7 +99,7 @@ impl<'lab> Joined<'lab> {
     }
 
     fn make(&self, host: &Host, division: &Division, spec: &str) -> Result<()> {
-        let image = SwitchImage::built_in();
+        let image = &flotilla_app::built_in_switch_image();
         if host.docker(&["image", "inspect", &image.name()]).is_err() {
             post(host, &image.import(), &image.archive())?;
         }

@@ -21,7 +21,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use flotilla::overlay::protocol::configuration::Condition;
+use flotilla_planner::overlay::protocol::configuration::Condition;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
@@ -331,7 +331,7 @@ fn lost(lab: &Lab) -> Result<()> {
     // Only the others know that it is lost: its switch goes on sending.
     let mark = |name: &str, is_down: bool| {
         let name = name.to_owned();
-        move |configuration: &mut flotilla::overlay::protocol::Configuration| {
+        move |configuration: &mut flotilla_planner::overlay::protocol::Configuration| {
             for peer in &mut configuration.peers {
                 peer.down = is_down && peer.name == name;
             }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use flotilla::overlay::protocol::Subnet;
+use flotilla_planner::overlay::protocol::Subnet;
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;

@@ -17,10 +17,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::client::Docker;
 use integration::harness::{self, case};
-use integration::install;
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
-use integration::wire;
+use integration::{install, wire};
 
 /// Time limit for a program. It takes half a minute on an idle machine.
 const PATIENCE: Duration = Duration::from_secs(240);

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::http;
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
-use integration::wait;
+use integration::{http, wait};
 
 use crate::reached::free_port;
 use crate::{SETTLED, container_of, runs, says_why, swarm};

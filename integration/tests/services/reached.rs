@@ -5,10 +5,9 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use integration::http;
 use integration::lab::Lab;
 use integration::pool::Pool;
-use integration::wait;
+use integration::{http, wait};
 
 use crate::{SETTLED, create, runs, swarm, update};
 

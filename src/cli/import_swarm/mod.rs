@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::Args;
+use flotilla_model::Endpoint;
 use serde_json::Value;
 
-use super::address::Target;
-use super::asking::{Error, ask};
-use super::client::Client;
-use crate::model::Endpoint;
+use crate::address::Target;
+use crate::asking::{Error, ask};
+use crate::client::Client;
 use source::Swarm;
 use translate::{Ids, id_of, items, name_of, text};
 
@@ -43,7 +43,7 @@ Examples:
 
 impl ImportSwarm {
     /// Runs the command and prints to `out`.
-    pub fn run(self, out: &mut impl Write) -> Result<(), Error> {
+    pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         ask(&self.target, async |client| {
             // A cluster that takes no services says so before anything is made.
             client.get::<Value>("/swarm").await?;
@@ -93,7 +93,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    async fn copy_all(&mut self, kind: Kind, out: &mut impl Write) -> Result<(), Error> {
+    async fn copy_all(&mut self, kind: Kind, out: &mut dyn Write) -> Result<(), Error> {
         let here: Vec<Value> = self.client.get(&format!("/{}s", kind.name())).await?;
         let mut here: BTreeMap<_, _> = here.iter().map(|one| (name_of(one), id_of(one))).collect();
         if matches!(kind, Kind::Network) {
@@ -159,7 +159,7 @@ impl Import<'_> {
         Ok(id_of(&created).to_owned())
     }
 
-    fn finish(mut self, from: &Endpoint, out: &mut impl Write) -> Result<(), Error> {
+    fn finish(mut self, from: &Endpoint, out: &mut dyn Write) -> Result<(), Error> {
         let mut commands = Vec::new();
         for service in self.swarm.all(Kind::Service) {
             self.notes.extend(differences::of_service(service));
@@ -181,7 +181,7 @@ impl Import<'_> {
     }
 }
 
-fn section(out: &mut impl Write, title: &str, lines: &[String]) -> io::Result<()> {
+fn section(out: &mut dyn Write, title: &str, lines: &[String]) -> io::Result<()> {
     if !lines.is_empty() {
         writeln!(out, "\n{title}")?;
     }

@@ -5,16 +5,16 @@
 use std::collections::BTreeMap;
 
 use api_compat::stream::{Decoder, Stream};
+use flotilla_model::Endpoint;
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Kind;
 use super::translate::{id_of, items, name_of, secret_path, text};
-use crate::cli::address::{Address, Origin};
-use crate::cli::asking::Error;
-use crate::cli::client::{self, Client};
-use crate::model::Endpoint;
+use crate::address::{Address, Origin};
+use crate::asking::Error;
+use crate::client::{self, Client};
 
 /// The objects of a swarm, as its API shows them.
 pub(super) struct Swarm {

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use api_compat::swarm::service_spec::{Mode, ServiceSpec};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use flotilla_model::Endpoint;
 use serde_json::{Value, json};
-
-use crate::model::Endpoint;
 
 /// A constraint that no node meets. Global services have no number of replicas that could be 0.
 const NOWHERE: &str = "node.id==nowhere";

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flotilla_model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
+use flotilla_planner::view::{Sight, View};
+use flotilla_runtime::clock;
+use flotilla_transport::full;
 use futures_util::future::join_all;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
 use super::watched::Load;
-use crate::clock;
-use crate::control::Manager;
-use crate::engine::full;
-use crate::model::{ManagerId, Measure, ScaleSpec, ServiceId, Task, Traffic};
-use crate::view::{Sight, View};
+use crate::Manager;
 
 /// The path by which the leader asks a manager for the traffic at its entry point.
 pub const TRAFFIC_PATH: &str = "/flotilla/v1/managers/traffic";

@@ -1,4 +1,4 @@
-//! Autoscaling: the leader measures services with the label, asks [the rule](crate::reconcile::scale), and commits changes.
+//! Autoscaling: the leader measures services with the label, asks [the rule](flotilla_planner::reconcile::scale), and commits changes.
 //!
 //! | module | content |
 //! | --- | --- |
@@ -17,19 +17,19 @@ mod watched;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{RequestId, Service, ServiceId};
+use flotilla_planner::history::{Entry, Kind, Subject};
+use flotilla_planner::reconcile::scale::TICK;
+use flotilla_runtime::clock;
+use flotilla_state::Command;
 use parking_lot::Mutex;
 
 use self::load::{Counting, Meter};
 use self::watched::{Watched, Wish};
-use super::log::Proposal;
-use super::term::Term;
-use super::{Manager, UnderWay};
-use crate::api::ScaleDecision;
-use crate::clock;
-use crate::history::{Entry, Kind, Subject};
-use crate::model::{RequestId, Service, ServiceId};
-use crate::reconcile::scale::TICK;
-use crate::state::Command;
+use crate::log::Proposal;
+use crate::term::Term;
+use crate::{Manager, UnderWay};
 
 pub use self::load::TRAFFIC_PATH;
 pub use self::wake::WAKE_PATH;

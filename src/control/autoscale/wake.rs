@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_model::{Service, ServiceId};
+use flotilla_transport::full;
 use http::{Method, Request};
 
 use super::watched::Wish;
-use crate::control::{Leader, Manager};
-use crate::engine::full;
-use crate::model::{Service, ServiceId};
+use crate::{Leader, Manager};
 
 /// The path by which a manager tells the leader that a client waits for the service that follows.
 pub const WAKE_PATH: &str = "/flotilla/v1/managers/wake/";

@@ -5,11 +5,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{Measure, ScaleSpec, Scaling, Service};
+use flotilla_planner::reconcile::scale::{Demand, Limits, Sample, Why};
 use humantime::format_duration;
-
-use crate::api::ScaleDecision;
-use crate::model::{Measure, ScaleSpec, Scaling, Service};
-use crate::reconcile::scale::{Demand, Limits, Sample, Why};
 
 /// The least need of a service that has clients. Short connections may all fall between two samples.
 const IN_USE: f64 = 0.001;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use flotilla_model::NetworkId;
+use flotilla_planner::view::View;
+use flotilla_state::Command;
+
 use super::NewNetwork;
-use crate::control::Error;
-use crate::model::NetworkId;
-use crate::state::Command;
-use crate::view::View;
+use crate::Error;
 
 /// The command for a create. If the request is repeated and its network has been removed since, the command only confirms the
 /// removal. The state cannot decide that, because adopted containers may bring a removed network back.
@@ -49,8 +50,8 @@ pub(super) fn creation(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::SAFE_MOVES;
-    use crate::view::tests::{World, network};
+    use flotilla_planner::view::testing::{World, network};
+    use flotilla_state::SAFE_MOVES;
 
     /// Returns true if the network exists after the create.
     fn create(world: &mut World, id: NetworkId) -> bool {

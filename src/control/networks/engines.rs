@@ -9,16 +9,16 @@ use api_compat::create::Joined;
 use api_compat::network_create::{for_engine, subnets};
 use api_compat::{json_view, labels};
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::inventory::{Container, OwnNetwork};
+use flotilla_model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
+use flotilla_planner::view::{Joins, View};
+use flotilla_state::{Command, DeferredJob};
 use futures_util::future::join_all;
 use http::StatusCode;
 
 use super::{PATIENCE, Turn};
-use crate::control::{Error, Manager};
-use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
-use crate::inventory::{Container, OwnNetwork};
-use crate::model::{ContainerId, Network, NetworkId, NodeId, NodeName, Realised};
-use crate::state::{Command, DeferredJob};
-use crate::view::{Joins, View};
+use crate::{Error, Manager};
 
 /// Time limit for reading the containers of a network from an engine.
 pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub(super) const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 impl Manager {
     /// Makes sure that the engine has the networks that a container joins. Returns the engine's names and ids for
     /// them. The kind of error says whether another node may succeed.
-    pub(in crate::control) async fn joined_on(
+    pub(crate) async fn joined_on(
         &self,
         host: &Arc<Host>,
         joins: &Joins,
@@ -87,7 +87,7 @@ impl Manager {
             && self.view(|view| may_have_been_orphaned(view, network, host.info.id, &own))
         {
             match remove_copy(host, &own).await {
-                Ok(()) | Err(engine::Error::Refused { .. }) => {}
+                Ok(()) | Err(flotilla_engine::Error::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -213,7 +213,7 @@ impl Manager {
 
     /// Lists the networks of a container's node again if one that the container refers to seems to be missing. A delayed create may
     /// have brought back a removed network of that name, in which the container must not start.
-    pub(in crate::control) async fn refresh_missing_networks(
+    pub(crate) async fn refresh_missing_networks(
         &self,
         container: &Container,
     ) -> Result<(), Error> {
@@ -235,7 +235,7 @@ impl Manager {
         host: &Host,
         id: NetworkId,
         engine_id: NetworkId,
-    ) -> Result<(), engine::Error> {
+    ) -> Result<(), flotilla_engine::Error> {
         let call = EngineCall::get(format!("/networks/{engine_id}"));
         let reply = host.ask(call).await?;
         for member in members_in(&reply.body) {
@@ -248,11 +248,7 @@ impl Manager {
     }
 
     /// Removes a network from an engine. Returns false if another attempt is needed.
-    pub(in crate::control) async fn delete_network(
-        &self,
-        host: &Arc<Host>,
-        own: &OwnNetwork,
-    ) -> bool {
+    pub(crate) async fn delete_network(&self, host: &Arc<Host>, own: &OwnNetwork) -> bool {
         if own.overlay.is_some() && !self.remove_switch_of(host, own.id).await {
             return false;
         }
@@ -266,12 +262,12 @@ impl Manager {
 }
 
 /// Removes an engine's copy of a network, and lists its networks again.
-async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), engine::Error> {
+async fn remove_copy(host: &Host, own: &OwnNetwork) -> Result<(), flotilla_engine::Error> {
     let (docker, id) = (host.docker(), own.engine_id.to_string());
     match host.answer(PATIENCE, docker.remove_network(&id)).await {
         Err(error) if !error.is_not_found() => {
             tracing::warn!(network = own.name, node = %host.info.name, %error, "a network could not be removed");
-            if !matches!(error, engine::Error::Refused { .. }) {
+            if !matches!(error, flotilla_engine::Error::Refused { .. }) {
                 // It may be gone all the same, and whoever needs it next must know that.
                 let _ = tokio::time::timeout(PATIENCE, host.reread(ListKind::Networks)).await;
             }
@@ -343,7 +339,7 @@ fn lacks_addresses(message: &str) -> bool {
 
 /// The error for a node that was lost while it created a network. If the network's subnet may be the cause, the next
 /// node would be lost too, so no other node is tried.
-fn lost(network: &Network, error: engine::Error) -> Error {
+fn lost(network: &Network, error: flotilla_engine::Error) -> Error {
     let subnets = subnets(network.spec.as_bytes());
     if subnets.is_empty() || !is_silence(&error) {
         return error.into();
@@ -356,18 +352,18 @@ fn lost(network: &Network, error: engine::Error) -> Error {
 }
 
 /// Returns true if the node does not answer at all. A machine whose engine has stopped still refuses connections.
-fn is_silence(error: &engine::Error) -> bool {
+fn is_silence(error: &flotilla_engine::Error) -> bool {
     match error {
-        engine::Error::Down { .. } => true,
-        engine::Error::Unreachable { source, .. } => matches!(
+        flotilla_engine::Error::Down { .. } => true,
+        flotilla_engine::Error::Unreachable { source, .. } => matches!(
             source.kind(),
             io::ErrorKind::TimedOut
                 | io::ErrorKind::HostUnreachable
                 | io::ErrorKind::NetworkUnreachable
         ),
-        engine::Error::Refused { .. }
-        | engine::Error::InvalidResponse { .. }
-        | engine::Error::Incompatible { .. } => false,
+        flotilla_engine::Error::Refused { .. }
+        | flotilla_engine::Error::InvalidResponse { .. }
+        | flotilla_engine::Error::Incompatible { .. } => false,
     }
 }
 
@@ -399,7 +395,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::model::Realm;
+    use flotilla_model::Realm;
 
     #[test]
     fn another_node_may_have_the_addresses() {
@@ -425,11 +421,11 @@ mod tests {
     #[test]
     fn only_a_subnet_can_have_silenced_a_node() {
         let node: NodeName = "host1".parse().expect("a name");
-        let unreachable = |kind: io::ErrorKind| engine::Error::Unreachable {
+        let unreachable = |kind: io::ErrorKind| flotilla_engine::Error::Unreachable {
             node: node.clone(),
             source: kind.into(),
         };
-        let down = || engine::Error::Down {
+        let down = || flotilla_engine::Error::Down {
             node: node.clone(),
             last_seen: "last seen 3s ago".to_owned(),
         };
@@ -450,7 +446,7 @@ mod tests {
             lost(&network, error)
         };
         let with_subnet = r#"{"IPAM":{"Config":[{"Subnet":"10.0.0.0/8"}]}}"#;
-        let check = |error: engine::Error, expected: bool| {
+        let check = |error: flotilla_engine::Error, expected: bool| {
             let said = error.to_string();
             let error = lost(with_subnet, error);
             let is_the_networks = matches!(error, Error::LostMakingNetwork { .. });

@@ -1,14 +1,14 @@
 //! Takes containers out of networks after the fact: when their node is back, or when a delayed request has taken effect.
 
 use bollard::models::NetworkDisconnectRequest;
+use flotilla_engine::Host;
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{Caller, ContainerId, NetworkId, Placement, RequestId};
+use flotilla_state::{Command, DeferredJob};
 
 use super::PATIENCE;
-use crate::control::jobs::stop;
-use crate::control::{Error, Manager};
-use crate::engine::{self, Host};
-use crate::inventory::OwnNetwork;
-use crate::model::{Caller, ContainerId, NetworkId, Placement, RequestId};
-use crate::state::{Command, DeferredJob};
+use crate::jobs::stop;
+use crate::{Error, Manager};
 
 impl Manager {
     /// Disconnects a container from a network while its node is down. The state changes at once, and the engine is
@@ -32,7 +32,7 @@ impl Manager {
     }
 
     /// Runs a deferred disconnect. Returns false if another attempt is needed.
-    pub(in crate::control) async fn disconnect_deferred(
+    pub(crate) async fn disconnect_deferred(
         &self,
         host: &Host,
         request: RequestId,
@@ -47,7 +47,7 @@ impl Manager {
 
     /// Stops a container that runs in a stale network or with the port of a replacement. Its start would have been refused.
     /// Returns false if another attempt is needed.
-    pub(in crate::control) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
+    pub(crate) async fn revert_start(&self, host: &Host, id: ContainerId) -> bool {
         let is_due = || {
             let container = self.fleet.inventory.get(&id);
             container.filter(|it| self.view(|view| view.must_revert_start(it)))
@@ -102,7 +102,7 @@ async fn disconnect(
     host: &Host,
     container: ContainerId,
     own: &OwnNetwork,
-) -> Result<(), engine::Error> {
+) -> Result<(), flotilla_engine::Error> {
     let request = NetworkDisconnectRequest {
         container: container.to_string(),
         force: Some(true),

@@ -37,19 +37,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dashmap::DashMap;
+use flotilla_engine::Host;
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, Key, Network, NetworkId, NodeId, RequestId};
+use flotilla_planner::view::WantedOverlay;
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, Refusal};
 use tokio::sync::OwnedMutexGuard;
 
 use self::creation::creation;
 use self::unmanaged::Inspected;
-use super::log::Proposal;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::Host;
-use crate::inventory::Container;
-use crate::model::{Caller, Network, NetworkId, NodeId, RequestId};
-use crate::reconcile::Key;
-use crate::state::{Cluster, Command, Refusal};
-use crate::view::WantedOverlay;
+use crate::log::Proposal;
+use crate::{Error, Manager};
 
 /// Time limit for an engine to create or remove a network, or to disconnect a container.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -15,34 +15,34 @@ use api_compat::container_dns::default_options;
 use api_compat::json_view::View;
 use api_compat::query::Query;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::{ContainerId, NetworkId, NodeId};
+use flotilla_planner::overlay::redirect_body;
 use flotilla_switch::resolv_conf;
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::parts::{import_image, remove_switch, switch_name};
-use crate::control::{Error, Manager};
-use crate::engine::{self, EngineCall, Host};
-use crate::model::{ContainerId, NetworkId, NodeId};
-use crate::overlay::redirect_body;
+use crate::{Error, Manager};
 
 /// The time limit for a read and for a rewrite.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default resolver options of nodes, as found in the files of their switches.
 #[derive(Debug, Default)]
-pub(in crate::control) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
+pub(crate) struct DefaultOptions(Mutex<BTreeMap<NodeId, OfNode>>);
 
 /// The options by switch and by its start time, since an engine writes the file at each start.
 type OfNode = BTreeMap<(ContainerId, Option<i64>), Arc<OnceCell<Vec<String>>>>;
 
 impl Manager {
     /// The resolver options that a node's engine gives a container without any. Empty if none of the networks is an overlay.
-    pub(in crate::control) async fn default_dns_options(
+    pub(crate) async fn default_dns_options(
         &self,
         host: &Host,
         networks: impl IntoIterator<Item = NetworkId>,
-    ) -> Result<Vec<String>, engine::Error> {
+    ) -> Result<Vec<String>, flotilla_engine::Error> {
         let (node, term) = (host.info.id, self.term());
         let cached = self.view(|view| {
             let switches = &view.inventory.switches;
@@ -61,7 +61,7 @@ impl Manager {
     }
 
     /// Writes name servers into the `resolv.conf` of a running container.
-    pub(in crate::control) async fn set_name_servers(
+    pub(crate) async fn set_name_servers(
         &self,
         host: &Host,
         container: ContainerId,
@@ -105,7 +105,10 @@ impl Manager {
 }
 
 /// The options in a switch's `resolv.conf`. Empty if the engine refuses to show the file.
-async fn read_options(host: &Host, switch: ContainerId) -> Result<Vec<String>, engine::Error> {
+async fn read_options(
+    host: &Host,
+    switch: ContainerId,
+) -> Result<Vec<String>, flotilla_engine::Error> {
     let mut query = Query::default();
     query.set("path", resolv_conf::PATH);
     let target = format!("/containers/{switch}/archive?{}", query.encode());

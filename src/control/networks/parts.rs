@@ -18,18 +18,18 @@ use api_compat::json_view::View as Json;
 use api_compat::labels;
 use api_compat::query::Query;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Host, ListKind};
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{ContainerId, Division, Network, NetworkId, Overlay};
+use flotilla_planner::overlay::{Switch, SwitchImage, UPLINK, bridge};
+use flotilla_planner::reconcile::is_switch_image_unused;
+use flotilla_planner::view::{View, has_its_addresses, is_internal};
 use http::{HeaderValue, StatusCode};
 
 use super::PATIENCE;
 use super::engines::refused;
-use crate::control::jobs::until_gone;
-use crate::control::{Error, Manager};
-use crate::engine::{self, EngineCall, EngineReply, Host, ListKind};
-use crate::inventory::OwnNetwork;
-use crate::model::{ContainerId, Network, NetworkId, Overlay};
-use crate::overlay::{Division, Switch, SwitchImage, UPLINK, bridge};
-use crate::reconcile::is_switch_image_unused;
-use crate::view::{View, has_its_addresses, is_internal};
+use crate::jobs::until_gone;
+use crate::{Error, Manager};
 
 /// The time until the inventory shows a switch that was started.
 const UNTIL_SHOWN: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ impl Manager {
     }
 
     /// Completes a part that a node needs. Returns false if another attempt is needed.
-    pub(in crate::control) async fn complete_part(&self, host: &Arc<Host>, id: NetworkId) -> bool {
+    pub(crate) async fn complete_part(&self, host: &Arc<Host>, id: NetworkId) -> bool {
         let needed = self.cluster().network(id).cloned();
         let needed =
             needed.filter(|it| self.view(|view| view.is_network_needed_on(it, host.info.id)));
@@ -93,7 +93,7 @@ impl Manager {
 
     /// Replaces a switch by one with this manager's program. The bridge and its containers stay. Returns false if another attempt is
     /// needed. If that fails after the removal, the part is incomplete and is completed as any other.
-    pub(in crate::control) async fn replace_switch(
+    pub(crate) async fn replace_switch(
         &self,
         host: &Host,
         id: NetworkId,
@@ -225,7 +225,7 @@ impl Manager {
     }
 
     /// Removes the switch of a part that goes, and the image if no other switch is there.
-    pub(in crate::control) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
+    pub(crate) async fn remove_switch_of(&self, host: &Host, id: NetworkId) -> bool {
         let removal = async {
             remove_switch(host, id).await?;
             match has_switches(host).await? {
@@ -241,7 +241,7 @@ impl Manager {
     }
 
     /// Removes the switches' image from a node that needs it no more.
-    pub(in crate::control) async fn remove_switch_image(&self, host: &Host) -> bool {
+    pub(crate) async fn remove_switch_image(&self, host: &Host) -> bool {
         let removal = async {
             // A bridge is made before the image is imported, but its event may be read later.
             host.reread(ListKind::Networks).await;
@@ -249,7 +249,7 @@ impl Manager {
                 prune_images(host).await?;
                 host.reread(ListKind::Images).await;
             }
-            Ok::<_, engine::Error>(())
+            Ok::<_, flotilla_engine::Error>(())
         };
         host.within(PATIENCE, removal).await.is_ok()
     }
@@ -279,14 +279,17 @@ fn no_addresses(host: &Host, network: &Network) -> Error {
     ))
 }
 
-pub(super) async fn remove_switch(host: &Host, network: NetworkId) -> Result<(), engine::Error> {
+pub(super) async fn remove_switch(
+    host: &Host,
+    network: NetworkId,
+) -> Result<(), flotilla_engine::Error> {
     let target = format!("/containers/{}?force=1&v=1", switch_name(network));
     until_gone(|| host.ask(EngineCall::delete(target.as_str()))).await
 }
 
 /// Has the switch of an internal network join another one. Its engine finds no names from outside for it otherwise, and some of the
 /// network's containers may have another way out.
-async fn join_uplink(host: &Host, switch: &str) -> Result<(), engine::Error> {
+async fn join_uplink(host: &Host, switch: &str) -> Result<(), flotilla_engine::Error> {
     let body = serde_json::json!({"Container": switch}).to_string();
     let target = format!("/networks/{UPLINK}/connect");
     let joined = host
@@ -299,7 +302,10 @@ async fn join_uplink(host: &Host, switch: &str) -> Result<(), engine::Error> {
     Ok(())
 }
 
-pub(super) async fn import_image(host: &Host, image: &SwitchImage) -> Result<(), engine::Error> {
+pub(super) async fn import_image(
+    host: &Host,
+    image: &SwitchImage,
+) -> Result<(), flotilla_engine::Error> {
     let call = EngineCall {
         content_type: Some(HeaderValue::from_static("application/x-tar")),
         ..EngineCall::post(image.import(), Some(image.archive().into()))
@@ -308,7 +314,7 @@ pub(super) async fn import_image(host: &Host, image: &SwitchImage) -> Result<(),
 }
 
 /// Returns true if the engine has switches. Only it knows that for sure: several may be removed at the same time.
-async fn has_switches(host: &Host) -> Result<bool, engine::Error> {
+async fn has_switches(host: &Host) -> Result<bool, flotilla_engine::Error> {
     let mut filters = Filters::default();
     filters.add("label", labels::SWITCH);
     let mut query = Query::default();
@@ -323,7 +329,7 @@ async fn has_switches(host: &Host) -> Result<bool, engine::Error> {
 }
 
 /// Removes the switches' images, also those of earlier versions, unless a container has them.
-async fn prune_images(host: &Host) -> Result<(), engine::Error> {
+async fn prune_images(host: &Host) -> Result<(), flotilla_engine::Error> {
     let mut filters = Filters::default();
     filters.add("label", labels::SWITCH);
     let mut query = Query::default();
@@ -338,7 +344,7 @@ async fn prune_images(host: &Host) -> Result<(), engine::Error> {
         .collect();
     for target in targets {
         match host.ask(EngineCall::delete(target)).await {
-            Err(engine::Error::Refused {
+            Err(flotilla_engine::Error::Refused {
                 status: StatusCode::CONFLICT,
                 ..
             }) => {}

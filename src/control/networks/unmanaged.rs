@@ -5,13 +5,13 @@
 //!
 //! **Invariant**: a network is removed only after each recorded copy has been inspected, or its node has left the cluster.
 
+use flotilla_model::{NetworkId, NodeId};
+use flotilla_state::{Cluster, Command, SAFE_MOVES};
 use futures_util::future::join_all;
 
 use super::Turn;
 use super::engines::REFRESH_TIMEOUT;
-use crate::control::{Error, Manager};
-use crate::model::{NetworkId, NodeId};
-use crate::state::{Cluster, Command, SAFE_MOVES};
+use crate::{Error, Manager};
 
 /// The recorded copies of a network whose containers are up to date in the inventory.
 #[derive(Debug, Default)]

@@ -7,16 +7,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_compat::ApiVersion;
+use flotilla_engine::Host;
+use flotilla_model::ContainerId;
+use flotilla_transport::{Body, empty};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 
-use super::super::transfer::{archive, refusal};
 use super::digest::{BadArchive, Digest, Reader};
-use crate::engine::{Body, Host, empty};
-use crate::model::ContainerId;
+use crate::transfer::{archive, refusal};
 
 /// Time limit for an engine to begin an archive.
 const BEGINS: Duration = Duration::from_secs(120);

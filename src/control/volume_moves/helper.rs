@@ -15,11 +15,11 @@ use api_compat::json_view::View;
 use api_compat::labels;
 use api_compat::query::Query;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, Error, Host};
+use flotilla_model::{ContainerId, RequestId};
 
-use super::super::engine_create::created;
-use super::super::moved_tags::import_nothing;
-use crate::engine::{EngineCall, Error, Host};
-use crate::model::{ContainerId, RequestId};
+use crate::engine_create::created;
+use crate::moved_tags::import_nothing;
 
 /// Time limit for making or removing a helper.
 const PATIENCE: Duration = Duration::from_secs(60);

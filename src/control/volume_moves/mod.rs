@@ -24,18 +24,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dashmap::DashMap;
+use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
+use flotilla_planner::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Command, MoveReason};
 use futures_util::future::join_all;
 use http::StatusCode;
 
-use super::jobs::stop;
-use super::recipe::Recipe;
-use super::term::Term;
-use super::{Error, Manager};
-use crate::clock;
-use crate::engine::{EngineCall, Host, ListKind};
-use crate::model::{Caller, NodeId, Realm, RequestId, VolumeMove, VolumeMovePhase, VolumeSpec};
-use crate::scheduler::{Departures, NodeLossPlan, VolumeDeparture, WithVolumes};
-use crate::state::{Cluster, Command, MoveReason};
+use crate::jobs::stop;
+use crate::recipe::Recipe;
+use crate::term::Term;
+use crate::{Error, Manager};
 use copy::{Place, Progress};
 use helper::{Access, gone, in_time};
 
@@ -142,7 +142,7 @@ impl Manager {
                 phase: VolumeMovePhase::Copying,
             };
             let command = Command::BeginVolumeMove(begin);
-            Ok::<_, Error>((super::log::Proposal::new(id, caller.clone(), command), ()))
+            Ok::<_, Error>((crate::log::Proposal::new(id, caller.clone(), command), ()))
         });
         begun.await?;
         Ok(id)
@@ -346,7 +346,7 @@ impl Manager {
         progress: &Arc<Progress>,
     ) -> Result<(), String> {
         let failed =
-            |host: &Host, error: crate::engine::Error| format!("{}: {error}", host.info.name);
+            |host: &Host, error: flotilla_engine::Error| format!("{}: {error}", host.info.name);
         // A former leader may have left some.
         for host in [from, to] {
             let needed = self.moves_with_helpers(Some(moving.id));
@@ -473,7 +473,7 @@ impl Manager {
         id: RequestId,
         departure: VolumeDeparture,
         recipes: &BTreeMap<RequestId, Recipe>,
-    ) -> Result<super::log::Proposal, Error> {
+    ) -> Result<crate::log::Proposal, Error> {
         let departures = Departures {
             leaving: vec![departure.containers],
             ..Departures::default()

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api_compat::container_item::Head;
 use api_compat::json_view::View;
+use flotilla_engine::{EngineCall, EngineReply, Host};
 
 use super::helper::in_time;
-use crate::engine::{EngineCall, EngineReply, Host};
 
 /// The users of volumes, by id.
 pub(super) type Users = BTreeMap<String, User>;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use flotilla_model::encryption::{NONCE_BYTES, Seal};
 use http::header::COOKIE;
 use http::request::Parts;
 use http::{HeaderMap, Method};
@@ -16,7 +17,6 @@ use serde::{Deserialize, Serialize};
 
 use super::notice::Notice;
 use super::requests::{Visitor, check_site, lead_to_page};
-use crate::seal::{NONCE_BYTES, Seal};
 
 /// The time within which a link has to be used.
 pub const LINK_VALIDITY: SignedDuration = SignedDuration::from_mins(15);

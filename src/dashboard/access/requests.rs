@@ -1,14 +1,13 @@
 //! Reads from a request which site sent it, which page it means, and whom a proxy names.
 
+use flotilla_model::{Serial, admin_api};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HOST, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde::{Deserialize, Serialize};
 
 use super::notice::Notice;
-use crate::api;
-use crate::dashboard::Role;
-use crate::model::Serial;
+use crate::Role;
 
 /// The headers that reach the pages. Cookies and all that could switch protocols stay behind.
 const PASSED_ON: [HeaderName; 5] = [
@@ -78,7 +77,11 @@ pub(super) fn lead_to_page(head: &mut Parts, page: &str) -> Result<(), Notice> {
         return Err(Notice::NoPage);
     }
     let query = head.uri.query().map(|query| format!("?{query}"));
-    let target = format!("{}{page}{}", api::DASHBOARD, query.unwrap_or_default());
+    let target = format!(
+        "{}{page}{}",
+        admin_api::DASHBOARD,
+        query.unwrap_or_default()
+    );
     head.uri = target.parse().map_err(|_| Notice::NoPage)?;
     let kept = |name| Some((HeaderName::clone(&name), head.headers.get(name)?.clone()));
     head.headers = PASSED_ON.into_iter().filter_map(kept).collect();

@@ -12,17 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NodeId};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Tasks;
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::{EngineCall, Fleet, Host};
-use crate::clock;
-use crate::inventory::Container;
-use crate::model::{ContainerId, NodeId};
-use crate::tasks::Tasks;
+use crate::{EngineCall, Fleet, Host};
 use reading::Reading;
+
 pub use samples::Used;
 use samples::{SOON, Samples};
 

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use flotilla_model::{ContainerId, Resources};
+
 use super::reading::Reading;
-use crate::model::{ContainerId, Resources};
 
 /// The pause between two readings of a container.
 const EVERY: Duration = Duration::from_secs(5);
@@ -133,7 +134,10 @@ mod tests {
     /// Runs containers 1 and 2 for some seconds, with interest for the first ten. Each uses 7 of CPU and 100 of memory, and
     /// `silent` gives no answer. Returns the requests as `container@second`, and the last figures.
     fn run(wanted: Option<u8>, silent: u8, seconds: u8) -> (String, Option<(Option<u64>, u64)>) {
-        let (began, running) = (crate::clock::instant(), BTreeSet::from([id(1), id(2)]));
+        let (began, running) = (
+            flotilla_runtime::clock::instant(),
+            BTreeSet::from([id(1), id(2)]),
+        );
         let (mut samples, mut asked) = (Samples::default(), Vec::new());
         samples.want(wanted.map(id), began + Duration::from_secs(10));
         for second in 0..seconds {

@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 
+use flotilla_runtime::clock;
+
 use super::{CreateHold, IMAGES, Object, Watcher};
-use crate::clock;
-use crate::engine::host::Command;
+use crate::host::Command;
 
 impl Watcher {
     pub(super) fn obey(&mut self, command: Command) {

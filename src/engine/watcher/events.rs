@@ -10,15 +10,15 @@ use api_compat::json_edit::Edit;
 use api_compat::json_view::Malformed;
 use api_compat::swarm::task_files;
 use bytes::{Buf as _, BytesMut};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_runtime::clock;
 
 use super::subject::{Subject, changes_list_item, is_told_early, subject};
 use super::{IMAGES, Object, Watcher};
-use crate::clock;
-use crate::engine::error::Error;
-use crate::engine::images_due::key;
-use crate::engine::rereads::Step;
-use crate::inventory::Container;
-use crate::model::{ContainerId, RequestId};
+use crate::error::Error;
+use crate::images_due::key;
+use crate::rereads::Step;
 
 /// Longest line of an event stream.
 const EVENT_MAX_BYTES: usize = 4 << 20;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use api_compat::inspect::Link;
+use flotilla_model::ContainerId;
+use flotilla_model::inventory::Found;
+use flotilla_runtime::clock;
 
 use super::{Object, Waiter, Watcher};
-use crate::clock;
-use crate::inventory::Found;
-use crate::model::ContainerId;
 
 impl Watcher {
     /// The containers whose list items show this container's name for them, or did until it was removed.

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NodeId};
 use serde_json::value::RawValue;
 
 use super::{IMAGES, Landed, Object, Watcher};
-use crate::engine::call::EngineCall;
-use crate::engine::host::ListKind;
-use crate::engine::reads::in_time;
-use crate::inventory::Container;
-use crate::model::{ContainerId, NodeId};
+use crate::call::EngineCall;
+use crate::host::ListKind;
+use crate::reads::in_time;
 
 /// The pause between two looks at an engine's lists.
 const PAUSE: Duration = Duration::from_secs(120);

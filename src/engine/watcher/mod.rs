@@ -22,24 +22,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use flotilla_model::inventory::{Container, Details, Health, Liveness, Since, Unlisted};
+use flotilla_model::{ContainerId, RequestId};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Stopping;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http_body_util::BodyExt as _;
 use raft_store::watch;
 use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::error::Error;
-use super::host::{Command, Host, ListKind};
-use super::images_due::{Due, Key};
-use super::reads::Inspected;
-use super::rereads::{Read, Rereads};
-use super::ring::Ring;
-use super::shared_inventory::SharedInventory;
-use super::turns::Turns;
-use crate::clock;
-use crate::inventory::{Container, Details, Health, Liveness, Since, Unlisted};
-use crate::model::{ContainerId, RequestId};
-use crate::tasks::Stopping;
+use crate::error::Error;
+use crate::host::{Command, Host, ListKind};
+use crate::images_due::{Due, Key};
+use crate::reads::Inspected;
+use crate::rereads::{Read, Rereads};
+use crate::ring::Ring;
+use crate::shared_inventory::SharedInventory;
+use crate::turns::Turns;
 use recent::RecentEvents;
 
 /// Time within which an engine replays past events after a stream is opened.

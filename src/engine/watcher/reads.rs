@@ -5,16 +5,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_model::ContainerId;
+use flotilla_model::inventory::{Container, Details, Since};
+use flotilla_runtime::clock;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{IMAGES, Landed, Object, Watcher};
-use crate::clock;
-use crate::engine::error::Error;
-use crate::engine::image_reads::read_images;
-use crate::engine::reads::{Inspected, inspect, read_container, read_list};
-use crate::engine::rereads::{Read, Step};
-use crate::inventory::{Container, Details, Since};
-use crate::model::ContainerId;
+use crate::error::Error;
+use crate::image_reads::read_images;
+use crate::reads::{Inspected, inspect, read_container, read_list};
+use crate::rereads::{Read, Step};
 
 /// Inspects under way on this engine, to fill in what list items lack.
 const INSPECTS_AT_ONCE: usize = 2;

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_runtime::clock;
 use hyper::body::Incoming;
 
-use crate::clock;
-use crate::engine::call::EngineCall;
-use crate::engine::error::Error;
-use crate::engine::host::{Host, ListKind};
-use crate::engine::reads::{in_time, read_facts, read_list};
+use crate::call::EngineCall;
+use crate::error::Error;
+use crate::host::{Host, ListKind};
+use crate::reads::{in_time, read_facts, read_list};
 
 /// The beginning of a session: the clocks, the events from now on, and all containers.
 pub(super) struct Opened {

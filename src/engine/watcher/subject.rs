@@ -5,7 +5,7 @@
 use api_compat::event::Event;
 
 use super::Object;
-use crate::engine::host::ListKind;
+use crate::host::ListKind;
 
 /// The object that an event is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(super) fn changes_list_item(action: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::ContainerId;
+    use flotilla_model::ContainerId;
 
     #[test]
     fn what_changes_no_list_has_nothing_read() {

@@ -25,11 +25,7 @@ const AFTER_A_NAME: [&str; 3] = [
 ];
 
 /// Puts the client's own reference into an engine's error. The engine was asked by id, and repeats that in some errors.
-pub(in crate::proxy) fn in_the_clients_words(
-    error: ApiError,
-    id: &str,
-    reference: &str,
-) -> ApiError {
+pub(crate) fn in_the_clients_words(error: ApiError, id: &str, reference: &str) -> ApiError {
     let Some((before, after)) = error.message.split_once(id) else {
         return error;
     };

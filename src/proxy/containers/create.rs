@@ -5,22 +5,21 @@ use std::borrow::Cow;
 
 use api_compat::create::{Body, check_name};
 use api_compat::error::ApiError;
-use api_compat::features;
 use api_compat::json_edit::{Edit, quote};
 use api_compat::json_view::View as Json;
 use api_compat::policies::Policies;
 use api_compat::requested::Requested;
 use api_compat::restart_policy::RestartPolicy;
-use api_compat::{internal_objects, label_warnings, labels, volume_labels};
+use api_compat::{features, internal_objects, label_warnings, labels, volume_labels};
+use flotilla_model::{MissingBind, NoStrategy, Strategy};
+use flotilla_planner::scheduler::CreateOrder;
+use flotilla_transport::full;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
 
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome, from_manager};
-use super::super::{Proxy, builders, images, nodes, projects};
-use crate::engine::full;
-use crate::model::{MissingBind, NoStrategy, Strategy};
-use crate::scheduler::CreateOrder;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome, from_manager};
+use crate::{Proxy, builders, images, nodes, projects};
 
 /// Creates a container on the node that the scheduler chooses.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
@@ -123,7 +122,7 @@ pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 }
 
 /// The strategy that a label asks for.
-pub(in super::super) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
+pub(crate) fn strategy(policies: &Policies) -> Result<Option<Strategy>, ApiError> {
     let asked = policies.strategy.as_deref().map(str::parse);
     asked.transpose().map_err(|error: NoStrategy| {
         ApiError::bad_parameter(format!("label com.flotilla.strategy: {error}"))

@@ -7,18 +7,18 @@ use api_compat::json_edit::Edit;
 use api_compat::json_view::{Malformed, View as Json};
 use api_compat::network_members::with_aliases;
 use api_compat::restart_policy;
+use flotilla_engine::{EngineCall, EngineReply};
+use flotilla_model::inventory::Container;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, StatusCode};
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::Missing;
-use super::super::forward::with_query;
-use super::super::nodes::labels;
-use super::super::reply::{self, Outcome, from_engine};
 use super::last_known::last_known;
-use crate::engine::{EngineCall, EngineReply};
-use crate::inventory::Container;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::Missing;
+use crate::forward::with_query;
+use crate::nodes::labels;
+use crate::reply::{self, Outcome, from_engine};
 
 /// Inspects a container on its engine.
 pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
@@ -96,7 +96,7 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     }
     let length = body.len();
     let mut edited = reply::passed_on(answer);
-    *edited.body_mut() = crate::engine::full(body);
+    *edited.body_mut() = flotilla_transport::full(body);
     edited
         .headers_mut()
         .insert(CONTENT_LENGTH, HeaderValue::from(length));

@@ -3,13 +3,13 @@
 use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::last_known::LastKnown;
 use api_compat::version::ApiVersion;
+use flotilla_engine::EngineReply;
+use flotilla_model::inventory::Container;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use jiff::Timestamp;
 
 use super::wait::LOST;
-use crate::engine::EngineReply;
-use crate::inventory::Container;
 
 /// Describes a container whose engine cannot be asked, from what lists know of it. `why` is the reason.
 pub(super) fn last_known(container: &Container, why: &str) -> Result<EngineReply, ApiError> {

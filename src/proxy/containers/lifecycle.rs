@@ -10,29 +10,28 @@ use api_compat::claim::Claim;
 use api_compat::create::check_name;
 use api_compat::error::ApiError;
 use api_compat::json_view::View as Json;
-use api_compat::labels;
-use api_compat::restart_policy;
 use api_compat::route::Operation;
+use api_compat::{labels, restart_policy};
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{Caller, Realm, Resources};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_transport::full;
 use http::StatusCode;
 use http::header::CONTENT_LENGTH;
 use http_body::Body as _;
 
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome, Reply, from_manager};
-use super::super::volumes::on_lost_node;
-use super::super::{Proxy, is_reserved_for_another};
 use super::pass_to;
 use super::port_errors::blame_port;
 use super::signals::{is_deadly, is_stop};
 use super::unlink::unlink;
 use super::wait::End;
-use crate::clock;
-use crate::control;
-use crate::engine::{EngineCall, Host, full};
-use crate::inventory::{Container, RunState};
-use crate::model::{Caller, Realm, Resources};
-use crate::view::View;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome, Reply, from_manager};
+use crate::volumes::on_lost_node;
+use crate::{Proxy, is_reserved_for_another};
 
 /// What an engine says of a container that it is removing.
 const LEAVES: &str = "is marked for removal and cannot be started";
@@ -137,9 +136,9 @@ async fn stop(
 }
 
 /// The error for a start or stop that the engine has carried out, but that a rescheduling of the container would undo.
-fn not_recorded(container: &Container, done: &str, error: control::Error) -> ApiError {
+fn not_recorded(container: &Container, done: &str, error: flotilla_control::Error) -> ApiError {
     let (name, node) = (container.name(), &container.host.name);
-    if matches!(error, control::Error::Rescheduled { .. }) {
+    if matches!(error, flotilla_control::Error::Rescheduled { .. }) {
         return ApiError::unavailable(format!(
             "container {name} was {done} on node {node}, but has been rescheduled meanwhile: run the command again for its replacement"
         ));
@@ -349,7 +348,7 @@ async fn finish_removal(host: &Arc<Host>, exchange: Exchange, container: &Contai
     loop {
         match pass_to(host, exchange.again(Bytes::new()), container).await {
             Err(error)
-                if control::is_at_it(error.status, &error.message)
+                if flotilla_control::is_at_it(error.status, &error.message)
                     && clock::instant() < deadline =>
             {
                 tokio::time::sleep(LOOK_AGAIN).await;
@@ -402,7 +401,7 @@ async fn rename(
             .begin_rename(&container, &new_name, &caller)
             .await
             .map_err(|error| {
-                let is_taken = matches!(error, control::Error::NameInUse { .. });
+                let is_taken = matches!(error, flotilla_control::Error::NameInUse { .. });
                 let mut error = from_manager(error);
                 if is_taken {
                     error.message = format!("Error when allocating new name: {}", error.message);

@@ -11,21 +11,19 @@ use api_compat::container_item::Order;
 use api_compat::error::ApiError;
 use api_compat::list_filter::{ListQuery, Resolved};
 use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::inventory::{Container, superseded, tag_name};
+use flotilla_model::{ContainerId, NodeId};
+use flotilla_planner::view::Image;
+use flotilla_runtime::clock;
 use http::StatusCode;
 use http::header::USER_AGENT;
 
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome};
-use super::super::{Proxy, builders, fan_out, images, projects};
 use super::item::{Size, hides_qualified_names, with_bare_name, with_image_label, with_size};
 use super::status::Moment;
-use crate::clock;
-use crate::engine::{EngineCall, Host};
-use crate::inventory::Container;
-use crate::inventory::superseded;
-use crate::inventory::tag_name;
-use crate::model::{ContainerId, NodeId};
-use crate::view::Image;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
+use crate::{Proxy, builders, fan_out, images, projects};
 
 /// Time limit for the engines to measure their containers.
 const SIZE_PATIENCE: Duration = Duration::from_secs(2);

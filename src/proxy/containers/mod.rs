@@ -19,14 +19,14 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use flotilla_engine::{Host, ListKind};
+use flotilla_model::inventory::Container;
 use http::{Method, StatusCode};
 
-use super::exchange::Exchange;
-use super::forward::{forward, read_error, with_query};
-use super::reply::{self, Outcome};
-use super::{Proxy, images, splice, unknown};
-use crate::engine::{Host, ListKind};
-use crate::inventory::Container;
+use crate::exchange::Exchange;
+use crate::forward::{forward, read_error, with_query};
+use crate::reply::{self, Outcome};
+use crate::{Proxy, images, splice, unknown};
 
 pub(super) use client_words::in_the_clients_words;
 pub(super) use create::strategy;

@@ -3,10 +3,9 @@
 //! **Invariant**: the engine's own words stay. Something is only added.
 
 use api_compat::error::ApiError;
-
-use crate::inventory::Container;
-use crate::model::PublishedPort;
-use crate::view::View;
+use flotilla_model::PublishedPort;
+use flotilla_model::inventory::Container;
+use flotilla_planner::view::View;
 
 /// Adds the cause to an engine's error about an address or a port. The engine itself says neither which node lacks the
 /// address nor who holds the port. A port that the cluster chose may be held by a process that no engine knows. The
@@ -65,7 +64,7 @@ fn named_port(message: &str, ports: &[PublishedPort]) -> Option<PublishedPort> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Protocol;
+    use flotilla_model::Protocol;
 
     fn check(message: &str, chosen: &[u16], taken: Option<u16>) {
         let port = |number: &u16| PublishedPort {

@@ -9,21 +9,21 @@ use api_compat::error::ApiError;
 use api_compat::filters::{self, Filters};
 use api_compat::route::Operation;
 use api_compat::timestamp;
+use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Container;
+use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Part};
-use super::super::prunes::{self, PRUNE_PATIENCE};
-use super::super::reply::{Outcome, ok_json};
 use super::pruning::{Stopped, needs_care};
-use crate::clock;
-use crate::engine::{EngineCall, EngineReply, Error, Host};
-use crate::inventory::Container;
-use crate::model::NodeId;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Part};
+use crate::prunes::{self, PRUNE_PATIENCE};
+use crate::reply::{Outcome, ok_json};
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -12,12 +12,12 @@ use api_compat::internal_objects::is_switch;
 use api_compat::labels;
 use api_compat::query::Query;
 use api_compat::route::Operation;
+use flotilla_model::{NodeId, RequestId};
+use flotilla_state::Cluster;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::super::forward::with_query;
-use crate::model::{NodeId, RequestId};
-use crate::state::Cluster;
+use crate::forward::with_query;
 
 /// A stopped container, as its engine lists it.
 #[derive(Debug, Default, Deserialize)]

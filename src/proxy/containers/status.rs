@@ -8,11 +8,10 @@ use std::sync::Arc;
 use api_compat::container_item::Head;
 use api_compat::list_filter::{Facts, ListQuery, Resolved};
 use api_compat::version::ApiVersion;
+use flotilla_control::{BeingMoved, Waiting};
+use flotilla_model::inventory::Container;
+use flotilla_model::{ContainerId, NodeId};
 use jiff::Timestamp;
-
-use crate::control::{BeingMoved, Waiting};
-use crate::inventory::Container;
-use crate::model::{ContainerId, NodeId};
 
 /// The data that all items of one reply share.
 pub(super) struct Moment {
@@ -119,7 +118,7 @@ impl Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     fn container(name: &str, on: u8, state: &str) -> Arc<Container> {
         let item = serde_json::json!({

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use api_compat::error::ApiError;
 use api_compat::json_view::View;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::ContainerId;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::forward::{forward, with_query};
-use super::super::reply::{Outcome, from_engine};
 use super::pass_to;
-use crate::engine::{EngineCall, Host};
-use crate::model::ContainerId;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{Outcome, from_engine};
 
 /// Removes a link. The engine refuses a container's own name.
 pub(super) async fn unlink(proxy: &Proxy, exchange: Exchange) -> Outcome {

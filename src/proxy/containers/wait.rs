@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
+use flotilla_engine::{Host, SharedInventory};
+use flotilla_model::inventory::{Container, RunState};
 use futures_util::stream;
 use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::forward::{forward_with_final_chunk, with_query};
-use super::super::reply::{Outcome, Reply};
-use crate::engine::{Host, SharedInventory};
-use crate::inventory::{Container, RunState};
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::forward::{forward_with_final_chunk, with_query};
+use crate::reply::{Outcome, Reply};
 
 /// Most times that the engine's list is read until it shows the end. Each time, the event is awaited first.
 const LOOKS: usize = 8;

@@ -6,14 +6,14 @@ use api_compat::error::ApiError;
 use api_compat::image_ref::ImageRef;
 use api_compat::progress;
 use api_compat::query::Query;
+use flotilla_dashboard::{Action, NewWorkload, link};
+use flotilla_model::admin_api;
+use flotilla_state::Refusal;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::screens::{find_node, find_project, find_service};
 use super::visitor::{Visitor, escaped};
-use crate::api;
-use crate::dashboard::{Action, NewWorkload, link};
-use crate::state::Refusal;
 
 /// Most attempts to change a service.
 const UPDATE_TRIES: usize = 4;
@@ -185,7 +185,11 @@ async fn remove(visitor: &Visitor, list: &str, id: String) -> Next {
 }
 
 async fn set_availability(visitor: &Visitor, name: &str, availability: &str) -> Next {
-    let target = format!("{}/{}/update", api::NODES, find_node(visitor, name)?.id);
+    let target = format!(
+        "{}/{}/update",
+        admin_api::NODES,
+        find_node(visitor, name)?.id
+    );
     visitor
         .call(
             Method::POST,

@@ -8,6 +8,12 @@ use std::time::{Duration, Instant};
 
 use api_compat::query::Query;
 use bytes::{Buf as _, Bytes};
+use flotilla_dashboard::Role;
+use flotilla_dashboard::files::{Content, Place};
+use flotilla_engine::EngineReply;
+use flotilla_model::ContainerId;
+use flotilla_runtime::clock;
+use flotilla_transport::{Body, read_whole};
 use http::Method;
 use http_body_util::{BodyExt as _, Limited};
 use tokio::runtime::Handle;
@@ -15,11 +21,6 @@ use tokio::time::timeout_at;
 
 use super::screens::Gathered;
 use super::visitor::{Visitor, escaped};
-use crate::clock;
-use crate::dashboard::Role;
-use crate::dashboard::files::{Content, Place};
-use crate::engine::{Body, EngineReply, read_whole};
-use crate::model::ContainerId;
 
 /// Most bytes of an archive that are read.
 const ARCHIVE_BYTES: usize = 256 << 20;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::stream::Decoder;
+use flotilla_model::ContainerId;
+use flotilla_model::inventory::Container;
 use http::Method;
 use parking_lot::Mutex;
 
 use super::visitor::Visitor;
-use crate::inventory::Container;
-use crate::model::ContainerId;
 
 /// Most failures whose lines are kept.
 const KEPT: usize = 128;

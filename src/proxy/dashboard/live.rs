@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 
 use api_compat::query::Query;
 use bytes::Bytes;
+use flotilla_dashboard::Role;
+use flotilla_runtime::clock;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use parking_lot::Mutex;
 
-use super::super::Proxy;
-use super::super::reply::Reply;
 use super::screens::{Gathered, gather};
 use super::visitor::Visitor;
-use crate::clock;
-use crate::dashboard::Role;
+use crate::Proxy;
+use crate::reply::Reply;
 
 /// The pause between two looks, and the shortest one between two renderings.
 const PAUSE: Duration = Duration::from_millis(400);

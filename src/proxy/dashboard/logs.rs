@@ -10,6 +10,12 @@ use std::time::{Duration, Instant};
 use api_compat::error::ApiError;
 use api_compat::query::Query;
 use api_compat::task_logs::{Form, Line, Writer};
+use flotilla_dashboard::logs::{self, Lines, SHOWN, Source};
+use flotilla_engine::{EngineCall, Fleet};
+use flotilla_model::inventory::{Container, RunState};
+use flotilla_model::{ContainerId, Service};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
 use futures_util::StreamExt as _;
 use futures_util::future::{AbortHandle, abortable};
 use parking_lot::Mutex;
@@ -17,16 +23,10 @@ use serde_json::Value;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use tokio::time::{sleep, timeout, timeout_at};
 
-use super::super::Proxy;
-use super::super::services::ContainerLog;
 use super::screens::{Gathered, find_project, find_service};
 use super::visitor::Visitor;
-use crate::clock;
-use crate::dashboard::logs::{self, Lines, SHOWN, Source};
-use crate::engine::{EngineCall, Fleet};
-use crate::inventory::{Container, RunState};
-use crate::model::{ContainerId, Service};
-use crate::tasks::spawn_stream;
+use crate::Proxy;
+use crate::services::ContainerLog;
 
 /// Most logs that are followed at once.
 const OPEN: usize = 64;

@@ -1,4 +1,4 @@
-//! Serves the dashboard: gathers what [`dashboard`](crate::dashboard) shows, and does what its buttons say.
+//! Serves the dashboard: gathers what [`dashboard`](flotilla_dashboard) shows, and does what its buttons say.
 //!
 //! | file | what |
 //! | --- | --- |
@@ -26,19 +26,19 @@ use std::sync::Arc;
 use api_compat::error::ApiError;
 use api_compat::query::Query;
 use bytes::Bytes;
+use flotilla_dashboard::{Action, Page, Role, assets};
+use flotilla_model::admin_api;
+use flotilla_runtime::spawn::to_its_end;
+use flotilla_transport::{Body, full};
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderValue, Method, Request, StatusCode};
 
-use super::Proxy;
-use super::exchange::{Peer, read_body};
-use super::reply::{self, Outcome, Reply};
-use crate::api;
-use crate::dashboard::{Action, Page, Role, assets};
-use crate::engine::{Body, full};
-use crate::tasks::to_its_end;
+use crate::Proxy;
+use crate::exchange::{Peer, read_body};
+use crate::reply::{self, Outcome, Reply};
 use visitor::Visitor;
 
 /// Largest form, in bytes.
@@ -53,7 +53,7 @@ pub(super) struct Shared {
     last_lines: last_lines::LastLines,
 }
 
-/// Answers a request below [`api::DASHBOARD`], as far as the role allows.
+/// Answers a request below [`admin_api::DASHBOARD`], as far as the role allows.
 pub(super) async fn answer(
     proxy: &Arc<Proxy>,
     request: Request<Body>,
@@ -76,7 +76,7 @@ async fn route(visitor: &Visitor, request: Request<Body>) -> Outcome {
     let name = head
         .uri
         .path()
-        .strip_prefix(api::DASHBOARD)
+        .strip_prefix(admin_api::DASHBOARD)
         .ok_or_else(ApiError::page_not_found)?;
     match head.method {
         Method::GET | Method::HEAD => {

@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use api_compat::query::Query;
+use flotilla_dashboard::create::Form;
+use flotilla_dashboard::project::Project;
+use flotilla_dashboard::{NewWorkload, Page, Role, Search, history, lists};
+use flotilla_engine::Used;
+use flotilla_model::admin_api::{self, Plan};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Node, NodeId, Resources, Service};
+use flotilla_planner::history::Subject;
+use flotilla_planner::view::View;
+use flotilla_state::MoveReason;
 use serde_json::json;
 
 use super::last_lines::last_lines;
 use super::visitor::{Visitor, escaped};
 use super::{files, logs, troubles};
-use crate::api::{self, Plan};
-use crate::dashboard::create::Form;
-use crate::dashboard::project::Project;
-use crate::dashboard::{self, NewWorkload, Page, Role, Search, history, lists};
-use crate::engine::Used;
-use crate::history::Subject;
-use crate::inventory::Container;
-use crate::model::{Node, NodeId, Resources, Service};
-use crate::state::MoveReason;
-use crate::view::View;
 
 /// A page, or the reason why there is none.
 pub(super) type Gathered = Result<Page, ApiError>;
@@ -34,7 +34,7 @@ pub(super) async fn gather(visitor: &Visitor, screen: &str, query: &Query) -> Ga
     };
     match screen {
         "" => Ok(pool(visitor, search).await),
-        "waiting" => Ok(dashboard::waiting::page(
+        "waiting" => Ok(flotilla_dashboard::waiting::page(
             &troubles::all(&visitor.proxy).await,
             search,
         )),
@@ -78,7 +78,7 @@ async fn pool(visitor: &Visitor, search: &Search) -> Page {
         false => None,
     };
     proxy.manager.view(|view| {
-        dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
+        flotilla_dashboard::pool::page(view, search, &troubles, losses.as_deref(), &|node| {
             used(visitor, node)
         })
     })
@@ -124,17 +124,19 @@ async fn plan(visitor: &Visitor, form: &Form<'_>) -> Result<(NewWorkload, Plan),
         create["Image"] = "".into();
     }
     let plan = visitor
-        .post(api::PLAN, &json!({"Create": create, "Count": new.replicas}))
+        .post(
+            admin_api::PLAN,
+            &json!({"Create": create, "Count": new.replicas}),
+        )
         .await;
     Ok((new, plan.map_err(|error| error.message)?))
 }
 
 fn node(visitor: &Visitor, name: &str) -> Gathered {
     let node = find_node(visitor, name)?;
-    let page = visitor
-        .proxy
-        .manager
-        .view(|view| dashboard::node::page(view, &node, used(visitor, node.id), visitor.role));
+    let page = visitor.proxy.manager.view(|view| {
+        flotilla_dashboard::node::page(view, &node, used(visitor, node.id), visitor.role)
+    });
     let subject = Subject::Node(name.to_owned());
     Ok(with_history(visitor, page, &subject))
 }
@@ -143,7 +145,7 @@ async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
     let node = find_node(visitor, name)?;
     let lost = troubles::loss(&visitor.proxy, node.id, MoveReason::Lost).await?;
     let drained = troubles::loss(&visitor.proxy, node.id, MoveReason::Planned).await?;
-    Ok(dashboard::node::what_if(
+    Ok(flotilla_dashboard::node::what_if(
         &node,
         &lost,
         &drained,
@@ -154,15 +156,15 @@ async fn what_if(visitor: &Visitor, name: &str) -> Gathered {
 async fn service(visitor: &Visitor, name: &str) -> Gathered {
     let (manager, service) = (&visitor.proxy.manager, find_service(visitor, name)?);
     let failed = manager.view(|view| {
-        view.container_of_task(dashboard::service::last_failure(view, &service)?)
+        view.container_of_task(flotilla_dashboard::service::last_failure(view, &service)?)
             .cloned()
     });
     let lines = last_lines(visitor, failed.as_ref()).await;
     let obstacle = troubles::obstacle(&visitor.proxy, &service);
     let page = manager.view(|view| {
-        dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
+        flotilla_dashboard::service::page(view, &service, obstacle.as_ref(), lines, visitor.role)
     });
-    let page = dashboard::service::with_scaling(page, manager.explain_scaling(&service));
+    let page = flotilla_dashboard::service::with_scaling(page, manager.explain_scaling(&service));
     let subject = Subject::Service(service.name.clone());
     Ok(with_history(visitor, page, &subject))
 }
@@ -186,7 +188,7 @@ async fn project(visitor: &Visitor, name: &str) -> Gathered {
 async fn container(visitor: &Visitor, name: &str) -> Gathered {
     let (_, container) = visitor.proxy.container(name)?;
     let decision = visitor
-        .get(&format!("{}/{}", api::DECISIONS, container.id))
+        .get(&format!("{}/{}", admin_api::DECISIONS, container.id))
         .await;
     let decision = decision.map_err(|error| {
         last_move(visitor, &container).unwrap_or_else(|| {
@@ -197,14 +199,13 @@ async fn container(visitor: &Visitor, name: &str) -> Gathered {
     });
     let lines = last_lines(
         visitor,
-        dashboard::container::has_failed(&container).then_some(&container),
+        flotilla_dashboard::container::has_failed(&container).then_some(&container),
     )
     .await;
-    let page = visitor
-        .proxy
-        .manager
-        .view(|view| dashboard::container::page(view, &container, &decision, lines, visitor.role));
-    let page = dashboard::container::with_usage(
+    let page = visitor.proxy.manager.view(|view| {
+        flotilla_dashboard::container::page(view, &container, &decision, lines, visitor.role)
+    });
+    let page = flotilla_dashboard::container::with_usage(
         page,
         visitor.proxy.fleet.used_by(&container).and_then(Used::both),
     );

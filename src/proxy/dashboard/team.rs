@@ -9,6 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::error::ApiError;
+use flotilla_dashboard::access::{
+    Dice, Gate, LINK_VALIDITY, Notice, Session, SignIn, Visitor, behind_proxy,
+};
+use flotilla_model::admin_api::{AskLink, Link};
+use flotilla_model::encryption::Seal;
+use flotilla_model::{Caller, Realm};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::{Stopping, spawn_stream};
+use flotilla_transport::certificates::BrowserServer;
+use flotilla_transport::{Body, full, keep_alive};
 use futures_util::StreamExt as _;
 use http::Request;
 use http::request::Parts;
@@ -22,21 +32,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
-use crate::api::{AskLink, Link};
-use crate::certificates::BrowserServer;
-use crate::clock;
-use crate::dashboard::access::{
-    Dice, Gate, LINK_VALIDITY, Notice, Session, SignIn, Visitor, behind_proxy,
-};
-use crate::engine::{Body, full, keep_alive};
-use crate::model::{Caller, Realm};
-use crate::proxy::Proxy;
-use crate::proxy::exchange::{Peer, read_body};
-use crate::proxy::listen::ACCEPT_PAUSE;
-use crate::proxy::reply::{self, Outcome, Reply};
-use crate::proxy::web_pages::Transport;
-use crate::seal::Seal;
-use crate::tasks::{Stopping, spawn_stream};
+use crate::Proxy;
+use crate::exchange::{Peer, read_body};
+use crate::listen::ACCEPT_PAUSE;
+use crate::reply::{self, Outcome, Reply};
+use crate::web_pages::Transport;
 
 /// The time from making a link to the end of its session.
 const SESSION: SignedDuration = SignedDuration::from_hours(12);
@@ -74,7 +74,7 @@ impl Team {
     pub fn by_proxy(
         tls: BrowserServer,
         file: &std::path::Path,
-    ) -> Result<Self, crate::certificates::ServerError> {
+    ) -> Result<Self, flotilla_transport::certificates::ServerError> {
         Ok(Self {
             tls: tls.only_for(file)?,
             admission: Admission::Proxy,
@@ -153,7 +153,7 @@ impl Team {
 }
 
 /// Answers a client of the API that asks for a link.
-pub(in crate::proxy) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
+pub(crate) async fn link(proxy: &Proxy, mut body: Body, peer: Peer) -> Outcome {
     let body = read_body(&mut body, proxy.settings.max_body).await?;
     let asked: AskLink = serde_json::from_slice(&body)
         .map_err(|error| ApiError::bad_parameter(error.to_string()))?;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_dashboard::waiting::Trouble;
+use flotilla_model::admin_api::Loss;
+use flotilla_model::{Node, NodeId, Service};
+use flotilla_planner::scheduler::Obstacle;
+use flotilla_state::MoveReason;
 
-use super::super::Proxy;
-use super::super::reply::from_manager;
 use super::live::{Kept, REFRESH};
-use crate::api::Loss;
-use crate::dashboard::waiting::Trouble;
-use crate::model::{Node, NodeId, Service};
-use crate::scheduler::Obstacle;
-use crate::state::MoveReason;
+use crate::Proxy;
+use crate::reply::from_manager;
 
 /// The loss of every node is planned only up to so many nodes times containers, since that product is its cost.
 const PLANNED_MAX: usize = 50 * 1000;

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use api_compat::error::ApiError;
 use bytes::Bytes;
+use flotilla_dashboard::Role;
+use flotilla_transport::{Body, NotWhole, full, read_whole};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::super::exchange::Peer;
-use super::super::{Handling, Proxy};
-use crate::dashboard::Role;
-use crate::engine::{Body, NotWhole, full, read_whole};
+use crate::exchange::Peer;
+use crate::{Handling, Proxy};
 
 /// Largest answer that is read, in bytes.
 const ANSWER_MAX_BYTES: usize = 64 << 20;

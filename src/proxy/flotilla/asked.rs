@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use api_compat::error::ApiError;
 use api_compat::query::Query;
+use flotilla_control::{Member, NodeChange};
+use flotilla_model::admin_api::{AddNode, AskPlan, SetEndpoint, UpdateNode};
+use flotilla_model::policy_settings::set_policy;
+use flotilla_model::{Endpoint, NodeName, Policy};
+use flotilla_planner::scheduler::{SLOTS_LABELS, slots};
 use serde_json::Value;
-
-use crate::api::{AddNode, AskPlan, SetEndpoint, UpdateNode};
-use crate::config::set_policy;
-use crate::control::{Member, NodeChange};
-use crate::model::{Endpoint, NodeName, Policy};
-use crate::scheduler::{SLOTS_LABELS, slots};
 
 /// Most containers that one plan may ask for.
 const PLAN_MAX: u32 = 10_000;

@@ -3,16 +3,16 @@
 //! **Invariant**: the key of the cluster leaves only by the manager's unix socket, or by TLS to a client with a certificate.
 
 use api_compat::error::ApiError;
+use flotilla_transport::BoxError;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 
-use crate::engine::BoxError;
-use crate::proxy::Proxy;
-use crate::proxy::reply::{self, Outcome};
-use crate::proxy::web_pages::Transport;
+use crate::Proxy;
+use crate::reply::{self, Outcome};
+use crate::web_pages::Transport;
 
 /// Answers with a backup, which is made while it is sent.
 pub(super) async fn send(proxy: &Proxy, transport: Transport) -> Outcome {

@@ -1,13 +1,13 @@
 //! Signs, lists and revokes the certificates of clients.
 
 use api_compat::error::ApiError;
+use flotilla_model::admin_api::{AskCertificate, SignedCertificate};
+use flotilla_model::{BadClientName, Caller};
+use flotilla_runtime::clock;
 
 use super::validity::{expiry, meant, shown};
-use crate::api::{AskCertificate, SignedCertificate};
-use crate::clock;
-use crate::model::{BadClientName, Caller};
-use crate::proxy::Proxy;
-use crate::proxy::reply::{self, Outcome, from_manager};
+use crate::Proxy;
+use crate::reply::{self, Outcome, from_manager};
 
 /// Signs a certificate for a client.
 pub(super) async fn sign(proxy: &Proxy, asked: AskCertificate, caller: Caller) -> Outcome {

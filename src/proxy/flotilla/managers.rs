@@ -1,13 +1,13 @@
 //! Lists and removes managers, and hands out the token for new ones.
 
 use api_compat::error::ApiError;
+use flotilla_model::Caller;
+use flotilla_model::admin_api::{AskToken, JoinToken, Manager, ManagerRole};
+use flotilla_peers::{Known, Managers, MemberError, Role};
 use http::StatusCode;
 
-use crate::api::{AskToken, JoinToken, Manager, ManagerRole};
-use crate::managers::{Known, Managers, MemberError, Role};
-use crate::model::Caller;
-use crate::proxy::Proxy;
-use crate::proxy::reply::{self, Outcome, from_manager};
+use crate::Proxy;
+use crate::reply::{self, Outcome, from_manager};
 
 /// Lists the managers, by address.
 pub(super) fn list(proxy: &Proxy) -> Outcome {

@@ -22,34 +22,32 @@ mod volume_moves;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_compat::ApiVersion;
 use api_compat::create::{self, check_content_type};
 use api_compat::error::ApiError;
-use api_compat::features;
 use api_compat::policies::Policies;
 use api_compat::query::Query;
+use api_compat::{ApiVersion, features};
 use bytes::Bytes;
+use flotilla_model::admin_api::{AskRebalance, Node};
+use flotilla_model::inventory::Container;
+use flotilla_model::policy_settings::shown_policy;
+use flotilla_model::{Caller, Endpoint, NodeId, RequestId};
+use flotilla_planner::scheduler::{CreateOrder, WithVolumes};
+use flotilla_planner::view::View;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::to_its_end;
+use flotilla_state::MoveReason;
+use flotilla_transport::Body;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode};
 
-use super::Proxy;
-use super::exchange::read_body;
-use super::repeated::for_client;
-use super::reply::{self, Outcome, Reply, from_manager};
-use super::web_pages::Transport;
-use crate::api::{AskRebalance, Node};
-use crate::clock;
-use crate::config::shown_policy;
-use crate::control;
-use crate::engine::Body;
-use crate::inventory::Container;
-use crate::model::{Caller, Endpoint, NodeId, RequestId};
-use crate::scheduler::{CreateOrder, WithVolumes};
-use crate::state::MoveReason;
-use crate::tasks::to_its_end;
-use crate::view::View;
-
+use crate::Proxy;
+use crate::exchange::read_body;
+use crate::repeated::for_client;
+use crate::reply::{self, Outcome, Reply, from_manager};
+use crate::web_pages::Transport;
 use not_added::{not_added, not_moved};
+
 pub(super) use routes::is_ours;
 use routes::{Operation, lookup};
 
@@ -261,7 +259,7 @@ fn order<T>(
     proxy: &Proxy,
     body: &[u8],
     query: Query,
-    with: impl FnOnce(&CreateOrder<'_>) -> Result<T, control::Error>,
+    with: impl FnOnce(&CreateOrder<'_>) -> Result<T, flotilla_control::Error>,
 ) -> Result<T, ApiError> {
     let mut body = create::Body::parse(body)?;
     let wanted = body.read()?;
@@ -269,7 +267,7 @@ fn order<T>(
     let order = CreateOrder {
         name: None,
         wanted: &wanted,
-        strategy: super::containers::strategy(&policies)?,
+        strategy: crate::containers::strategy(&policies)?,
         policies: &policies,
         features: features::needed(body.edit().root(), ApiVersion::MAX),
         pins: Vec::new(),

@@ -1,11 +1,10 @@
 //! Checks networks that cross hosts.
 
 use api_compat::error::ApiError;
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 
-use crate::proxy::Proxy;
-use crate::proxy::reply::{self, Outcome};
+use crate::Proxy;
+use crate::reply::{self, Outcome};
 
 /// Number of networks whose switches are asked at once.
 const AT_ONCE: usize = 8;

@@ -4,11 +4,11 @@
 
 use api_compat::error::ApiError;
 use api_compat::swarm::file_spec::{FileSpec, Kind};
+use flotilla_model::Caller;
+use flotilla_model::admin_api::AskRotation;
 
-use crate::api::AskRotation;
-use crate::model::Caller;
-use crate::proxy::Proxy;
-use crate::proxy::reply::{self, Outcome, from_manager};
+use crate::Proxy;
+use crate::reply::{self, Outcome, from_manager};
 
 /// The signals at which programs read their files again.
 const SIGNALS: [&str; 4] = ["HUP", "USR1", "USR2", "WINCH"];

@@ -3,13 +3,12 @@
 //! **Invariant**: a path and a method mean one operation, or none.
 
 use api_compat::swarm::file_spec::Kind;
+use flotilla_model::admin_api;
 use http::Method;
 use percent_encoding::percent_decode_str;
 
-use crate::api;
-
 /// Returns true for a path of this API.
-pub(in super::super) fn is_ours(path: &str) -> bool {
+pub(crate) fn is_ours(path: &str) -> bool {
     path.starts_with("/flotilla/")
 }
 
@@ -48,34 +47,34 @@ pub(super) enum Operation {
 /// Maps a method and a path to an operation.
 pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
     let name = |text: &str| percent_decode_str(text).decode_utf8().ok().map(Into::into);
-    if let Some(container) = path.strip_prefix(api::DECISIONS) {
+    if let Some(container) = path.strip_prefix(admin_api::DECISIONS) {
         let container = container
             .strip_prefix('/')
             .filter(|text| !text.is_empty())?;
         let asked = method == Method::GET;
         return name(container).filter(|_| asked).map(Operation::Explain);
     }
-    if path == api::PLAN {
+    if path == admin_api::PLAN {
         return (method == Method::POST).then_some(Operation::Plan);
     }
-    if path == api::REBALANCE {
+    if path == admin_api::REBALANCE {
         return match method.as_str() {
             "GET" => Some(Operation::PlanRebalance),
             "POST" => Some(Operation::Rebalance),
             _ => None,
         };
     }
-    if path == api::BACKUP {
+    if path == admin_api::BACKUP {
         return (method == Method::GET).then_some(Operation::Backup);
     }
-    if path == api::SETTINGS {
+    if path == admin_api::SETTINGS {
         return match method.as_str() {
             "GET" => Some(Operation::Settings),
             "POST" => Some(Operation::ChangeSettings),
             _ => None,
         };
     }
-    if let Some(rest) = path.strip_prefix(api::VOLUMES) {
+    if let Some(rest) = path.strip_prefix(admin_api::VOLUMES) {
         let volume = rest.strip_prefix('/')?.strip_suffix("/move")?;
         let volume = name(volume).filter(|_| !volume.is_empty() && !volume.contains('/'))?;
         return match method.as_str() {
@@ -85,13 +84,16 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             _ => None,
         };
     }
-    for (kind, files) in [(Kind::Secret, api::SECRETS), (Kind::Config, api::CONFIGS)] {
+    for (kind, files) in [
+        (Kind::Secret, admin_api::SECRETS),
+        (Kind::Config, admin_api::CONFIGS),
+    ] {
         if let Some(rest) = path.strip_prefix(files) {
             let file = name(rest.strip_prefix('/')?.strip_suffix("/rotate")?)?;
             return (method == Method::POST).then_some(Operation::Rotate(kind, file));
         }
     }
-    if let Some(rest) = path.strip_prefix(api::CERTIFICATES) {
+    if let Some(rest) = path.strip_prefix(admin_api::CERTIFICATES) {
         return match (method.as_str(), rest.strip_prefix('/')) {
             ("GET", None) if rest.is_empty() => Some(Operation::Certificates),
             ("POST", None) if rest.is_empty() => Some(Operation::Sign),
@@ -99,7 +101,7 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             _ => None,
         };
     }
-    if let Some(rest) = path.strip_prefix(api::MANAGERS) {
+    if let Some(rest) = path.strip_prefix(admin_api::MANAGERS) {
         return match (method.as_str(), rest.strip_prefix('/')) {
             ("GET", None) if rest.is_empty() => Some(Operation::Managers),
             ("POST", Some("token")) => Some(Operation::JoinToken),
@@ -108,14 +110,14 @@ pub(super) fn lookup(method: &Method, path: &str) -> Option<Operation> {
             _ => None,
         };
     }
-    if let Some(rest) = path.strip_prefix(api::NETWORKS) {
+    if let Some(rest) = path.strip_prefix(admin_api::NETWORKS) {
         return match (method.as_str(), rest.strip_prefix('/')) {
             ("GET", None) if rest.is_empty() => Some(Operation::Networks),
             ("GET", Some(one)) if !one.is_empty() => name(one).map(Operation::Network),
             _ => None,
         };
     }
-    let rest = path.strip_prefix(api::NODES)?;
+    let rest = path.strip_prefix(admin_api::NODES)?;
     let parts: Vec<&str> = rest.split('/').collect();
     match (method.as_str(), parts.as_slice()) {
         ("GET", [""]) => Some(Operation::List),

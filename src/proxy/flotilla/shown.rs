@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 
 use api_compat::error::ApiError;
+use flotilla_model::admin_api::{self, Kind, Node, State, Superseded};
+use flotilla_model::inventory::{self, Container, Health, Liveness};
+use flotilla_model::{Endpoint, NodeId, Realm};
+use flotilla_planner::view::View;
 use jiff::Timestamp;
-
-use crate::api::{self, Kind, Node, State, Superseded};
-use crate::inventory::{self, Container, Health, Liveness};
-use crate::model::{self, Endpoint, NodeId, Realm};
-use crate::view::View;
 
 /// All nodes, sorted by name. `health` says what is known at this moment; the inventory's own is older.
 pub(super) fn all(view: &View<'_>, health: &dyn Fn(NodeId) -> Option<Health>) -> Vec<Node> {
@@ -24,9 +23,9 @@ pub(super) fn all(view: &View<'_>, health: &dyn Fn(NodeId) -> Option<Health>) ->
 pub(super) fn joining(endpoint: &Endpoint, reason: String) -> Node {
     Node {
         id: None,
-        spec: api::Spec::default(),
+        spec: admin_api::Spec::default(),
         description: None,
-        status: api::Status {
+        status: admin_api::Status {
             state: State::Joining,
             message: reason,
             addr: None,
@@ -34,7 +33,7 @@ pub(super) fn joining(endpoint: &Endpoint, reason: String) -> Node {
         endpoint: endpoint.shown(),
         containers: 0,
         running: 0,
-        reserved: api::Resources::default(),
+        reserved: admin_api::Resources::default(),
         used_memory_bytes: None,
         generic: BTreeMap::new(),
         counted: false,
@@ -44,7 +43,7 @@ pub(super) fn joining(endpoint: &Endpoint, reason: String) -> Node {
 }
 
 /// Describes a node. `health` is `None` if its endpoint cannot be used.
-pub(super) fn one(view: &View<'_>, node: &model::Node, health: Option<Health>) -> Node {
+pub(super) fn one(view: &View<'_>, node: &flotilla_model::Node, health: Option<Health>) -> Node {
     let seen = view.inventory.node(node.id).map(AsRef::as_ref);
     let counts = view.inventory.counts(&node.id);
     let promised = view.cluster.totals(node.id);
@@ -54,13 +53,13 @@ pub(super) fn one(view: &View<'_>, node: &model::Node, health: Option<Health>) -
     let message = with_maintenance(node, message, view.now);
     Node {
         id: Some(node.id.to_string()),
-        spec: api::Spec {
+        spec: admin_api::Spec {
             name: Some(node.name.to_string()),
             labels: node.labels.clone(),
             availability: node.availability,
         },
         description: Some(description(node, seen)),
-        status: api::Status {
+        status: admin_api::Status {
             state,
             message,
             addr: node.address.clone(),
@@ -80,7 +79,7 @@ pub(super) fn one(view: &View<'_>, node: &model::Node, health: Option<Health>) -
     }
 }
 
-fn superseded(view: &View<'_>, node: &model::Node) -> Vec<Superseded> {
+fn superseded(view: &View<'_>, node: &flotilla_model::Node) -> Vec<Superseded> {
     let (cluster, inventory) = (view.cluster, view.inventory);
     let name_of = |id: NodeId| cluster.node(id).map(|node| node.name.to_string());
     let containers = inventory.superseded_on(&node.id).into_iter();
@@ -118,10 +117,10 @@ fn superseded(view: &View<'_>, node: &model::Node) -> Vec<Superseded> {
     all
 }
 
-fn generic(view: &View<'_>, node: NodeId) -> BTreeMap<String, api::Generic> {
+fn generic(view: &View<'_>, node: NodeId) -> BTreeMap<String, admin_api::Generic> {
     let stock = view.stock(node);
     let all = stock.all_left().map(|(name, left)| {
-        let generic = api::Generic {
+        let generic = admin_api::Generic {
             reserved: left.of.saturating_sub(left.free),
             total: left.of,
         };
@@ -132,7 +131,7 @@ fn generic(view: &View<'_>, node: NodeId) -> BTreeMap<String, api::Generic> {
 
 fn status(
     view: &View<'_>,
-    node: &model::Node,
+    node: &flotilla_model::Node,
     health: Option<Health>,
     counted: bool,
 ) -> (State, String) {
@@ -155,7 +154,7 @@ fn status(
 }
 
 /// Puts an announced maintenance before the reason why the node is away.
-fn with_maintenance(node: &model::Node, message: String, now: Timestamp) -> String {
+fn with_maintenance(node: &flotilla_model::Node, message: String, now: Timestamp) -> String {
     match node.maintained_until.filter(|until| *until > now) {
         Some(until) => {
             let until = until.strftime("maintenance until %F %H:%M:%S UTC");
@@ -166,16 +165,19 @@ fn with_maintenance(node: &model::Node, message: String, now: Timestamp) -> Stri
     }
 }
 
-fn description(node: &model::Node, seen: Option<&inventory::Node>) -> api::Description {
+fn description(
+    node: &flotilla_model::Node,
+    seen: Option<&inventory::Node>,
+) -> admin_api::Description {
     let facts = seen.map(|seen| &seen.facts);
     let engine = node.engine.as_ref();
     let platform = engine.map(|engine| &engine.platform);
     let version = engine.map(|engine| &engine.engine_version);
-    api::Description {
+    admin_api::Description {
         hostname: facts
             .map(|facts| facts.hostname.clone())
             .unwrap_or_default(),
-        platform: api::Platform {
+        platform: admin_api::Platform {
             arch: platform
                 .map(|platform| platform.arch.clone())
                 .unwrap_or_default(),
@@ -183,17 +185,17 @@ fn description(node: &model::Node, seen: Option<&inventory::Node>) -> api::Descr
                 .map(|platform| platform.os.clone())
                 .unwrap_or_default(),
         },
-        resources: amount(engine.map_or(model::Resources::ZERO, |engine| engine.capacity)),
+        resources: amount(engine.map_or(flotilla_model::Resources::ZERO, |engine| engine.capacity)),
         allocatable: engine.and_then(|engine| engine.allocatable).map(amount),
-        engine: api::Engine {
+        engine: admin_api::Engine {
             engine_version: version.cloned().unwrap_or_default(),
             labels: facts.map(|facts| facts.labels.clone()).unwrap_or_default(),
         },
     }
 }
 
-fn amount(resources: model::Resources) -> api::Resources {
-    api::Resources {
+fn amount(resources: flotilla_model::Resources) -> admin_api::Resources {
+    admin_api::Resources {
         cpu_nanos: resources.cpu_nanos,
         memory_bytes: resources.memory_bytes,
     }

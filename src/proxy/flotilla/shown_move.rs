@@ -1,8 +1,8 @@
 //! Describes the move of a volume to an operator.
 
-use crate::api::{VolumeMove, VolumeMoveState};
-use crate::model::{VolumeMove as Known, VolumeMovePhase};
-use crate::view::View;
+use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
+use flotilla_model::{VolumeMove as Known, VolumeMovePhase};
+use flotilla_planner::view::View;
 
 /// The move, without the bytes that were copied.
 pub(super) fn shown(view: &View<'_>, known: &Known) -> VolumeMove {

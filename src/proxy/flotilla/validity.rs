@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_model::admin_api::Certificate;
+use flotilla_model::{ClientCertificate, Serial};
 use jiff::{SignedDuration, Timestamp};
-
-use crate::api::Certificate;
-use crate::model::{ClientCertificate, Serial};
 
 /// The days for which a certificate is valid, if the request has no number.
 const DAYS: u32 = 365;

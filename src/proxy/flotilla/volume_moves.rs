@@ -5,16 +5,15 @@
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_control::VolumeMoveOrder;
+use flotilla_model::admin_api::{AskVolumeMove, VolumeMove, VolumeMoveState};
+use flotilla_model::{Caller, Realm, VolumeMove as Known};
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::reply::{self, Outcome, from_manager};
-use super::super::volumes;
 use super::find;
 use super::shown_move::shown;
-use crate::api::{AskVolumeMove, VolumeMove, VolumeMoveState};
-use crate::control::VolumeMoveOrder;
-use crate::model::{Caller, Realm, VolumeMove as Known};
+use crate::reply::{self, Outcome, from_manager};
+use crate::{Proxy, volumes};
 
 /// Begins a move, or says what would go along.
 pub(super) async fn begin(

@@ -4,9 +4,8 @@
 
 use api_compat::error::ApiError;
 use api_compat::image_ref::ImageRef;
-
-use crate::model::NodeId;
-use crate::view::View;
+use flotilla_model::NodeId;
+use flotilla_planner::view::View;
 
 /// A node that is down, and the error of a request to it.
 pub(super) type Down = (NodeId, ApiError);
@@ -66,7 +65,7 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     #[test]
     fn an_image_of_a_node_that_is_down_is_not_missing() {

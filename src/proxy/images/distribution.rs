@@ -10,19 +10,19 @@ use api_compat::distribution::{Described, of_image};
 use api_compat::image_ref::ImageRef;
 use api_compat::json_view::View;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_planner::view::Image;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome};
-use super::super::{Proxy, any_node, nodes};
-use crate::engine::{EngineCall, Host};
-use crate::view::Image;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
+use crate::{Proxy, any_node, nodes};
 
 /// Time limit for an engine to describe an image.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Asks nodes about the registry, then the cluster's own images.
-pub(in super::super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
+pub(crate) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let name = exchange.name().to_owned();
     let asked = any_node::of_a_registry(proxy, exchange).await;
     let unreached = match &asked {

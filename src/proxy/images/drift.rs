@@ -4,14 +4,15 @@
 
 use std::sync::Arc;
 
-use super::super::{Proxy, nodes};
-use crate::engine::Host;
+use flotilla_engine::Host;
+
+use crate::{Proxy, nodes};
 
 /// Most image warnings in `docker info`.
 const WARNINGS_MAX: usize = 8;
 
 /// Warnings about images that differ between nodes.
-pub(in crate::proxy) fn warnings(proxy: &Proxy) -> Vec<String> {
+pub(crate) fn warnings(proxy: &Proxy) -> Vec<String> {
     let hosts = nodes::up(proxy);
     let names = |hosts: Vec<&Arc<Host>>| {
         let names: Vec<_> = hosts.iter().map(|host| host.info.name.as_str()).collect();

@@ -7,18 +7,18 @@ use api_compat::error::ApiError;
 use api_compat::image_inspect::built_nanos;
 use api_compat::image_list::{self, Built, ImageQuery, Resolved, Row, Source};
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_runtime::clock;
 use futures_util::future::join_all;
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Missing, Part};
-use super::super::forward::{engines_query, with_query};
-use super::super::reply::{self, Outcome};
 use super::meant;
 use super::rows::{Listed, chosen, known, render, unfiltered};
-use crate::clock;
-use crate::engine::{EngineCall, Host};
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Missing, Part};
+use crate::forward::{engines_query, with_query};
+use crate::reply::{self, Outcome};
 
 /// Time limit for the engines to list what is not kept here.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -5,20 +5,20 @@
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_engine::Host;
+use flotilla_model::Caller;
+use flotilla_model::inventory::tag_name;
+use flotilla_planner::view::Image;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::reply::{Outcome, from_engine, from_manager};
-use super::super::{Proxy, any_node};
 use super::absent::{self, Down};
-use crate::engine::Host;
-use crate::inventory::tag_name;
-use crate::model::Caller;
-use crate::view::Image;
+use crate::exchange::Exchange;
+use crate::reply::{Outcome, from_engine, from_manager};
+use crate::{Proxy, any_node};
 
 /// Finds the image that `reference` names in the cluster, or `node/reference` on one node. `None` if no node that is up
 /// has it.
-pub(in crate::proxy) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
+pub(crate) fn resolve(proxy: &Proxy, reference: &str) -> Option<Arc<Image>> {
     let own = || proxy.manager.view(|view| view.image_of_node(reference));
     let found = proxy.manager.image(reference);
     found.or_else(|| own().map(Arc::new))
@@ -64,7 +64,7 @@ pub(super) async fn unknown(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Joins `repository:tag`, or `repository@digest` if the tag is a digest.
-pub(in crate::proxy) fn joined(repository: &str, tag: &str) -> String {
+pub(crate) fn joined(repository: &str, tag: &str) -> String {
     match tag {
         "" => repository.to_owned(),
         digest if digest.contains(':') => format!("{repository}@{digest}"),
@@ -73,7 +73,7 @@ pub(in crate::proxy) fn joined(repository: &str, tag: &str) -> String {
 }
 
 /// Commits a name that a node has just given to an image. From now on the name means that image in the whole cluster.
-pub(in crate::proxy) async fn learn_name(
+pub(crate) async fn learn_name(
     proxy: &Proxy,
     host: &Host,
     name: &str,

@@ -32,14 +32,15 @@ use std::collections::BTreeSet;
 use api_compat::error::ApiError;
 use api_compat::json_edit::{Edit, quote};
 use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_transport::full;
 use http::HeaderValue;
 use http::header::CONTENT_LENGTH;
 
-use super::exchange::Exchange;
-use super::forward::{forward, with_query};
-use super::reply::{self, Outcome, from_engine};
-use super::{Proxy, any_node, builders};
-use crate::engine::{EngineCall, full};
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, from_engine};
+use crate::{Proxy, any_node, builders};
 use absent::no_such_image;
 use meant::{ask, unknown};
 

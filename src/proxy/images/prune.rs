@@ -8,20 +8,20 @@ use std::sync::Arc;
 use api_compat::filters::{self, Filters};
 use api_compat::json_view::View;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, EngineReply, Error, Host};
+use flotilla_model::Caller;
+use flotilla_model::inventory::Images;
 use futures_util::future::join_all;
 
-use super::super::Proxy;
-use super::super::delay_end::reread_all;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Part};
-use super::super::prunes::{self, PRUNE_PATIENCE};
-use super::super::reply::{Outcome, ok_json};
 use super::pruning::{Pruned, candidates, is_careless, is_in_use};
 use super::removal::Record;
 use super::remove::forget;
-use crate::engine::{EngineCall, EngineReply, Error, Host};
-use crate::inventory::Images;
-use crate::model::Caller;
+use crate::Proxy;
+use crate::delay_end::reread_all;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Part};
+use crate::prunes::{self, PRUNE_PATIENCE};
+use crate::reply::{Outcome, ok_json};
 
 /// Removes unused images on every node that the filters name.
 pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {

@@ -9,13 +9,13 @@
 use api_compat::filters::Filters;
 use api_compat::query::Query;
 use api_compat::route::Operation;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
+use flotilla_state::ImageIds;
 use serde::{Deserialize, Serialize};
 
-use super::super::forward::{engines_query, with_query};
 use super::removal::Record;
-use crate::inventory::Node;
-use crate::state::ImageIds;
-use crate::view::View;
+use crate::forward::{engines_query, with_query};
 
 /// The answer to a prune, from one engine or from the cluster.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ pub(super) fn candidates(wanted: &Filters) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
 
     fn record(id: &str) -> Record {
         Record {

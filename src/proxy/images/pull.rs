@@ -10,16 +10,17 @@ use api_compat::json_view::View;
 use api_compat::query::Query;
 use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
+use flotilla_engine::{EngineCall, Host};
+use flotilla_model::Platform;
+use flotilla_transport::empty;
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Request};
 use http_body_util::{BodyExt as _, Limited};
 
-use super::super::forward::with_query;
-use super::super::{Proxy, nodes};
 use super::meant;
 use super::tag::TAG_PATIENCE;
-use crate::engine::{EngineCall, Host, empty};
-use crate::model::Platform;
+use crate::forward::with_query;
+use crate::{Proxy, nodes};
 
 /// Time limit for the registry's answer, and so the longest delay of a pull.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -30,10 +31,10 @@ pub(super) const REGISTRY_AUTH: HeaderName = HeaderName::from_static("x-registry
 
 /// A tag as its registry describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::proxy) struct InRegistry {
+pub(crate) struct InRegistry {
     name: ImageRef,
     /// The digest of its manifest.
-    pub(in crate::proxy) digest: String,
+    pub(crate) digest: String,
     /// The image's platforms. Empty if the registry does not name them.
     pub(super) platforms: Vec<Platform>,
 }
@@ -49,7 +50,7 @@ pub(super) struct Follow {
 }
 
 /// Asks one node to resolve the pulled tag in its registry. `None` if the name is no tag, or there is no answer in time.
-pub(in crate::proxy) async fn in_registry(
+pub(crate) async fn in_registry(
     proxy: &Proxy,
     query: &Query,
     version: ApiVersion,

@@ -9,18 +9,19 @@ use std::sync::Arc;
 use api_compat::json_view::View;
 use api_compat::route::Operation;
 use bytes::{Bytes, BytesMut};
+use flotilla_engine::Host;
+use flotilla_transport::{Body, BoxError, empty, full};
 use futures_util::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 
-use super::super::delay_end::reread_at_end;
-use super::super::exchange::Exchange;
-use super::super::forward::{forward_progress, read_error, with_query};
-use super::super::reply::Outcome;
-use super::super::{Proxy, any_node};
 use super::absent::no_such_image;
 use super::{meant, repository};
-use crate::engine::{Body, BoxError, Host, empty, full};
+use crate::delay_end::reread_at_end;
+use crate::exchange::Exchange;
+use crate::forward::{forward_progress, read_error, with_query};
+use crate::reply::Outcome;
+use crate::{Proxy, any_node};
 
 /// The first words of a push.
 const HEADING: &str = "The push refers to repository ";

@@ -9,16 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
+use flotilla_model::inventory::{Node, tag_name};
+use flotilla_model::{NodeId, Realm};
+use flotilla_planner::view::View;
+use flotilla_state::ImageRemoval;
 use serde::{Deserialize, Serialize};
-
-use crate::inventory::{Node, tag_name};
-use crate::model::{NodeId, Realm};
-use crate::state::ImageRemoval;
-use crate::view::View;
 
 /// One thing that an engine removed: either a name or an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::proxy) struct Record {
+pub(crate) struct Record {
     #[serde(rename = "Untagged", default, skip_serializing_if = "Option::is_none")]
     pub(super) untagged: Option<String>,
     #[serde(rename = "Deleted", default, skip_serializing_if = "Option::is_none")]
@@ -299,8 +298,8 @@ fn gone_of(mut records: Vec<Record>, is_left: impl Fn(&Record) -> bool) -> Vec<R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     const FORCE: ImageRemoval = ImageRemoval {
         force: true,

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use api_compat::error::ApiError;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, Error, Host};
+use flotilla_model::{Caller, NodeId};
+use flotilla_state::ImageRemoval;
 use futures_util::future::join_all;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Missing, Part, Parts};
-use super::super::forward::with_query;
-use super::super::reply::{Outcome, from_manager, ok_json};
 use super::meant;
 use super::removal::{Record, Removal, Target, deferred, gone, in_order};
-use crate::engine::{EngineCall, Error, Host};
-use crate::model::{Caller, NodeId};
-use crate::state::ImageRemoval;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Missing, Part, Parts};
+use crate::forward::with_query;
+use crate::reply::{Outcome, from_manager, ok_json};
 
 /// Time limit for one engine's removal. Large images take a while.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -69,7 +69,7 @@ pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// The names and ids that a removal would report. `None` if no node knows the image.
-pub(in crate::proxy) fn would_remove(proxy: &Proxy, name: &str) -> Option<Vec<Record>> {
+pub(crate) fn would_remove(proxy: &Proxy, name: &str) -> Option<Vec<Record>> {
     proxy
         .manager
         .view(|view| Some(gone(view, Vec::new(), &Removal::of(view, name)?.targets)))

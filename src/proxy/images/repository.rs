@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use api_compat::image_ref::Named;
+use flotilla_model::inventory::Image;
 
-use super::super::{Proxy, nodes};
-use crate::inventory::Image;
+use crate::{Proxy, nodes};
 
 /// The images of a repository on all nodes that are up.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inventory::Images;
+    use flotilla_model::inventory::Images;
 
     #[test]
     fn a_repository_is_all_its_images_on_all_nodes() {

@@ -11,12 +11,12 @@ use api_compat::json_view::View as Json;
 use api_compat::query::Query;
 use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
+use flotilla_engine::EngineReply;
+use flotilla_model::inventory::Images;
+use flotilla_planner::view::View;
+use flotilla_state::{Cluster, ImageIds};
 
-use super::super::forward::with_query;
-use crate::engine::EngineReply;
-use crate::inventory::Images;
-use crate::state::{Cluster, ImageIds};
-use crate::view::View;
+use crate::forward::with_query;
 
 /// One node's images, as last read or as just answered.
 pub(super) enum Listed {
@@ -107,7 +107,7 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::view::tests::World;
+    use flotilla_planner::view::testing::World;
 
     /// The answer to a client: each image with its tags and its number of containers.
     fn listed(world: &World, query: &str) -> String {

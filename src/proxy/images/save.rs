@@ -11,18 +11,17 @@ use api_compat::error::ApiError;
 use api_compat::query::Query;
 use api_compat::route::Operation;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream;
+use flotilla_engine::Host;
+use flotilla_model::{Caller, NodeId};
+use flotilla_planner::view::Image;
+use futures_util::{StreamExt as _, stream};
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 
-use super::super::exchange::Exchange;
-use super::super::forward::{forward, with_query};
-use super::super::reply::{Outcome, Reply, from_manager};
-use super::super::{Proxy, any_node, nodes};
 use super::{look_for, meant, repository};
-use crate::engine::Host;
-use crate::model::{Caller, NodeId};
-use crate::view::Image;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{Outcome, Reply, from_manager};
+use crate::{Proxy, any_node, nodes};
 
 /// Saves images from a node that has the cluster's own image of each name.
 pub(super) async fn save(proxy: &Proxy, exchange: Exchange) -> Outcome {

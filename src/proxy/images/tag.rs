@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_compat::route::Operation;
+use flotilla_engine::EngineCall;
+use flotilla_planner::view::Image;
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Part, Parts};
-use super::super::forward::{forward, with_query};
-use super::super::reply::{self, Outcome, from_manager};
 use super::meant::{ask, joined, resolve, unknown};
-use crate::engine::EngineCall;
-use crate::view::Image;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Part, Parts};
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, from_manager};
 
 /// Time limit for an engine to move a tag.
 pub(super) const TAG_PATIENCE: Duration = Duration::from_secs(30);

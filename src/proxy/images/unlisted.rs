@@ -6,18 +6,18 @@ use std::time::Duration;
 use api_compat::image_inspect::identity;
 use api_compat::image_ref::is_id_prefix;
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, ListKind};
 use futures_util::future::join_all;
 
-use super::super::fan_out::{self, Part};
-use super::super::{Proxy, nodes};
-use crate::engine::{EngineCall, ListKind};
+use crate::fan_out::{self, Part};
+use crate::{Proxy, nodes};
 
 /// Time limit for the engines to look for an image.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Asks the engines for an image that none of them lists, if the reference may be an id. The nodes that have it are then
 /// recorded as its holders.
-pub(in crate::proxy) async fn look_for(proxy: &Proxy, reference: &str) {
+pub(crate) async fn look_for(proxy: &Proxy, reference: &str) {
     let resolved = proxy.manager.image(reference);
     if resolved.is_none_or(|image| proxy.manager.is_substitute(reference, &image)) {
         proxy.fleet.until_listed().await;

@@ -4,14 +4,14 @@ use api_compat::labels;
 use api_compat::network_create::Create;
 use api_compat::network_overlay::{from_swarm_scope, names_overlay_driver};
 use api_compat::route::Operation;
+use flotilla_engine::ListKind;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::{forward, with_query};
-use super::super::reply::{self, Outcome, from_manager};
-use super::super::{Proxy, nodes, projects};
 use super::{driver, new_network, passes_through};
-use crate::engine::ListKind;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, from_manager};
+use crate::{Proxy, nodes, projects};
 
 const SWARM_SCOPE_WARNING: &str =
     "a swarm-scoped bridge network connects its containers across nodes, like an overlay network";

@@ -8,18 +8,17 @@ use api_compat::error::ApiError;
 use api_compat::json_edit::quote;
 use api_compat::json_view::View as Json;
 use api_compat::network_overlay::{AskedAddresses, shown_crossing};
+use flotilla_engine::EngineCall;
+use flotilla_model::{Division, Indivisible, Network, NodeId};
+use flotilla_planner::view::{DEFAULT_MTU, WantedOverlay};
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome};
-use super::super::{Proxy, fan_out};
 use super::find::not_found;
 use super::rows::unreadable;
 use super::services::with_services;
-use crate::engine::EngineCall;
-use crate::model::{Network, NodeId};
-use crate::overlay::{Division, Indivisible};
-use crate::view::{DEFAULT_MTU, WantedOverlay};
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
+use crate::{Proxy, fan_out};
 
 /// Time limit for a node to say which containers are in its part.
 const PATIENCE: Duration = Duration::from_secs(2);

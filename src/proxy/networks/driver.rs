@@ -10,10 +10,10 @@
 
 use api_compat::network_create::Create;
 use api_compat::network_overlay::{DRIVER, has_bridge_options};
+use flotilla_model::NetworkDriver;
+use flotilla_planner::view::{View, WantedOverlay};
 
 use super::crossing::wanted;
-use crate::model::NetworkDriver;
-use crate::view::{View, WantedOverlay};
 
 /// The prefix length of the smallest subnet that crosses hosts although its client names no driver.
 const SMALLEST: u8 = 20;
@@ -44,9 +44,9 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::model::Policy;
-    use crate::state::{Command, NEWER_SETTINGS};
-    use crate::view::tests::World;
+    use flotilla_model::Policy;
+    use flotilla_planner::view::testing::World;
+    use flotilla_state::{Command, NEWER_SETTINGS};
 
     fn crosses(world: &World, body: &Value) -> bool {
         let body = body.to_string();

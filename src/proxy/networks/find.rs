@@ -6,11 +6,11 @@ use std::sync::Arc;
 use api_compat::error::ApiError;
 use api_compat::labels::GROUP;
 use api_compat::network_list::{self, Found, Network};
+use flotilla_model::NetworkId;
+use flotilla_model::inventory::NodeInfo;
+use flotilla_planner::view::{View, called};
 
 use super::rows::{gather, networks, ours};
-use crate::inventory::NodeInfo;
-use crate::model::{self, NetworkId};
-use crate::view::{View, called};
 
 /// One network on one node.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Place {
 #[derive(Debug)]
 pub(super) enum Meant {
     /// A network of the cluster.
-    Cluster(Arc<model::Network>),
+    Cluster(Arc<flotilla_model::Network>),
     /// An engine's own network. There are several only if it is a builtin one, or if several nodes know it by one id.
     /// Ready nodes come first.
     Engines(Vec<Place>),
@@ -69,10 +69,7 @@ pub(super) fn find(view: &View<'_>, reference: &str) -> Result<Meant, ApiError> 
 }
 
 /// The network that a service means: its id, or the name of one that each host has.
-pub(in crate::proxy) fn find_for_service(
-    view: &View<'_>,
-    reference: &str,
-) -> Result<String, ApiError> {
+pub(crate) fn find_for_service(view: &View<'_>, reference: &str) -> Result<String, ApiError> {
     let of_one_host = |name: &str| {
         Err(ApiError::forbidden(format!(
             "The network {name} cannot be used with services. Only networks scoped to the swarm can be used, such as those \
@@ -121,7 +118,7 @@ fn with_its_project(view: &View<'_>, name: &str) -> Option<Place> {
 /// The node that has a network of the cluster, and the engine's id for it.
 pub(super) fn its_place(
     view: &View<'_>,
-    network: &model::Network,
+    network: &flotilla_model::Network,
 ) -> Option<(Arc<NodeInfo>, NetworkId)> {
     // One that crosses hosts has many places. Any of them may know a container that is gone.
     let of_many = || view.cluster.network_nodes(network.id).next();
@@ -146,8 +143,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{CLUSTER, World, network, node};
+    use flotilla_planner::view::testing::{CLUSTER, World, network, node};
+    use flotilla_state::Command;
 
     /// `front` of the cluster is on host2. Host1 and host2 have an `own` each, which belongs to a project that runs on
     /// host2.

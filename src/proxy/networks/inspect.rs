@@ -6,17 +6,16 @@ use api_compat::error::ApiError;
 use api_compat::json_view::View;
 use api_compat::network_create::with_our_id;
 use api_compat::network_list::{is_builtin, merge_builtin};
+use flotilla_engine::EngineCall;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::{forward, with_query};
-use super::super::reply::{self, Outcome, from_engine};
-use super::super::{Proxy, fan_out, nodes};
 use super::crossing;
 use super::find::{Meant, Place, find_to_show, its_place, not_found};
 use super::rows::{not_there, unreadable};
-use crate::engine::EngineCall;
-use crate::model;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{self, Outcome, from_engine};
+use crate::{Proxy, fan_out, nodes};
 
 /// Time limit for a node to say which containers are in its builtin network.
 const INSPECT_PATIENCE: Duration = Duration::from_secs(2);
@@ -49,7 +48,11 @@ pub(super) async fn inspect(proxy: &Proxy, exchange: Exchange) -> Outcome {
 }
 
 /// Shows a network of the cluster: its engine's answer with our id, or the record if it is on no node yet.
-async fn inspect_ours(proxy: &Proxy, exchange: Exchange, network: &model::Network) -> Outcome {
+async fn inspect_ours(
+    proxy: &Proxy,
+    exchange: Exchange,
+    network: &flotilla_model::Network,
+) -> Outcome {
     let scope = exchange.query()?.text("scope").to_owned();
     if !matches!(&*scope, "" | "local") {
         return Err(not_found(exchange.name()));

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use api_compat::network_list::NetworkQuery;
 use api_compat::version::ApiVersion;
+use flotilla_engine::EngineCall;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::{engines_query, with_query};
-use super::super::reply::{self, Outcome};
-use super::super::{Proxy, fresh_lists, nodes};
 use super::{passes_through, rows};
-use crate::engine::EngineCall;
+use crate::exchange::Exchange;
+use crate::forward::{engines_query, with_query};
+use crate::reply::{self, Outcome};
+use crate::{Proxy, fresh_lists, nodes};
 
 /// Lists networks. In a one-node cluster the engine answers itself. Else the lists last read are used, unless only the
 /// engines know the answer.

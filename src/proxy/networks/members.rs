@@ -8,18 +8,18 @@ use api_compat::network_members::{Change, Member, with_ids};
 use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
 use bytes::Bytes;
+use flotilla_engine::{EngineCall, EngineReply, Host};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Caller, Placement};
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::with_query;
-use super::super::repeated::status_of;
-use super::super::reply::{self, Outcome, from_engine, from_manager};
-use super::super::{Proxy, nodes};
 use super::find::{Meant, find};
 use super::membership::{self, LastPlace, not_connected};
-use crate::engine::{EngineCall, EngineReply, Host};
-use crate::inventory::Container;
-use crate::model::{Caller, Placement};
+use crate::exchange::Exchange;
+use crate::forward::with_query;
+use crate::repeated::status_of;
+use crate::reply::{self, Outcome, from_engine, from_manager};
+use crate::{Proxy, nodes};
 
 /// The most characters of a client's network reference that are written to the log.
 const MAX_NAME: usize = 255;
@@ -88,11 +88,7 @@ fn member_in(operation: Operation, body: &[u8]) -> Result<Member, ApiError> {
 }
 
 /// True if the container of a request is in its network. `None` if this manager does not know both.
-pub(in crate::proxy) fn membership_of(
-    proxy: &Proxy,
-    exchange: &Exchange,
-    body: &[u8],
-) -> Option<bool> {
+pub(crate) fn membership_of(proxy: &Proxy, exchange: &Exchange, body: &[u8]) -> Option<bool> {
     let member = member_in(exchange.route.operation, body).ok()?;
     let (_, container) = proxy.container(&member.container).ok()?;
     let network = proxy.manager.view(|view| find(view, exchange.name()));

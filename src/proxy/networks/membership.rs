@@ -9,16 +9,15 @@ use std::sync::Arc;
 use api_compat::ApiVersion;
 use api_compat::error::ApiError;
 use api_compat::network_list::{self, Found};
+use flotilla_model::inventory::{Container, NodeInfo};
+use flotilla_model::{Network, NetworkId, Placement};
+use flotilla_planner::view::View;
+use flotilla_state::Refusal;
 use http::StatusCode;
 
-use super::super::reply::from_manager;
 use super::find::{Meant, find, its_place};
 use super::rows::{gather, networks};
-use crate::control;
-use crate::inventory::{Container, NodeInfo};
-use crate::model::{Network, NetworkId, Placement};
-use crate::state::Refusal;
-use crate::view::View;
+use crate::reply::from_manager;
 
 /// The id by which the container's engine knows a network that is not the cluster's own. If no engine has the network,
 /// the reference itself is returned and the container's engine gives the error.
@@ -166,10 +165,14 @@ pub(super) fn not_connected(container: &dyn Display, network: &str) -> ApiError 
 
 /// The error of a container that cannot join a network. If the network is on another node, the error ends with the
 /// command to type.
-pub(super) fn cannot_join(error: control::Error, container: &str, network: &str) -> ApiError {
+pub(super) fn cannot_join(
+    error: flotilla_control::Error,
+    container: &str,
+    network: &str,
+) -> ApiError {
     let is_elsewhere = matches!(
         error,
-        control::Error::Refused(Refusal::NetworkElsewhere { .. })
+        flotilla_control::Error::Refused(Refusal::NetworkElsewhere { .. })
     );
     let error = from_manager(error);
     if !is_elsewhere {
@@ -187,8 +190,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{World, network, node};
+    use flotilla_planner::view::testing::{World, network, node};
+    use flotilla_state::Command;
 
     #[test]
     fn an_engine_is_asked_about_its_own_network() {
@@ -283,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_container_on_another_node_is_to_be_made_again() {
-        let elsewhere = control::Error::Refused(Refusal::NetworkElsewhere {
+        let elsewhere = flotilla_control::Error::Refused(Refusal::NetworkElsewhere {
             network: "front".to_owned(),
             bound: "host1".to_owned(),
             node: "host2".parse().expect("a name"),
@@ -291,7 +294,7 @@ mod tests {
         let error = cannot_join(elsewhere, "web", "front");
         let way_out = "; make web again there: docker run --name web --network front ...";
         assert!(error.message.ends_with(way_out), "{error}");
-        let busy = control::Error::Conflict("busy".to_owned());
+        let busy = flotilla_control::Error::Conflict("busy".to_owned());
         assert_eq!(cannot_join(busy, "web", "front").message, "busy");
     }
 }

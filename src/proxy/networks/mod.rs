@@ -6,7 +6,7 @@
 mod create;
 mod crossing;
 mod driver;
-pub(in crate::proxy) mod find;
+pub(crate) mod find;
 mod inspect;
 mod list;
 mod members;
@@ -21,12 +21,12 @@ mod unused;
 use std::sync::Arc;
 
 use api_compat::route::Operation;
+use flotilla_engine::Host;
 use http::StatusCode;
 
-use super::Proxy;
-use super::exchange::Exchange;
-use super::reply::Outcome;
-use crate::engine::Host;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::Outcome;
 
 pub(super) use members::membership_of;
 

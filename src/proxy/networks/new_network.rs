@@ -8,13 +8,13 @@ use std::sync::Arc;
 use api_compat::error::ApiError;
 use api_compat::labels;
 use api_compat::network_create::{Create, check_name, knows_driver};
+use flotilla_control::NewNetwork;
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Node;
+use flotilla_planner::view::View;
 
 use super::crossing;
 use super::rows::{gather, networks};
-use crate::control::NewNetwork;
-use crate::inventory::Node;
-use crate::model::NodeId;
-use crate::view::View;
 
 /// The name of a new network, and the node that `node/name` asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,10 +147,10 @@ fn check_subnet(
 mod tests {
     use serde_json::json;
 
-    use super::super::driver;
     use super::*;
-    use crate::inventory::Facts;
-    use crate::view::tests::World;
+    use crate::networks::driver;
+    use flotilla_model::inventory::Facts;
+    use flotilla_planner::view::testing::World;
 
     /// Host1 and host2. Only host2 has the driver `macvlan`, and an unmanaged network `own`.
     fn world() -> World {

@@ -2,15 +2,15 @@
 
 use api_compat::error::ApiError;
 use api_compat::filters::{self, Filters};
+use flotilla_engine::ListKind;
+use flotilla_model::Caller;
 use serde::{Deserialize, Serialize};
 
-use super::super::exchange::Exchange;
-use super::super::prunes::{self, PRUNE_PATIENCE};
-use super::super::reply::{Outcome, ok_json};
-use super::super::{Proxy, fan_out};
 use super::{passes_through, unused};
-use crate::engine::ListKind;
-use crate::model::Caller;
+use crate::exchange::Exchange;
+use crate::prunes::{self, PRUNE_PATIENCE};
+use crate::reply::{Outcome, ok_json};
+use crate::{Proxy, fan_out};
 
 pub(super) async fn prune(proxy: &Proxy, exchange: Exchange) -> Outcome {
     #[derive(Default, Serialize, Deserialize)]

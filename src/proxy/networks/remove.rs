@@ -1,14 +1,14 @@
 //! `DELETE /networks/{id}`.
 
 use api_compat::route::Operation;
+use flotilla_engine::{EngineCall, ListKind};
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::with_query;
-use super::super::reply::{self, Outcome, from_engine, from_manager};
-use super::super::{Proxy, nodes, services};
 use super::find::{Meant, find, not_found};
-use crate::engine::{EngineCall, ListKind};
+use crate::exchange::Exchange;
+use crate::forward::with_query;
+use crate::reply::{self, Outcome, from_engine, from_manager};
+use crate::{Proxy, nodes, services};
 
 pub(super) async fn remove(proxy: &Proxy, exchange: Exchange) -> Outcome {
     let reference = exchange.name();

@@ -8,12 +8,12 @@ use api_compat::json_view::{Malformed, View as Json};
 use api_compat::labels::project_in;
 use api_compat::network_create::{shown, with_our_id};
 use api_compat::network_list::{self, Network, NetworkQuery};
+use flotilla_model::inventory::OwnNetwork;
+use flotilla_model::{ClusterId, NetworkId};
+use flotilla_planner::view::View;
 
-use super::super::short_lists::Gathered;
 use super::crossing;
-use crate::inventory::OwnNetwork;
-use crate::model::{self, ClusterId, NetworkId};
-use crate::view::View;
+use crate::short_lists::Gathered;
 
 /// The networks that the nodes last listed.
 pub(super) fn gather(view: &View<'_>) -> Gathered {
@@ -74,7 +74,7 @@ fn retain_wanted(
 
 /// A network of the cluster, as clients see it.
 pub(super) struct Ours {
-    pub(super) network: Arc<model::Network>,
+    pub(super) network: Arc<flotilla_model::Network>,
     json: Vec<u8>,
     /// The index of its node in the lists, or `usize::MAX` if it is on none.
     node: usize,
@@ -118,12 +118,12 @@ fn there<'a>(view: &View<'_>, list: &'a Gathered) -> BTreeMap<NetworkId, (usize,
 }
 
 /// The description of a network that no engine has.
-pub(super) fn not_there(network: &model::Network) -> Result<String, Malformed> {
+pub(super) fn not_there(network: &flotilla_model::Network) -> Result<String, Malformed> {
     let (spec, name) = (network.spec.as_bytes(), &network.name);
     shown(spec, name, network.id, network.created)
 }
 
-pub(super) fn unreadable(network: &model::Network, error: &Malformed) -> ApiError {
+pub(super) fn unreadable(network: &flotilla_model::Network, error: &Malformed) -> ApiError {
     ApiError::internal(format!("network {}: {error}", network.name))
 }
 
@@ -150,8 +150,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{CLUSTER, World, network, node};
+    use flotilla_planner::view::testing::{CLUSTER, World, network, node};
+    use flotilla_state::Command;
 
     /// `front` is on host1 and `back` on no node. Both hosts have a network `own`, that of host1 for the project `app`.
     fn world() -> World {

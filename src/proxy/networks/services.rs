@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 
 use api_compat::json_edit::Edit;
 use api_compat::json_view::{Malformed, View as Json};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Network, NetworkId, Service, Task};
+use flotilla_planner::view::{View, address_in};
 use serde::Serialize;
-
-use crate::inventory::Container;
-use crate::model::{Network, NetworkId, Service, Task};
-use crate::view::{View, address_in};
 
 #[derive(Debug, Serialize)]
 struct Shown {

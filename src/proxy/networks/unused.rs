@@ -8,10 +8,9 @@ use api_compat::error::ApiError;
 use api_compat::filters::Filters;
 use api_compat::network_create::Create;
 use api_compat::{labels, timestamp};
-
-use crate::inventory::NodeInfo;
-use crate::model::Network;
-use crate::view::View;
+use flotilla_model::Network;
+use flotilla_model::inventory::NodeInfo;
+use flotilla_planner::view::View;
 
 /// The cluster's networks that pass the filters and that nothing uses.
 pub(super) fn unused(view: &View<'_>, wanted: &Filters) -> Result<Vec<Arc<Network>>, ApiError> {
@@ -62,8 +61,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{CLUSTER, World, network, node};
+    use flotilla_planner::view::testing::{CLUSTER, World, network, node};
+    use flotilla_state::Command;
 
     #[test]
     fn a_prune_takes_what_nothing_uses_and_the_filters_select() {

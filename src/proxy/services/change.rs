@@ -3,21 +3,20 @@
 use api_compat::error::ApiError;
 use api_compat::swarm::service_spec::{PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::{kept, normalize};
+use flotilla_control::ServiceOrder;
+use flotilla_model::ServiceId;
+use flotilla_planner::view::View;
+use flotilla_state::Cluster;
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::networks::find::find_for_service;
-use super::super::reply::{self, Outcome, from_manager};
 use super::files::check_references;
 use super::list::find_service;
-use super::missing_networks;
 use super::pinned::pinned;
-use super::version_in;
-use crate::control::ServiceOrder;
-use crate::model::ServiceId;
-use crate::state::Cluster;
-use crate::view::View;
+use super::{missing_networks, version_in};
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::networks::find::find_for_service;
+use crate::reply::{self, Outcome, from_manager};
 
 /// The header with the credentials for the image's registry.
 const REGISTRY_AUTH: &str = "x-registry-auth";
@@ -84,7 +83,7 @@ pub(super) async fn update(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
 
 /// A rollback that a client asks for. The request does not say to which spec, so the next leader cannot tell whether it is done.
 #[derive(Debug)]
-pub(in crate::proxy) struct Rollback {
+pub(crate) struct Rollback {
     service: ServiceId,
     version: u64,
     spec: String,
@@ -92,7 +91,7 @@ pub(in crate::proxy) struct Rollback {
 
 impl Rollback {
     /// Reads an update. `None` unless it rolls back the version that this manager has.
-    pub(in crate::proxy) fn asked(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
+    pub(crate) fn asked(proxy: &Proxy, exchange: &Exchange) -> Option<Self> {
         if exchange.query().ok()?.text("rollback") != "previous" {
             return None;
         }
@@ -111,7 +110,7 @@ impl Rollback {
     }
 
     /// Returns true if the service has gone back.
-    pub(in crate::proxy) fn is_done(&self, cluster: &Cluster) -> bool {
+    pub(crate) fn is_done(&self, cluster: &Cluster) -> bool {
         let now = cluster.service(self.service);
         now.is_some_and(|now| now.version != self.version && *now.spec.text == *self.spec)
     }

@@ -14,6 +14,10 @@ use api_compat::route::Operation;
 use api_compat::stream::{Decoder, Stream};
 use api_compat::task_logs::Line;
 use api_compat::version::ApiVersion;
+use flotilla_engine::{Fleet, Host};
+use flotilla_model::ContainerId;
+use flotilla_runtime::clock;
+use flotilla_transport::empty;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use http::Request;
@@ -21,10 +25,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::forward::with_query;
-use crate::clock;
-use crate::engine::{Fleet, Host, empty};
-use crate::model::ContainerId;
+use crate::forward::with_query;
 
 /// The pause before a log is asked for again that has broken off.
 const RESUME: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ const LINE_BYTES: usize = 1 << 20;
 const ERROR_BYTES: usize = 64 << 10;
 
 /// The log of one container.
-pub(in crate::proxy) struct ContainerLog {
+pub(crate) struct ContainerLog {
     fleet: Arc<Fleet>,
     container: ContainerId,
     /// The query for its engine.
@@ -63,7 +64,7 @@ enum State {
 }
 
 impl ContainerLog {
-    pub(in crate::proxy) fn new(
+    pub(crate) fn new(
         fleet: Arc<Fleet>,
         container: ContainerId,
         query: Query,
@@ -86,7 +87,7 @@ impl ContainerLog {
     }
 
     /// Its lines. They end with the log, or with the container if the client follows.
-    pub(in crate::proxy) fn lines(self) -> BoxStream<'static, Line> {
+    pub(crate) fn lines(self) -> BoxStream<'static, Line> {
         stream::unfold(self, |mut log| async move {
             let line = log.next().await?;
             Some((line, log))

@@ -7,10 +7,9 @@ use std::sync::Arc;
 
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::service_spec::Mode;
+use flotilla_model::{Network, Node, NodeId, Service, ServiceFile};
+use flotilla_state::Cluster;
 use jiff::Timestamp;
-
-use crate::model::{Network, Node, NodeId, Service, ServiceFile};
-use crate::state::Cluster;
 
 /// Something that has happened to a service, node, secret, config or network.
 #[derive(Debug, PartialEq, Eq)]
@@ -206,15 +205,15 @@ impl Event {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Availability;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_model::Availability;
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     #[test]
     fn only_a_swarm_tells_what_has_changed() {
         let mut world = World::new(1);
         world.apply(Command::RaiseFeatureLevel {
-            level: crate::state::FEATURE_LEVEL,
+            level: flotilla_state::FEATURE_LEVEL,
         });
         let mut check = |command, expected: &str| {
             let before = world.cluster.clone();

@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
-use super::super::Proxy;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_state::Cluster;
+
 use super::differences::{events, network_events, overlays};
-use crate::state::Cluster;
-use crate::tasks::Stopping;
+use crate::Proxy;
 
 /// Tells clients what happens to them, until the manager stops.
 pub async fn follow_services(proxy: Arc<Proxy>, mut stopping: Stopping) {

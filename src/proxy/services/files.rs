@@ -12,14 +12,14 @@ use api_compat::swarm::file_spec::{FileSpec, Kind};
 use api_compat::swarm::filter::{Object, Objects};
 use api_compat::swarm::service_spec::ServiceSpec;
 use api_compat::swarm::show::{self, Meta};
+use flotilla_model::ServiceFile;
+use flotilla_state::Cluster;
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome, from_manager};
 use super::find::{Named, find};
-use crate::model::ServiceFile;
-use crate::state::Cluster;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome, from_manager};
 
 impl Named for &Arc<ServiceFile> {
     fn id(&self) -> String {

@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use api_compat::error::ApiError;
+use flotilla_model::{Network, Owner, Placement};
+use flotilla_planner::view::View;
 
-use super::super::Proxy;
-use super::super::reply::from_manager;
-use crate::model::{Network, Owner, Placement};
-use crate::view::View;
+use crate::Proxy;
+use crate::reply::from_manager;
 
 /// Time limit for tasks to stop.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until tasks that are not needed any more have left a network. Fails if a service needs it.
-pub(in super::super) async fn until_tasks_have_left(
+pub(crate) async fn until_tasks_have_left(
     proxy: &Proxy,
     network: &Network,
 ) -> Result<(), ApiError> {

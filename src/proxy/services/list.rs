@@ -8,16 +8,16 @@ use api_compat::filters::{self, Filters};
 use api_compat::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::service_spec::ServiceSpec;
+use flotilla_model::{NodeId, Service, ServiceId, Slot, Task};
+use flotilla_planner::view::View;
 use http::StatusCode;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome};
 use super::find::{Named, find};
 use super::nodes;
 use super::shown::{self, TaskSpecs};
-use crate::model::{NodeId, Service, ServiceId, Slot, Task};
-use crate::view::View;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
 
 impl Named for &Arc<Service> {
     fn id(&self) -> String {

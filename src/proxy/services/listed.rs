@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api_compat::swarm::filter;
+use flotilla_control::Manager;
+use flotilla_model::{Service, ServiceId};
+use flotilla_planner::view::View;
+use flotilla_state::Cluster;
 use parking_lot::Mutex;
 
 use super::shown;
-use crate::control::Manager;
-use crate::model::{Service, ServiceId};
-use crate::state::Cluster;
-use crate::view::View;
 
 /// The services as the last list with or without their numbers of tasks had them.
 #[derive(Debug, Default)]
-pub(in super::super) struct Listed {
+pub(crate) struct Listed {
     plain: Mutex<Known>,
     with_status: Mutex<Known>,
 }

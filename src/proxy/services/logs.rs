@@ -16,6 +16,13 @@ use api_compat::route::Operation;
 use api_compat::task_logs::{Form, Line, Writer};
 use api_compat::version::ApiVersion;
 use bytes::Bytes;
+use flotilla_control::Manager;
+use flotilla_engine::Fleet;
+use flotilla_model::inventory::RunState;
+use flotilla_model::{ContainerId, ServiceId, Task, TaskId};
+use flotilla_planner::view::View;
+use flotilla_runtime::spawn::Stopping;
+use flotilla_transport::BoxError;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
@@ -23,18 +30,12 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use tokio::time::Instant;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome};
 use super::container_log::ContainerLog;
 use super::list::{find_service, find_task};
 use super::merged::Merged;
-use crate::control::Manager;
-use crate::engine::{BoxError, Fleet};
-use crate::inventory::RunState;
-use crate::model::{ContainerId, ServiceId, Task, TaskId};
-use crate::tasks::Stopping;
-use crate::view::View;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome};
 
 /// The pause between two looks for containers that have started since.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

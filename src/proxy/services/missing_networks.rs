@@ -7,9 +7,8 @@
 
 use api_compat::error::ApiError;
 use api_compat::swarm::kept;
-
-use crate::model::Service;
-use crate::state::Cluster;
+use flotilla_model::Service;
+use flotilla_state::Cluster;
 
 /// Takes the service's missing networks out of the spec of an update. Returns the spec and a warning for each of them.
 pub(super) fn repair(
@@ -42,9 +41,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::{JoinedNetwork, ServiceId};
-    use crate::state::{Command, FEATURE_LEVEL, WantedService};
-    use crate::view::tests::{World, network};
+    use flotilla_model::{JoinedNetwork, ServiceId};
+    use flotilla_planner::view::testing::{World, network};
+    use flotilla_state::{Command, FEATURE_LEVEL, WantedService};
 
     fn spec(targets: &[&str]) -> String {
         let networks: Vec<_> = targets.iter().map(|it| json!({"Target": it})).collect();

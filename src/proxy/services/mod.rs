@@ -27,9 +27,9 @@ use api_compat::route::Operation;
 use api_compat::swarm::file_spec::Kind;
 use http::StatusCode;
 
-use super::exchange::Exchange;
-use super::reply::Outcome;
-use super::{Proxy, unsupported};
+use crate::exchange::Exchange;
+use crate::reply::Outcome;
+use crate::{Proxy, unsupported};
 
 pub(super) use change::Rollback;
 pub(super) use container_log::ContainerLog;

@@ -16,19 +16,19 @@ use api_compat::route::Operation;
 use api_compat::swarm::filter;
 use api_compat::swarm::requests::NodeUpdate;
 use api_compat::swarm::show::{self, Availability, GenericResource, Meta, NodeState, Role};
+use flotilla_control::NodeChange;
+use flotilla_engine::Host;
+use flotilla_model::NodeId;
+use flotilla_model::inventory::Liveness;
+use flotilla_peers::Known;
 use http::StatusCode;
 use jiff::Timestamp;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome, from_manager};
 use super::find::{Named, find};
 use super::version_in;
-use crate::control::NodeChange;
-use crate::engine::Host;
-use crate::inventory::Liveness;
-use crate::managers::{self, Known};
-use crate::model::{self, NodeId};
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome, from_manager};
 
 /// Shown for a node whose IP address is not known, as swarm mode does.
 const UNKNOWN_ADDRESS: &str = "0.0.0.0";
@@ -43,7 +43,7 @@ pub(super) struct Entry {
     name: String,
     /// The time since which it is as it is.
     since: Timestamp,
-    engine: Option<(Arc<model::Node>, Arc<Host>)>,
+    engine: Option<(Arc<flotilla_model::Node>, Arc<Host>)>,
     manager: Option<Known>,
 }
 
@@ -117,7 +117,7 @@ fn all_managers(proxy: &Proxy) -> Vec<Known> {
     let alone = || Known {
         id: proxy.manager.id(),
         address: None,
-        role: managers::Role::Leader,
+        role: flotilla_peers::Role::Leader,
         reachable: true,
         behind: None,
         is_older: false,
@@ -175,9 +175,9 @@ async fn update(proxy: &Proxy, mut exchange: Exchange, entry: Entry) -> Outcome 
         )));
     };
     let availability = match wanted.availability {
-        Availability::Active => model::Availability::Active,
-        Availability::Pause => model::Availability::Pause,
-        Availability::Drain => model::Availability::Drain,
+        Availability::Active => flotilla_model::Availability::Active,
+        Availability::Pause => flotilla_model::Availability::Pause,
+        Availability::Drain => flotilla_model::Availability::Drain,
     };
     if version != entry.version() {
         let is_as_asked = node.availability == availability && node.labels == wanted.labels;
@@ -293,13 +293,13 @@ impl Entry {
     fn manager_status(&self) -> Option<show::ManagerStatus<'_>> {
         let manager = self.manager.as_ref()?;
         Some(show::ManagerStatus {
-            leader: manager.role == managers::Role::Leader,
+            leader: manager.role == flotilla_peers::Role::Leader,
             reachability: manager.reachable,
             address: manager.address.as_deref().unwrap_or_default(),
         })
     }
 
-    fn shown_with_engine(&self, node: &model::Node, host: &Host) -> String {
+    fn shown_with_engine(&self, node: &flotilla_model::Node, host: &Host) -> String {
         let (facts, health) = (host.facts(), host.health());
         let info = json_view::View::parse(&facts.info).ok();
         let architecture = info.map(|info| info.text_of("Architecture").into_owned());
@@ -316,9 +316,9 @@ impl Entry {
                 labels: &node.labels,
                 role: self.role(),
                 availability: match node.availability {
-                    model::Availability::Active => Availability::Active,
-                    model::Availability::Pause => Availability::Pause,
-                    model::Availability::Drain => Availability::Drain,
+                    flotilla_model::Availability::Active => Availability::Active,
+                    flotilla_model::Availability::Pause => Availability::Pause,
+                    flotilla_model::Availability::Drain => Availability::Drain,
                 },
             },
             description: show::NodeDescription {

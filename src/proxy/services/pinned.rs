@@ -12,8 +12,8 @@ use api_compat::swarm::kept;
 use api_compat::swarm::service_spec::ServiceSpec;
 use http::HeaderValue;
 
-use super::super::Proxy;
-use super::super::images::in_registry;
+use crate::Proxy;
+use crate::images::in_registry;
 
 /// The first version of which clients pin images.
 const CLIENTS_PIN: ApiVersion = ApiVersion::new(1, 30);

@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 
 use api_compat::container_item::Head;
+use api_compat::json_view;
 use api_compat::swarm::normalize;
 use api_compat::swarm::service_spec::{Mode, PortConfig, PublishMode, ServiceSpec};
 use api_compat::swarm::show::{self, Attachment, Endpoint, Meta};
+use api_compat::swarm::task_state::TaskState;
 use api_compat::version::ApiVersion;
-use api_compat::{json_view, swarm::task_state::TaskState};
-
-use crate::inventory::Container;
-use crate::model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
-use crate::view::View;
+use flotilla_model::inventory::Container;
+use flotilla_model::{NetworkId, Service, ServiceId, Slot, Task, UpdateState};
+use flotilla_planner::view::View;
 
 /// A service. `with_status` adds the numbers of its tasks.
 pub(super) fn service(view: &View<'_>, service: &Service, with_status: bool) -> String {

@@ -5,15 +5,15 @@ use api_compat::info;
 use api_compat::route::Operation;
 use api_compat::swarm::requests;
 use api_compat::swarm::show::{self, JoinTokens, Meta, TlsInfo};
+use flotilla_model::Caller;
+use flotilla_model::policy_settings::set_policy;
 use http::StatusCode;
 use serde_json::value::RawValue;
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::reply::{self, Outcome, Reply, from_manager};
 use super::{nodes, version_in};
-use crate::config::set_policy;
-use crate::model::Caller;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::reply::{self, Outcome, Reply, from_manager};
 
 /// What `docker swarm join-token` shows. Engines refuse it at once.
 const NO_TOKEN: &str = "use-flotilla-node-add";
@@ -139,15 +139,15 @@ fn shown(proxy: &Proxy, tokens: Option<JoinTokens<'_>>) -> Option<String> {
         spec: &swarm.spec,
         tls: TlsInfo::default(),
         root_rotation_in_progress: false,
-        data_path_port: crate::view::NETWORK_PORT.into(),
+        data_path_port: flotilla_planner::view::NETWORK_PORT.into(),
         default_addr_pool: vec![pool.to_string()],
-        subnet_size: crate::view::SUBNET_BITS.into(),
+        subnet_size: flotilla_planner::view::SUBNET_BITS.into(),
         join_tokens: tokens,
     }))
 }
 
 /// The member `Swarm` of `docker info`. `None` for a cluster that is no swarm.
-pub(in super::super) async fn in_info(proxy: &Proxy) -> Option<info::Swarm> {
+pub(crate) async fn in_info(proxy: &Proxy) -> Option<info::Swarm> {
     let cluster = RawValue::from_string(shown(proxy, None)?).ok()?;
     let all = nodes::entries(proxy);
     let own = nodes::own(proxy, &all)?;

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use api_compat::info::{NodeDetails, NodeRow, Pool};
 use api_compat::timestamp::rfc3339_nano;
+use flotilla_model::inventory::{Health, Liveness, Node};
+use flotilla_model::{Availability, Endpoint, NodeName};
+use flotilla_peers::Known;
+use flotilla_planner::view::View;
+use flotilla_state::Cluster;
 use jiff::Timestamp;
 
 use super::versions::OURSELVES;
-use crate::inventory::{Health, Liveness, Node};
-use crate::managers::Known;
-use crate::model::{self, Availability, Endpoint, NodeName};
-use crate::state::Cluster;
-use crate::view::View;
 
 /// Begins with the rows for the cluster as a whole.
 pub(super) fn begin(cluster: &Cluster, nodes: usize, joining: usize, now: Timestamp) -> Pool {
@@ -68,7 +68,7 @@ pub(super) fn add_node(
     now: Timestamp,
 ) {
     let (id, facts) = (seen.info.id, &seen.facts);
-    let node: Option<&model::Node> = view.cluster.node(id).map(AsRef::as_ref);
+    let node: Option<&flotilla_model::Node> = view.cluster.node(id).map(AsRef::as_ref);
     let counts = view.inventory.counts(&id);
     let promised = view.cluster.totals(id).claimed;
     let reserved = counts.unmanaged_claims.saturating_add(promised);
@@ -100,7 +100,7 @@ pub(super) fn add_node(
             .push(another_cluster(&seen.info.name, counts.of_another_cluster));
     }
     // Reservations are made from this amount. An operator may have set it above or below the hardware's.
-    let allocatable = node.map_or(facts.capacity, model::Node::capacity);
+    let allocatable = node.map_or(facts.capacity, flotilla_model::Node::capacity);
     let mut labels = facts.labels.clone();
     labels.extend(node.map(|node| node.labels.clone()).unwrap_or_default());
     let details = NodeDetails {
@@ -135,12 +135,12 @@ fn another_cluster(node: &NodeName, containers: usize) -> String {
 }
 
 fn status(
-    node: Option<&model::Node>,
+    node: Option<&flotilla_model::Node>,
     usage_known: bool,
     health: &Health,
     now: Timestamp,
 ) -> String {
-    let takes_work = usage_known && node.is_some_and(model::Node::is_ready);
+    let takes_work = usage_known && node.is_some_and(flotilla_model::Node::is_ready);
     let availability = node.map(|node| node.availability);
     let ready = match availability {
         _ if !takes_work => "Ready (its containers are being counted)",
@@ -178,9 +178,9 @@ mod tests {
     use api_compat::labels;
 
     use super::*;
-    use crate::model::Resources;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_model::Resources;
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     /// Adds node 1 of the cluster to an empty answer.
     fn info(world: &World) -> Pool {
@@ -231,7 +231,7 @@ mod tests {
     fn a_node_that_is_down_adds_no_cpus() {
         let mut world = World::new(1);
         world.sees(1, |seen| {
-            let mut facts = crate::inventory::Facts::clone(&seen.facts);
+            let mut facts = flotilla_model::inventory::Facts::clone(&seen.facts);
             facts.capacity = Resources::new(4_000_000_000, 5);
             seen.facts = facts.into();
         });
@@ -253,6 +253,9 @@ mod tests {
         assert!(
             warnings("another").contains("node host1 has 1 container of another Flotilla cluster")
         );
-        assert_eq!(warnings(&crate::view::tests::CLUSTER.to_string()), "");
+        assert_eq!(
+            warnings(&flotilla_planner::view::testing::CLUSTER.to_string()),
+            ""
+        );
     }
 }

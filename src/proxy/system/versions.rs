@@ -9,8 +9,7 @@ use api_compat::headers::Identity;
 use api_compat::json_edit::{Edit, quote};
 use api_compat::json_view::Malformed;
 use api_compat::version::ApiVersion;
-
-use crate::inventory::Facts;
+use flotilla_model::inventory::Facts;
 
 /// Flotilla's name and version, shown beside the engine's.
 pub(super) const OURSELVES: &str = concat!("Flotilla ", env!("CARGO_PKG_VERSION"));

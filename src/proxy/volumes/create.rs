@@ -8,19 +8,18 @@ use api_compat::route::Operation;
 use api_compat::volume_create::VolumeCreate;
 use api_compat::volume_labels;
 use bytes::Bytes;
+use flotilla_engine::{EngineReply, Host, ListKind};
+use flotilla_model::{Caller, NodeId, VolumeSpec};
+use flotilla_runtime::clock;
+use flotilla_state::Refusal;
 use http::StatusCode;
 
-use super::super::exchange::Exchange;
-use super::super::forward::{forward, with_query};
-use super::super::reply::{Outcome, from_engine, from_manager};
-use super::super::{Proxy, nodes, projects};
 use super::new_volume::{NewVolume, check_supported, new_volume};
 use super::show;
-use crate::clock;
-use crate::control;
-use crate::engine::{EngineReply, Host, ListKind};
-use crate::model::{Caller, NodeId, VolumeSpec};
-use crate::state::Refusal;
+use crate::exchange::Exchange;
+use crate::forward::{forward, with_query};
+use crate::reply::{Outcome, from_engine, from_manager};
+use crate::{Proxy, nodes, projects};
 
 /// Creates a volume, or a record of one.
 pub(super) async fn create(proxy: &Proxy, mut exchange: Exchange) -> Outcome {
@@ -118,7 +117,9 @@ async fn make_there(
     let name = spec.name.clone();
     let made = match proxy.fleet.host(&node) {
         Some(host) => proxy.manager.add_volume_on(spec, &host, caller).await,
-        None => Err(control::Error::Refused(Refusal::NoSuchNode { node })),
+        None => Err(flotilla_control::Error::Refused(Refusal::NoSuchNode {
+            node,
+        })),
     };
     check_created(&name, made)?;
     Ok(name)
@@ -127,7 +128,7 @@ async fn make_there(
 /// Turns a failed create, or an engine's refusal of it, into the client's error.
 fn check_created(
     name: &str,
-    outcome: Result<Option<EngineReply>, control::Error>,
+    outcome: Result<Option<EngineReply>, flotilla_control::Error>,
 ) -> Result<(), ApiError> {
     match outcome.map_err(|error| in_a_create(name, error))? {
         None => Ok(()),
@@ -139,7 +140,7 @@ fn check_created(
 }
 
 /// Adds the prefix that an engine puts before its refusal of a create.
-fn in_a_create(name: &str, error: control::Error) -> ApiError {
+fn in_a_create(name: &str, error: flotilla_control::Error) -> ApiError {
     let error = from_manager(error);
     if error.status == StatusCode::CONFLICT {
         return ApiError::conflict(format!("create {name}: {}", error.message));

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use api_compat::error::ApiError;
-
-use crate::inventory::Node;
-use crate::model::{NodeId, Realm, Residence, Volume, VolumeKind};
-use crate::view::View;
+use flotilla_model::inventory::Node;
+use flotilla_model::{NodeId, Realm, Residence, Volume, VolumeKind};
+use flotilla_planner::view::View;
 
 /// The volume that a reference names.
 #[derive(Debug)]
@@ -190,9 +189,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::{KIND_LABEL, VolumeSpec};
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_model::{KIND_LABEL, VolumeSpec};
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     /// Three nodes that all list `own`. Host3 is down, and so is not listed for the shared volume `nfs` that it has.
     fn world() -> World {

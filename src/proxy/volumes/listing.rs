@@ -10,13 +10,13 @@ use api_compat::json_edit::quote;
 use api_compat::json_view::{Malformed, View as Json};
 use api_compat::labels::project_in;
 use api_compat::volume_list::{Volume as Listed, VolumeQuery};
+use flotilla_model::inventory::NodeInfo;
+use flotilla_model::{NodeId, Realm, Residence, Volume, VolumeKind};
+use flotilla_state::Cluster;
 
-use super::super::short_lists::Gathered;
 use super::records::rendered;
 use super::rows::{Place, Row, Source, rows};
-use crate::inventory::NodeInfo;
-use crate::model::{NodeId, Realm, Residence, Volume, VolumeKind};
-use crate::state::Cluster;
+use crate::short_lists::Gathered;
 
 /// A request for a list, with all that is known to answer it.
 pub(super) struct Listing<'a> {
@@ -230,9 +230,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::VolumeSpec;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_model::VolumeSpec;
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     /// `data` of the cluster is on host1, `late` on no node. Each host has an `own` of the project `app`, which is on
     /// host1.

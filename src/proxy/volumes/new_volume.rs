@@ -6,11 +6,11 @@ use api_compat::error::ApiError;
 use api_compat::volume_create::{
     ANONYMOUS_LABEL, VolumeCreate, check_local_name, check_local_options, unknown_driver,
 };
+use flotilla_model::inventory::Node;
+use flotilla_model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
+use flotilla_planner::view::View;
 
 use super::find::{ambiguous, find};
-use crate::inventory::Node;
-use crate::model::{LOCAL_DRIVER, NodeId, VolumeKind, VolumeSpec};
-use crate::view::View;
 
 /// The next step of a create.
 #[derive(Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::view::tests::World;
+    use flotilla_planner::view::testing::World;
 
     #[test]
     fn a_create_returns_a_volume_that_exists() {

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use api_compat::error::ApiError;
+use flotilla_model::{Residence, Volume};
+use flotilla_state::Cluster;
 use serde::Serialize;
-
-use crate::model::{Residence, Volume};
-use crate::state::Cluster;
 
 /// Returns true if no node has the volume yet.
 pub(super) fn is_nowhere(volume: &Volume) -> bool {
@@ -14,7 +13,7 @@ pub(super) fn is_nowhere(volume: &Volume) -> bool {
 }
 
 /// The volumes that are on no node yet, as an engine's `system/df` shows a volume that takes no space.
-pub(in crate::proxy) fn unmade(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {
+pub(crate) fn unmade(cluster: &Cluster) -> Result<Vec<Vec<u8>>, ApiError> {
     let unmade = cluster.volumes().filter(|volume| is_nowhere(volume));
     let shown = unmade.map(|volume| {
         let usage = Usage {
@@ -72,9 +71,9 @@ fn rendered_with(volume: &Volume, usage: Option<Usage>) -> Result<Vec<u8>, ApiEr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::VolumeSpec;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_model::VolumeSpec;
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     #[test]
     fn a_record_looks_like_a_new_volume() {

@@ -6,21 +6,21 @@ use api_compat::error::ApiError;
 use api_compat::filters::{self, Filters};
 use api_compat::route::Operation;
 use api_compat::version::ApiVersion;
+use flotilla_control::{VolumeRemoval, VolumeRemovalOrder};
+use flotilla_engine::{EngineCall, Host, ListKind};
+use flotilla_model::Caller;
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-use super::super::Proxy;
-use super::super::exchange::Exchange;
-use super::super::fan_out::{self, Parts};
-use super::super::forward::with_query;
-use super::super::prunes::{self, PRUNE_PATIENCE};
-use super::super::reply::{self, Outcome, from_manager, ok_json};
 use super::find::{ambiguous, find};
 use super::unused::unused_records;
-use crate::control::{VolumeRemoval, VolumeRemovalOrder};
-use crate::engine::{EngineCall, Host, ListKind};
-use crate::model::Caller;
+use crate::Proxy;
+use crate::exchange::Exchange;
+use crate::fan_out::{self, Parts};
+use crate::forward::with_query;
+use crate::prunes::{self, PRUNE_PATIENCE};
+use crate::reply::{self, Outcome, from_manager, ok_json};
 
 /// Removes a volume. A name that stands for different volumes on several nodes is refused, even with force: the client
 /// must choose the data to delete by `node/name`.

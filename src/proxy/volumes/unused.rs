@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use api_compat::error::ApiError;
 use api_compat::filters::Filters;
 use api_compat::volume_create::ANONYMOUS_LABEL;
+use flotilla_model::{LOCAL_DRIVER, Volume, VolumeSpec};
+use flotilla_planner::view::View;
 
 use super::records::is_nowhere;
-use crate::model::{LOCAL_DRIVER, Volume, VolumeSpec};
-use crate::view::View;
 
 /// The names of records that no node has a volume for and that the filters select. Volumes in use are kept when the
 /// removal is committed.
@@ -44,8 +44,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::state::Command;
-    use crate::view::tests::{World, node};
+    use flotilla_planner::view::testing::{World, node};
+    use flotilla_state::Command;
 
     #[test]
     fn a_prune_takes_anonymous_records_or_all() {

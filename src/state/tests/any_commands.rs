@@ -1,9 +1,10 @@
 //! Properties that hold for any sequence of commands.
 
+use flotilla_model::{Overlay, Sealed};
+
 use super::images::defer_image;
 use super::volumes::{asked, remove_volume};
 use super::*;
-use crate::model::{Overlay, Sealed};
 
 /// The CPU time of this thread in nanoseconds, exact to some milliseconds. Other work on the machine does not count.
 #[cfg(target_os = "linux")]
@@ -116,7 +117,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             request, container: container(number), node, name: "c0".to_owned()
         }),
         1 => (on(), 0u8..3, any::<bool>()).prop_map(|(node, name, kept)| Command::UnwatchVolume {
-            node, name: format!("v{name}"), kept, spec: kept.then(|| crate::model::VolumeSpec::plain(&format!("v{name}")))
+            node, name: format!("v{name}"), kept, spec: kept.then(|| flotilla_model::VolumeSpec::plain(&format!("v{name}")))
         }),
         1 => (on(), 0u8..3).prop_map(|(node, name)| Command::SupersedeVolumes {
             node, names: vec![format!("v{name}")]

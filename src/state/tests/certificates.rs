@@ -1,8 +1,9 @@
 //! The certificate authority and the certificates of clients.
 
+use flotilla_model::Serial;
+
 use super::*;
-use crate::model::Serial;
-use crate::state::Authority;
+use crate::Authority;
 
 fn serial(number: u8) -> Serial {
     Serial::from_bytes([number; 16])

@@ -2,10 +2,10 @@
 
 use api_compat::swarm::file_spec::Kind;
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Attempts, Slot};
 
 use super::services::{service, wanted};
 use super::*;
-use crate::model::{Attempts, Slot};
 
 fn file(number: u8) -> FileId {
     FileId::from_number(number.into())

@@ -1,7 +1,8 @@
 //! Where managers are.
 
+use flotilla_model::ManagerId;
+
 use super::*;
-use crate::model::ManagerId;
 
 #[test]
 fn a_manager_is_on_one_node_at_most() {

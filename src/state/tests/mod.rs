@@ -16,16 +16,16 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use flotilla_model::generic::Counts;
+use flotilla_model::{
+    ApiRange, Availability, Caller, EngineFacts, Owner, Platform, Policy, PortClaim, PortOrigin,
+    Protocol, PublishedPort, RandomPorts, Realised, Residence, VolumeSpec,
+};
 use jiff::Timestamp;
 use proptest::prelude::*;
 use raft_store::Machine as _;
 
 use super::*;
-use crate::model::generic::Counts;
-use crate::model::{
-    ApiRange, Availability, Caller, EngineFacts, Owner, Platform, Policy, PortClaim, PortOrigin,
-    Protocol, PublishedPort, RandomPorts, Realised, Residence, VolumeSpec,
-};
 
 const GIB: u64 = 1 << 30;
 

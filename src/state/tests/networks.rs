@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_model::Overlay;
+
 use super::*;
-use crate::model::Overlay;
 
 #[test]
 fn a_network_goes_where_its_first_container_goes() {
@@ -260,7 +261,7 @@ fn a_container_has_its_names_for_as_long_as_it_is_in_the_network() {
 #[test]
 fn a_delayed_connect_keeps_its_aliases() {
     let mut world = World::new();
-    let level = crate::state::SAFE_MOVES;
+    let level = crate::SAFE_MOVES;
     world.ok(Command::RaiseFeatureLevel { level });
     world.ok(add_network(1, None, None));
     world.ok(Command::Reserve(reservation(1, "c1", 1)));

@@ -1,9 +1,9 @@
 //! Containers that must not run twice.
 
 use api_compat::restart_policy::RestartPolicy;
+use flotilla_model::IfLost;
 
 use super::*;
-use crate::model::IfLost;
 
 /// Container `number` on node 1 that must not run twice, and runs.
 fn exclusive(number: u8, name: &str) -> World {

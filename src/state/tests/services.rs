@@ -1,9 +1,9 @@
 //! Services, and the records of their tasks.
 
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Attempts, ServicePort, Slot, Task};
 
 use super::*;
-use crate::model::{Attempts, ServicePort, Slot, Task};
 
 pub(super) fn service(number: u8) -> ServiceId {
     ServiceId::from_number(number.into())

@@ -1,8 +1,9 @@
 //! Volumes that go to other nodes with the containers that mount them.
 
+use flotilla_model::{VolumeMove, VolumeMovePhase};
+
 use super::volumes::remove_volume;
 use super::*;
-use crate::model::{VolumeMove, VolumeMovePhase};
 
 pub(super) fn begin(number: u8, volume: &str, from: u8, to: u8) -> Command {
     Command::BeginVolumeMove(VolumeMove {

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Attempts, RequestId, Resources, ServiceId, Slot, Task};
+use flotilla_planner::scheduler::{Random, Scheduler, Waiting};
+use flotilla_planner::view::testing::{World, image_of_tasks, node};
+use flotilla_state::{Command, TaskStep};
 use raft_store::sim::Dice;
 
 use super::*;
-use crate::model::{Attempts, RequestId, Resources, ServiceId, Slot, Task};
-use crate::scheduler::{Random, Scheduler, Waiting};
-use crate::state::{Command, TaskStep};
-use crate::view::tests::{World, image_of_tasks, node};
 
 #[test]
 fn growth_never_costs_the_pool_its_reserve() {

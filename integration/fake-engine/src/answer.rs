@@ -1,0 +1,346 @@
+//! The slice of the Engine API that a manager uses, as a function from a request to what is said.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Method, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use crate::containers::Filter;
+use crate::{Engine, Refused, shapes};
+
+/// What an engine is asked.
+#[derive(Debug, Clone)]
+pub struct Asked {
+    /// The method.
+    pub method: Method,
+    /// The path, with or without a version.
+    pub path: String,
+    /// The query; empty if there is none.
+    pub query: String,
+    /// The body, whole.
+    pub body: Bytes,
+}
+
+/// The body of what an engine says.
+#[derive(Debug)]
+pub enum Said {
+    /// All of it.
+    Whole(Bytes),
+    /// As it comes, until the engine ends it.
+    Following(mpsc::Receiver<Bytes>),
+}
+
+impl Body for Said {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        match &mut *self {
+            Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
+            Self::Whole(bytes) => {
+                let bytes = std::mem::take(bytes);
+                Poll::Ready(Some(Ok(Frame::data(bytes))))
+            }
+            Self::Following(lines) => lines
+                .poll_recv(cx)
+                .map(|line| line.map(|line| Ok(Frame::data(line)))),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::Whole(bytes) if bytes.is_empty())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Following(_) => SizeHint::default(),
+        }
+    }
+}
+
+impl Engine {
+    /// Does what is asked and says what came of it.
+    #[must_use]
+    pub fn answer(&self, asked: &Asked) -> Response<Said> {
+        let mut reply = self
+            .route(asked)
+            .unwrap_or_else(|(status, message)| error(status, &message));
+        for (name, value) in [
+            ("Api-Version", "1.51"),
+            ("Docker-Experimental", "false"),
+            ("Ostype", "linux"),
+            ("Server", "Docker/28.5.2+dfsg4 (linux)"),
+        ] {
+            reply
+                .headers_mut()
+                .insert(name, HeaderValue::from_static(value));
+        }
+        reply
+    }
+
+    fn route(&self, asked: &Asked) -> Result<Response<Said>, Refused> {
+        let query = asked.query.as_str();
+        let path = unversioned(&asked.path);
+        let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
+        let get = asked.method == Method::GET;
+        let post = asked.method == Method::POST;
+        Ok(match parts.as_slice() {
+            ["_ping"] => ping(),
+            ["version"] if get => json(200, shapes::VERSION),
+            ["info"] if get => json(200, self.info()),
+            ["images", ..] => self.image(asked, &parts)?,
+            ["networks", ..] => self.network(asked, &parts)?,
+            ["volumes", ..] => self.volume(asked, &parts)?,
+            ["system", "df"] if get && query == "type=volume" => json(200, self.volume_usage()),
+            // What has an end is history here: nobody asks a simulated engine for the future.
+            ["events"] if get && value(query, "until").is_some() => {
+                text(200, "application/json", self.remembered(since(query)))
+            }
+            ["events"] if get => following(self.follow(since(query))),
+            ["containers", "json"] if get => json(200, self.list(&filter(query))),
+            ["containers", "create"] if post => {
+                let id = self.create(value(query, "name").as_deref(), &parsed(&asked.body)?)?;
+                json(201, format!("{{\"Id\":\"{id}\",\"Warnings\":[]}}\n"))
+            }
+            ["containers", id] if asked.method == Method::DELETE => {
+                self.remove(id, flag(query, "force"), flag(query, "v"))?;
+                empty(204)
+            }
+            ["containers", id, "json"] if get => json(200, self.inspect(id)?),
+            ["containers", id, "start"] if post => empty(if self.start(id)? { 204 } else { 304 }),
+            ["containers", id, "stop"] if post => empty(if self.stop(id)? { 204 } else { 304 }),
+            ["containers", id, "rename"] if post => {
+                self.rename(id, &value(query, "name").unwrap_or_default())?;
+                empty(204)
+            }
+            ["containers", id, "archive"] if get => {
+                let path = value(query, "path").unwrap_or_default();
+                archive(self.read_archive(id, &path)?)
+            }
+            ["containers", id, "archive"] => {
+                self.write_archive(id, &asked.body)?;
+                empty(200)
+            }
+            ["containers", id, "update"] if post => {
+                self.update(id, &parsed(&asked.body)?)?;
+                json(200, "{\"Warnings\":null}\n")
+            }
+            ["containers", id, "wait"] if post => {
+                let condition = value(query, "condition").unwrap_or_default();
+                following(self.wait(id, &condition)?)
+            }
+            _ => return Err(no_such_page()),
+        })
+    }
+
+    fn network(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
+        Ok(match (&asked.method, parts) {
+            (&Method::GET, [_]) => json(200, self.list_networks()),
+            (&Method::POST, [_, "create"]) => {
+                let id = self.create_network(&parsed(&asked.body)?)?;
+                json(201, format!("{{\"Id\":\"{id}\",\"Warning\":\"\"}}\n"))
+            }
+            (&Method::GET, [_, id]) => json(200, self.inspect_network(id)?),
+            (&Method::DELETE, [_, id]) => {
+                self.remove_network(id)?;
+                empty(204)
+            }
+            (&Method::POST, [_, id, "connect"]) => {
+                self.connect(id, &parsed(&asked.body)?)?;
+                empty(200)
+            }
+            (&Method::POST, [_, id, "disconnect"]) => {
+                self.disconnect(id, &parsed(&asked.body)?)?;
+                empty(200)
+            }
+            _ => return Err(no_such_page()),
+        })
+    }
+
+    fn volume(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
+        Ok(match (&asked.method, parts) {
+            (&Method::GET, [_]) => json(200, self.list_volumes()),
+            (&Method::POST, [_, "create"]) => json(201, self.create_volume(&parsed(&asked.body)?)),
+            (&Method::GET, [_, name]) => json(200, self.inspect_volume(name)?),
+            (&Method::DELETE, [_, name]) => {
+                self.remove_volume(name, flag(&asked.query, "force"))?;
+                empty(204)
+            }
+            _ => return Err(no_such_page()),
+        })
+    }
+
+    /// Names of images may have slashes.
+    fn image(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
+        let query = asked.query.as_str();
+        let given = |name: &str| value(query, name).unwrap_or_default();
+        let name = |rest: &[&str]| {
+            let name = rest.join("/");
+            percent_decode_str(&name).decode_utf8_lossy().into_owned()
+        };
+        Ok(match (&asked.method, parts) {
+            (&Method::GET, [_, "json"]) => json(200, self.list_images()),
+            (&Method::POST, [_, "load"]) => json(200, self.load_images(&asked.body)?),
+            (&Method::POST, [_, "create"]) if given("fromSrc") == "-" => {
+                let changes = values(query, "changes");
+                json(
+                    200,
+                    self.import_image(&given("repo"), &given("tag"), &changes),
+                )
+            }
+            (&Method::POST, [_, "create"]) => {
+                let image = given("fromImage");
+                let why = "repository does not exist or may require 'docker login'";
+                return Err((404, format!("pull access denied for {image}, {why}")));
+            }
+            (&Method::GET, [_, "get"]) => {
+                let names = values(query, "names");
+                let names: Vec<_> = names.iter().flat_map(|names| names.split(',')).collect();
+                archive(self.save_images(&names)?)
+            }
+            (&Method::GET, [_, rest @ .., "json"]) => json(200, self.inspect_image(&name(rest))?),
+            (&Method::GET, [_, rest @ .., "get"]) => archive(self.save_images(&[&name(rest)])?),
+            (&Method::POST, [_, rest @ .., "tag"]) => {
+                self.tag_image(&name(rest), &given("repo"), &given("tag"))?;
+                empty(201)
+            }
+            (&Method::DELETE, [_, rest @ ..]) => {
+                json(200, self.remove_image(&name(rest), flag(query, "force"))?)
+            }
+            _ => return Err(no_such_page()),
+        })
+    }
+}
+
+fn no_such_page() -> Refused {
+    (404, "page not found".to_owned())
+}
+
+/// A path without its version.
+#[must_use]
+pub fn unversioned(path: &str) -> &str {
+    let rest = path
+        .strip_prefix("/v1.")
+        .and_then(|rest| rest.find('/').map(|at| &rest[at..]));
+    rest.unwrap_or(path)
+}
+
+/// An error as an engine words it.
+#[must_use]
+pub fn error(status: u16, message: &str) -> Response<Said> {
+    json(status, shapes::message(message))
+}
+
+/// The value of a parameter of a query.
+fn value(query: &str, name: &str) -> Option<String> {
+    values(query, name).into_iter().next()
+}
+
+/// The values of a parameter that may be there several times.
+fn values(query: &str, name: &str) -> Vec<String> {
+    let pairs = query.split('&');
+    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let named = pairs.filter(|(key, _)| *key == name);
+    named
+        .map(|(_, value)| {
+            let value = value.replace('+', " ");
+            percent_decode_str(&value).decode_utf8_lossy().into_owned()
+        })
+        .collect()
+}
+
+fn flag(query: &str, name: &str) -> bool {
+    matches!(value(query, name).as_deref(), Some("1" | "true"))
+}
+
+/// `since=seconds.nanoseconds`.
+fn since(query: &str) -> Option<i64> {
+    let text = value(query, "since")?;
+    let (seconds, nanos) = text.split_once('.').unwrap_or((&text, "0"));
+    let seconds: i64 = seconds.parse().ok()?;
+    Some(seconds.saturating_mul(1_000_000_000) + nanos.parse::<i64>().unwrap_or(0))
+}
+
+fn filter(query: &str) -> Filter {
+    let filters: Value = value(query, "filters")
+        .and_then(|text| serde_json::from_str(&text).ok())
+        .unwrap_or_default();
+    // Both forms: a list, and the old map of values to true.
+    let values = |name: &str| match &filters[name] {
+        Value::Array(values) => values
+            .iter()
+            .filter_map(|value| value.as_str().map(str::to_owned))
+            .collect(),
+        Value::Object(values) => values.keys().cloned().collect(),
+        _ => Vec::new(),
+    };
+    Filter {
+        all: flag(query, "all"),
+        limit: value(query, "limit")
+            .and_then(|limit| limit.parse().ok())
+            .filter(|limit| *limit > 0),
+        ids: values("id"),
+        labels: values("label"),
+    }
+}
+
+fn parsed(body: &[u8]) -> Result<Value, Refused> {
+    serde_json::from_slice(body).map_err(|error| (400, error.to_string()))
+}
+
+fn ping() -> Response<Said> {
+    let mut reply = text(200, "text/plain; charset=utf-8", "OK");
+    for (name, value) in [
+        ("Builder-Version", "2"),
+        ("Cache-Control", "no-cache, no-store, must-revalidate"),
+        ("Pragma", "no-cache"),
+        ("Swarm", "inactive"),
+    ] {
+        reply
+            .headers_mut()
+            .insert(name, HeaderValue::from_static(value));
+    }
+    reply
+}
+
+fn json(status: u16, body: impl Into<Bytes>) -> Response<Said> {
+    text(status, "application/json", body)
+}
+
+fn archive(body: Bytes) -> Response<Said> {
+    text(200, "application/x-tar", body)
+}
+
+fn text(status: u16, kind: &'static str, body: impl Into<Bytes>) -> Response<Said> {
+    let mut reply = empty(status);
+    *reply.body_mut() = Said::Whole(body.into());
+    reply
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    reply
+}
+
+fn empty(status: u16) -> Response<Said> {
+    let mut reply = Response::new(Said::Whole(Bytes::new()));
+    *reply.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
+    reply
+}
+
+fn following(lines: mpsc::Receiver<Bytes>) -> Response<Said> {
+    let mut reply = Response::new(Said::Following(lines));
+    reply
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    reply
+}

@@ -1,0 +1,218 @@
+//! Compares the containers of networks that cross hosts with each other, and with what the switches know.
+//!
+//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use super::{Contents, short};
+
+/// A running container in a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// The cluster's id of the network.
+    pub network: String,
+    /// The container's name.
+    pub name: String,
+    /// Its address there.
+    pub address: Ipv4Addr,
+}
+
+/// The switch of a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Switch {
+    /// The cluster's id of the network.
+    pub network: String,
+    /// Set while it runs.
+    pub is_up: bool,
+    /// The containers that it knows, by name.
+    pub known: BTreeSet<(String, Ipv4Addr)>,
+    /// The addresses of the containers that it resolves names for.
+    pub clients: BTreeSet<Ipv4Addr>,
+    /// The nodes that it sends to.
+    pub peers: BTreeSet<String>,
+}
+
+/// The containers of one network, by their addresses.
+type Members<'a> = BTreeMap<Ipv4Addr, Vec<&'a str>>;
+
+/// What must hold at every moment: no address of a network is given to two containers, on whatever nodes they are.
+pub fn given_twice(engines: &[Contents]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for (network, members) in by_network(engines) {
+        let several = members.iter().filter(|(_, holders)| holders.len() > 1);
+        wrong.extend(several.map(|(address, holders)| {
+            let (holders, network) = (holders.join(" and "), short(network));
+            format!("{holders} have address {address} of network {network}")
+        }));
+    }
+    wrong
+}
+
+/// Lists what is wrong once nothing happens any more, in sentences; nothing if all is well.
+pub fn check(engines: &[Contents]) -> Vec<String> {
+    let mut wrong = left_over(engines);
+    for (network, members) in by_network(engines) {
+        let names = members.iter().flat_map(|(address, holders)| {
+            let holders = holders.iter();
+            holders.map(|name| ((*name).to_owned(), *address))
+        });
+        let names = names.collect();
+        let told = engines.iter().filter_map(|engine| {
+            let why = not_joined(engine, engines, network, &names)?;
+            let (network, node) = (short(network), &engine.node);
+            Some(format!("network {network} on {node}: {why}"))
+        });
+        wrong.extend(told);
+    }
+    wrong
+}
+
+fn by_network(engines: &[Contents]) -> BTreeMap<&str, Members<'_>> {
+    let mut all = BTreeMap::<&str, Members<'_>>::new();
+    for member in engines.iter().flat_map(|engine| &engine.members) {
+        let network = all.entry(&member.network).or_default();
+        let holders = network.entry(member.address).or_default();
+        holders.push(&member.name);
+    }
+    all
+}
+
+/// Why containers of a node do not find all others of a network.
+fn not_joined(
+    engine: &Contents,
+    others: &[Contents],
+    network: &str,
+    names: &BTreeSet<(String, Ipv4Addr)>,
+) -> Option<String> {
+    if !has_members(engine, network) {
+        return None;
+    }
+    let mut switches = engine.switches.iter();
+    let switch = switches.find(|switch| switch.network == network);
+    let Some(switch) = switch.filter(|switch| switch.is_up) else {
+        return Some("no switch runs".to_owned());
+    };
+    if switch.known != *names {
+        let known = &switch.known;
+        return Some(format!("its switch knows {known:?}, not {names:?}"));
+    }
+    let mut here = engine.members.iter().filter(|it| it.network == network);
+    if let Some(member) = here.find(|member| !switch.clients.contains(&member.address)) {
+        return Some(format!("its switch does not resolve for {}", member.name));
+    }
+    let mut others = others.iter().filter(|other| other.node != engine.node);
+    let is_cut_off =
+        |other: &&Contents| has_members(other, network) && !switch.peers.contains(&other.node);
+    let cut_off = others.find(is_cut_off)?;
+    Some(format!("its switch sends nothing to {}", cut_off.node))
+}
+
+fn has_members(engine: &Contents, network: &str) -> bool {
+    let mut members = engine.members.iter();
+    members.any(|member| member.network == network)
+}
+
+/// Checks that each switch has its network, and that nothing is left of the last one.
+fn left_over(engines: &[Contents]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for engine in engines {
+        let is_needed = |switch: &&Switch| {
+            let mut networks = engine.networks.iter();
+            networks.any(|network| network.id == switch.network)
+        };
+        let left = engine.switches.iter().filter(|switch| !is_needed(switch));
+        wrong.extend(left.map(|switch| {
+            let network = short(&switch.network);
+            format!(
+                "the switch of network {network} is left over on {}",
+                engine.node
+            )
+        }));
+        if engine.has_switch_image && engine.switches.is_empty() {
+            let node = &engine.node;
+            wrong.push(format!("the image of switches is left over on {node}"));
+        }
+    }
+    wrong
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::networks;
+
+    /// `engines`: `n1: web=2 sees web=2,db=3 on n2`. Without `sees` there is no switch.
+    fn check_that(engines: &str, expected: &str) {
+        let read = |text: &str| {
+            let (name, number) = text.split_once('=').expect("name=number");
+            let number = number.parse().expect("a number");
+            (name.to_owned(), Ipv4Addr::new(10, 0, 0, number))
+        };
+        let network = || "1".to_owned();
+        let contents = engines.split("; ").map(|text| {
+            let (node, rest) = text.split_once(": ").expect("a node");
+            let (members, known) = match rest.split_once(" sees ") {
+                Some((members, known)) => (members, Some(known)),
+                None => (rest, None),
+            };
+            let members = members.split(' ').filter(|text| *text != "-").map(read);
+            let switch = known.map(|known| {
+                let (known, peers) = known.split_once(" on ").unwrap_or((known, ""));
+                Switch {
+                    network: network(),
+                    is_up: true,
+                    known: known.split(',').map(read).collect(),
+                    clients: known.split(',').map(|text| read(text).1).collect(),
+                    peers: peers.split(',').map(str::to_owned).collect(),
+                }
+            });
+            let made = networks::Made {
+                id: network(),
+                name: "ov".to_owned(),
+                is_ours: true,
+                crosses_hosts: true,
+            };
+            let members: Vec<_> = members
+                .map(|(name, address)| Member {
+                    network: network(),
+                    name,
+                    address,
+                })
+                .collect();
+            Contents {
+                node: node.to_owned(),
+                networks: members.first().map(|_| made).into_iter().collect(),
+                members,
+                switches: switch.into_iter().collect(),
+                ..Contents::default()
+            }
+        });
+        let contents: Vec<_> = contents.collect();
+        let wrong = [given_twice(&contents), check(&contents)].concat();
+        assert_eq!(wrong.join("; "), expected, "{engines}");
+    }
+
+    #[test]
+    fn all_know_all_and_no_address_is_there_twice() {
+        let good = "n1: web=2 sees web=2,db=3 on n2; n2: db=3 sees web=2,db=3 on n1";
+        check_that(good, "");
+        check_that(
+            "n1: web=2 sees web=2,db=3 on n2; n2: db=3 sees web=2,db=3",
+            "network 1 on n2: its switch sends nothing to n1",
+        );
+        check_that(
+            "n1: web=2 sees web=2,db=2 on n2; n2: db=2 sees web=2,db=2 on n1",
+            "web and db have address 10.0.0.2 of network 1",
+        );
+        check_that("n1: web=2", "network 1 on n1: no switch runs");
+        check_that(
+            "n1: web=2 sees db=3",
+            r#"network 1 on n1: its switch knows {("db", 10.0.0.3)}, not {("web", 10.0.0.2)}"#,
+        );
+        check_that(
+            "n1: - sees web=2",
+            "the switch of network 1 is left over on n1",
+        );
+    }
+}

@@ -1,0 +1,377 @@
+//! Compares the networks of a cluster with the answers to clients, the reservations and the engines.
+//!
+//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Contents, Operation, Outcome, Placed, containers, short};
+
+/// A client's request about a network. Networks and containers are given by their whole ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Asked {
+    /// A new one.
+    Create {
+        /// Its name.
+        name: String,
+    },
+    /// A removal.
+    Remove {
+        /// Of this network.
+        network: String,
+    },
+    /// A container is to leave one, by force or not.
+    Disconnect {
+        /// The container.
+        container: String,
+        /// The network's name.
+        network: String,
+    },
+}
+
+/// A network as the cluster knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Known {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// The node that it is bound to.
+    pub node: Option<String>,
+}
+
+/// A network on an engine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Made {
+    /// The cluster's id for it if it was made for the cluster, else the engine's.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Set if it was made for the cluster.
+    pub is_ours: bool,
+    /// Set if its containers may be on different nodes.
+    pub crosses_hosts: bool,
+}
+
+/// Lists what is wrong, in sentences; nothing if all is well.
+pub fn check(
+    history: &[Operation],
+    known: &[Known],
+    placements: &[Placed],
+    engines: &[Contents],
+) -> Vec<String> {
+    let mut wrong = acknowledged(history, known, engines);
+    wrong.extend(left_over(known, engines));
+    wrong.extend(on_two_nodes(engines));
+    wrong.extend(joined(history, placements, engines));
+    wrong
+}
+
+/// Checks that each network is there until a client removes it, and not after that.
+fn acknowledged(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for create in history {
+        let (Action::Network(Asked::Create { name }), Outcome::Done { made: Some(id) }) =
+            (&create.action, &create.outcome)
+        else {
+            continue;
+        };
+        let is_removal = |operation: &&Operation| matches!(&operation.action, Action::Network(Asked::Remove { network }) if network == id);
+        let removals = || history.iter().filter(is_removal);
+        let mut having = engines.iter().filter(|engine| {
+            let mut made = engine.networks.iter();
+            made.any(|network| network.id == *id)
+        });
+        let is_known = known.iter().any(|network| network.id == *id);
+        let shown = format!("network {name} ({})", short(id));
+        if removals().any(Operation::is_done) {
+            if is_known {
+                wrong.push(format!("{shown} was removed and is known"));
+            } else if let Some(engine) = having.next() {
+                wrong.push(format!("{shown} was removed and is on {}", engine.node));
+            }
+        } else if !removals().any(Operation::may_be_done) && !is_known && having.next().is_none() {
+            wrong.push(format!("{shown} was made and is not there"));
+        }
+    }
+    wrong
+}
+
+/// Checks that engines have only those networks of the cluster that they need.
+fn left_over(known: &[Known], engines: &[Contents]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for engine in engines {
+        for made in engine.networks.iter().filter(|network| network.is_ours) {
+            let record = known.iter().find(|network| network.id == made.id);
+            let bound = record.and_then(|record| record.node.as_ref());
+            let mut members = engine.containers.iter().filter(|container| {
+                let mut joined = container.networks.iter();
+                joined.any(|network| network.id == made.id)
+            });
+            let is_needed = members.any(|container| record.is_some() || container.is_up);
+            if bound != Some(&engine.node) && !is_needed {
+                wrong.push(format!(
+                    "network {} is left over on {}",
+                    made.name, engine.node
+                ));
+            }
+        }
+    }
+    wrong
+}
+
+/// Checks that all containers of a network are on one node.
+fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
+    let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
+    for (node, container) in containers(engines) {
+        let bound = container.networks.iter();
+        for network in bound.filter(|network| network.is_ours && !network.crosses_hosts) {
+            let of = nodes.entry((&network.id, &network.name));
+            of.or_default().insert(node.as_str());
+        }
+    }
+    let several = nodes.into_iter().filter(|(_, nodes)| nodes.len() > 1);
+    let told = several.map(|((_, name), nodes)| {
+        let nodes: Vec<_> = nodes.into_iter().collect();
+        format!("network {name} has containers on {}", nodes.join(" and "))
+    });
+    told.collect()
+}
+
+/// Checks that a running container is in the networks that its client asked for and its placement has, and in no other of
+/// the cluster's.
+fn joined(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for (_, container) in containers(engines).filter(|(_, container)| container.is_up) {
+        let (id, name) = (&container.id, &container.name);
+        let placed = placements
+            .iter()
+            .find(|placed| placed.container.as_ref() == Some(id));
+        if let Some(placed) = placed {
+            let ours = container.networks.iter().filter(|network| network.is_ours);
+            let seen: BTreeSet<_> = ours.map(|network| &network.id).collect();
+            let promised: BTreeSet<_> = placed.networks.iter().collect();
+            if seen != promised {
+                let short = |ids: &BTreeSet<&String>| {
+                    let ids: Vec<_> = ids.iter().map(|id| short(id)).collect();
+                    ids.join(" ")
+                };
+                let (promised, seen) = (short(&promised), short(&seen));
+                wrong.push(format!(
+                    "{name} is promised networks [{promised}] and is in [{seen}]"
+                ));
+            }
+        }
+        let create = history
+            .iter()
+            .find(|operation| operation.made() == Some(id));
+        let Some(Action::Create { with, .. }) = create.map(|create| &create.action) else {
+            continue;
+        };
+        for network in &with.networks {
+            let is_cut_off = |operation: &Operation| {
+                let of = matches!(&operation.action, Action::Network(Asked::Disconnect { container, network: left }) if container == id && left == network);
+                of && operation.may_be_done()
+            };
+            let is_in = container
+                .networks
+                .iter()
+                .any(|joined| joined.name == *network);
+            if !is_in && !history.iter().any(is_cut_off) {
+                wrong.push(format!(
+                    "{name} was made to be in network {network} and is not"
+                ));
+            }
+        }
+    }
+    wrong
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::{Existing, With};
+
+    /// `history`: `create front=1`, `remove 1`, `run web front`, `leave web front`, followed by `?` if it was not answered.
+    /// `known`: `front=1@n1`, or `@-` if it is bound to nothing. `engines`: `n1: front=1 web+1 db-1`, with `+` for a container
+    /// that runs in a network and `-` for one that does not run. `placements`: `web+1`.
+    fn check_that(history: &str, known: &str, placements: &str, engines: &str, expected: &str) {
+        let texts = history.split(", ").filter(|text| !text.is_empty());
+        let operations = texts.enumerate().map(|(at, text)| {
+            let (text, is_known) = match text.strip_suffix('?') {
+                Some(text) => (text, false),
+                None => (text, true),
+            };
+            let words: Vec<_> = text.split(' ').map(str::to_owned).collect();
+            let (action, made) = match words[0].as_str() {
+                "create" => {
+                    let (name, id) = words[1].split_once('=').expect("name=id");
+                    let name = name.to_owned();
+                    (Action::Network(Asked::Create { name }), Some(id.to_owned()))
+                }
+                "remove" => {
+                    let network = words[1].clone();
+                    (Action::Network(Asked::Remove { network }), None)
+                }
+                "run" => {
+                    let with = With {
+                        networks: vec![words[2].clone()],
+                        ..With::default()
+                    };
+                    let name = Some(words[1].clone());
+                    let action = Action::Create {
+                        name,
+                        auto_remove: false,
+                        with,
+                    };
+                    (action, Some(words[1].clone()))
+                }
+                _ => {
+                    let (container, network) = (words[1].clone(), words[2].clone());
+                    (
+                        Action::Network(Asked::Disconnect { container, network }),
+                        None,
+                    )
+                }
+            };
+            Operation {
+                begun: 2 * at as u64,
+                ended: 2 * at as u64 + 1,
+                action,
+                outcome: match is_known {
+                    true => Outcome::Done { made },
+                    false => Outcome::Unknown,
+                },
+            }
+        });
+        let made = |text: &str| {
+            let (name, id) = text.split_once('=').expect("name=id");
+            Made {
+                id: id.to_owned(),
+                name: name.to_owned(),
+                is_ours: true,
+                crosses_hosts: false,
+            }
+        };
+        let records = known.split_whitespace().map(|text| {
+            let (network, node) = text.split_once('@').expect("@node");
+            let Made { id, name, .. } = made(network);
+            let node = Some(node.to_owned()).filter(|node| node != "-");
+            Known { id, name, node }
+        });
+        let records: Vec<_> = records.collect();
+        let name_of = |id: &str| {
+            let known = records.iter().find(|network| network.id == id);
+            known.map_or("gone", |network| &network.name).to_owned()
+        };
+        let contents = engines
+            .split("; ")
+            .filter(|text| !text.is_empty())
+            .map(|text| {
+                let (node, rest) = text.split_once(": ").expect("a node");
+                let (networks, members): (Vec<_>, Vec<_>) =
+                    rest.split(' ').partition(|text| text.contains('='));
+                let members = members.into_iter().map(|text| {
+                    let (name, id) = text.split_once(['+', '-']).expect("+ or -");
+                    let network = Made {
+                        id: id.to_owned(),
+                        name: name_of(id),
+                        is_ours: true,
+                        crosses_hosts: false,
+                    };
+                    Existing {
+                        id: name.to_owned(),
+                        name: name.to_owned(),
+                        is_up: text.contains('+'),
+                        networks: Some(network)
+                            .into_iter()
+                            .filter(|n| !n.id.is_empty())
+                            .collect(),
+                        ..Existing::default()
+                    }
+                });
+                Contents {
+                    node: node.to_owned(),
+                    containers: members.collect(),
+                    networks: networks.into_iter().map(made).collect(),
+                    ..Contents::default()
+                }
+            });
+        let placed = placements.split_whitespace().map(|text| {
+            let (name, id) = text.split_once('+').expect("+");
+            Placed {
+                name: name.to_owned(),
+                container: Some(name.to_owned()),
+                networks: vec![id.to_owned()],
+                ..Placed::default()
+            }
+        });
+        let (operations, contents, placed): (Vec<_>, Vec<_>, Vec<_>) =
+            (operations.collect(), contents.collect(), placed.collect());
+        let wrong = check(&operations, &records, &placed, &contents).join("; ");
+        assert_eq!(wrong, expected, "{history} | {known} | {engines}");
+    }
+
+    #[test]
+    fn a_network_is_there_until_it_may_have_been_removed() {
+        let made = "create front=1";
+        check_that(made, "front=1@-", "", "", "");
+        check_that(
+            made,
+            "",
+            "",
+            "",
+            "network front (1) was made and is not there",
+        );
+        check_that("create front=1, remove 1?", "", "", "", "");
+        check_that("create front=1, remove 1", "", "", "", "");
+        let removed = "network front (1) was removed and is known";
+        check_that("create front=1, remove 1", "front=1@-", "", "", removed);
+        check_that(
+            "create front=1, remove 1",
+            "",
+            "",
+            "n1: front=1 web+1",
+            "network front (1) was removed and is on n1",
+        );
+    }
+
+    #[test]
+    fn a_network_is_where_something_needs_it() {
+        let left_over = "network front is left over on n1";
+        check_that("", "front=1@n1", "", "n1: front=1 web+1", "");
+        check_that("", "front=1@-", "", "n1: front=1 web-1", "");
+        check_that("", "front=1@-", "", "n1: front=1", left_over);
+        check_that("", "front=1@n2", "", "n1: front=1", left_over);
+        check_that("", "", "", "n1: front=1 web-1", left_over);
+        check_that(
+            "",
+            "front=1@n1",
+            "",
+            "n1: front=1 web+1; n2: db-1",
+            "network front has containers on n1 and n2",
+        );
+    }
+
+    #[test]
+    fn a_container_is_in_the_networks_that_it_was_promised() {
+        let known = "front=1@n1";
+        check_that("run web front", known, "web+1", "n1: front=1 web+1", "");
+        check_that("run web front", known, "web+1", "n1: front=1 web-", "");
+        check_that(
+            "",
+            known,
+            "web+1",
+            "n1: front=1 web+",
+            "web is promised networks [1] and is in []",
+        );
+        let missing = "web was made to be in network front and is not";
+        check_that("run web front", known, "", "n1: front=1 web+", missing);
+        check_that(
+            "run web front, leave web front?",
+            known,
+            "",
+            "n1: front=1 web+",
+            "",
+        );
+    }
+}

@@ -1,0 +1,373 @@
+//! Compares the volumes of a cluster with the answers to clients and the engines. A volume is known by its name, which another
+//! one can have once it is gone.
+//!
+//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Contents, Operation, containers};
+
+/// A client's request about a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Asked {
+    /// A new one, unless there is one of that name.
+    Create {
+        /// Its name.
+        name: String,
+    },
+    /// A removal.
+    Remove {
+        /// Its name.
+        name: String,
+    },
+}
+
+/// A volume as the cluster knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Known {
+    /// Its name.
+    pub name: String,
+    /// The node that it is bound to.
+    pub node: Option<String>,
+    /// Set once that node is known to have it.
+    pub is_made: bool,
+    /// The position in the history at which the cluster last confirmed that. `None` for a stray that was kept.
+    pub confirmed: Option<u64>,
+}
+
+/// A volume of an engine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Made {
+    /// Its name.
+    pub name: String,
+    /// Set if the cluster ever meant this very volume by the name.
+    pub is_meant: bool,
+    /// Set if a client was told that this very volume is removed.
+    pub is_removed: bool,
+    /// Set if a container has run with it, or was renamed with it. Either makes the container of an abandoned create a user's.
+    pub was_used: bool,
+    /// The position in the history at which this very volume was first seen. Removals that began later did not precede it.
+    pub first_seen: u64,
+}
+
+/// Lists what is wrong, in sentences; nothing if all is well.
+pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
+    let mut nodes = BTreeMap::<&str, BTreeSet<&str>>::new();
+    let mut taken_into_use = BTreeSet::new();
+    let mut leaked = Vec::new();
+    for engine in engines {
+        // Those without a name of their own are their containers'.
+        for volume in engine.volumes.iter().filter(|it| it.name.len() < 64) {
+            let (name, node) = (volume.name.as_str(), engine.node.as_str());
+            nodes.entry(name).or_default().insert(node);
+            if volume.is_meant {
+                continue;
+            }
+            let mut users = engine.containers.iter();
+            if volume.was_used || users.any(|user| user.volumes.contains(&volume.name)) {
+                taken_into_use.insert(name);
+            } else if !may_be_requested(history, name)
+                && !took_over_record(history, known, node, volume)
+            {
+                leaked.push(format!("volume {name} is left over on {node}"));
+            }
+        }
+    }
+    let mut wrong = acknowledged(history, known, &nodes, &taken_into_use);
+    wrong.extend(leaked);
+    for (name, nodes) in nodes.iter().filter(|(_, nodes)| nodes.len() > 1) {
+        let nodes: Vec<_> = nodes.iter().copied().collect();
+        wrong.push(format!("volume {name} is on {}", nodes.join(" and on ")));
+    }
+    for engine in engines {
+        let back = |volume: &&Made| volume.is_removed && volume.is_meant;
+        for Made { name, .. } in engine.volumes.iter().filter(back) {
+            let node = &engine.node;
+            wrong.push(format!(
+                "volume {name} was removed, and {node} has its data still"
+            ));
+        }
+    }
+    for Known {
+        name,
+        node,
+        is_made,
+        ..
+    } in known
+    {
+        let Some(node) = node else { continue };
+        let is_there = |engine: &Contents| {
+            engine.node == *node && engine.volumes.iter().any(|volume| volume.name == *name)
+        };
+        if *is_made && !engines.iter().any(is_there) {
+            wrong.push(format!("volume {name} is to be on {node} and is not there"));
+        }
+        for (at, container) in containers(engines).filter(|(at, _)| *at != node) {
+            if container.volumes.contains(name) && container.request.is_some() {
+                let user = &container.name;
+                wrong.push(format!(
+                    "{user} on {at} mounts volume {name}, which is on {node}"
+                ));
+            }
+        }
+    }
+    wrong
+}
+
+/// Returns true if a client's `volume create` may have created a volume of this name.
+fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
+    history.iter().any(|operation| {
+        matches!(&operation.action, Action::Volume(Asked::Create { name }) if name == wanted)
+            && operation.may_be_done()
+    })
+}
+
+/// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before its record
+/// goes. If a late create brings it back in between, the record stays, and clients can list, mount and remove the volume.
+/// The removal must lie between the last confirmation of the record and the creation of this volume.
+fn took_over_record(history: &[Operation], known: &[Known], node: &str, volume: &Made) -> bool {
+    let is_record =
+        |it: &&Known| it.name == volume.name && it.is_made && it.node.as_deref() == Some(node);
+    let Some(confirmed) = known.iter().find(is_record).and_then(|it| it.confirmed) else {
+        return false;
+    };
+    history.iter().any(|operation| {
+        matches!(&operation.action, Action::Volume(Asked::Remove { name }) if *name == volume.name)
+            && operation.may_be_done()
+            && operation.ended > confirmed
+            && operation.begun <= volume.first_seen
+    })
+}
+
+/// Checks that each volume is there until a client removes it, and not after that. `taken_into_use` names the volumes of late
+/// creates whose containers a client has used. These are new volumes with that client's data, which an earlier removal does not
+/// cover.
+fn acknowledged(
+    history: &[Operation],
+    known: &[Known],
+    nodes: &BTreeMap<&str, BTreeSet<&str>>,
+    taken_into_use: &BTreeSet<&str>,
+) -> Vec<String> {
+    let makes = |operation: &Operation, wanted: &str| match &operation.action {
+        Action::Volume(Asked::Create { name }) => name == wanted,
+        Action::Create { with, .. } => with.volumes.iter().any(|name| name == wanted),
+        _ => false,
+    };
+    let removes = |operation: &Operation, wanted: &str| matches!(&operation.action, Action::Volume(Asked::Remove { name }) if name == wanted);
+    let names = history
+        .iter()
+        .flat_map(|operation| match &operation.action {
+            Action::Volume(Asked::Create { name } | Asked::Remove { name }) => vec![name],
+            Action::Create { with, .. } => with.volumes.iter().collect(),
+            _ => Vec::new(),
+        });
+    let mut wrong = Vec::new();
+    for name in names.collect::<BTreeSet<_>>() {
+        let is_known = known.iter().any(|volume| volume.name == *name);
+        let is_there = is_known || nodes.contains_key(name.as_str());
+        // Nothing that began or ended later may have undone it.
+        let is_final = |done: &Operation, undoes: &dyn Fn(&Operation) -> bool| {
+            let is_later = |other: &Operation| other.may_be_done_until() > done.begun;
+            done.is_done() && !history.iter().any(|other| undoes(other) && is_later(other))
+        };
+        let by = |does: &dyn Fn(&Operation) -> bool, undoes: &dyn Fn(&Operation) -> bool| {
+            let mut all = history.iter();
+            all.any(|operation| does(operation) && is_final(operation, undoes))
+        };
+        let (makes, removes) = (
+            |o: &Operation| makes(o, name),
+            |o: &Operation| removes(o, name),
+        );
+        if !is_there && by(&makes, &removes) {
+            wrong.push(format!("volume {name} was made and is not there"));
+        }
+        if is_there && !taken_into_use.contains(name.as_str()) && by(&removes, &makes) {
+            let nodes = nodes.get(name.as_str()).into_iter().flatten();
+            let nodes: Vec<_> = nodes.copied().collect();
+            let nodes = match nodes.as_slice() {
+                [] => "known".to_owned(),
+                nodes => format!("on {}", nodes.join(" and ")),
+            };
+            wrong.push(format!("volume {name} was removed and is {nodes}"));
+        }
+    }
+    wrong
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::{Existing, Outcome, With};
+
+    /// `history`: `create data`, `remove data`, `run web data`, followed by `?` if it was not answered and `5` if it failed; all at once if they are
+    /// joined by `&`. `known`: `data@n1`, `data@-`, or with `?` if it is not made. `engines`: `n1: data web+data`, with `data!` for one
+    /// that the cluster never meant, `data*` for such a one that a container has run with, and `data-` for one that was removed.
+    /// Records are confirmed by the first step of the history that is a `run`, and volumes appear after the second step.
+    fn check_that(history: &str, known: &str, engines: &str, expected: &str) {
+        let mut order = 0;
+        let mut operations = Vec::new();
+        for together in history.split(", ").filter(|text| !text.is_empty()) {
+            order += 2;
+            for text in together.split(" & ") {
+                let outcome = match text.chars().last() {
+                    Some('?') => Outcome::Unknown,
+                    Some('5') => Outcome::Refused {
+                        status: 503,
+                        message: String::new(),
+                    },
+                    _ => Outcome::Done { made: None },
+                };
+                let words: Vec<_> = text.trim_end_matches(['?', '5']).split(' ').collect();
+                let name = words[words.len() - 1].to_owned();
+                let action = match words[0] {
+                    "create" => Action::Volume(Asked::Create { name }),
+                    "remove" => Action::Volume(Asked::Remove { name }),
+                    _ => Action::Create {
+                        name: Some(words[1].to_owned()),
+                        auto_remove: false,
+                        with: With {
+                            volumes: vec![name],
+                            ..With::default()
+                        },
+                    },
+                };
+                operations.push(Operation {
+                    begun: order,
+                    ended: order + 1,
+                    action,
+                    outcome,
+                });
+            }
+        }
+        let mut runs = operations
+            .iter()
+            .filter(|it| matches!(it.action, Action::Create { .. }));
+        let confirmed = runs.next().map(|run| run.ended);
+        let records = known.split_whitespace().map(|text| {
+            let (name, node) = text.split_once('@').expect("@node");
+            let (node, is_made) = match node.strip_suffix('?') {
+                Some(node) => (node, false),
+                None => (node, true),
+            };
+            Known {
+                name: name.to_owned(),
+                node: Some(node.to_owned()).filter(|node| node != "-"),
+                is_made,
+                confirmed,
+            }
+        });
+        let contents = engines
+            .split("; ")
+            .filter(|text| !text.is_empty())
+            .map(|text| {
+                let (node, rest) = text.split_once(": ").expect("a node");
+                let (volumes, users): (Vec<_>, Vec<_>) =
+                    rest.split(' ').partition(|text| !text.contains('+'));
+                let users = users.into_iter().map(|text| {
+                    let (name, volume) = text.split_once('+').expect("+");
+                    Existing {
+                        name: name.to_owned(),
+                        request: Some(name.to_owned()),
+                        volumes: vec![volume.to_owned()],
+                        ..Existing::default()
+                    }
+                });
+                Contents {
+                    node: node.to_owned(),
+                    containers: users.collect(),
+                    volumes: volumes
+                        .into_iter()
+                        .map(|name| Made {
+                            name: name.trim_end_matches(['!', '*', '-']).to_owned(),
+                            is_meant: !name.ends_with(['!', '*']),
+                            was_used: name.ends_with('*'),
+                            is_removed: name.ends_with('-'),
+                            first_seen: 5,
+                        })
+                        .collect(),
+                    ..Contents::default()
+                }
+            });
+        let (records, contents): (Vec<_>, Vec<_>) = (records.collect(), contents.collect());
+        let wrong = check(&operations, &records, &contents).join("; ");
+        assert_eq!(wrong, expected, "{history} | {known} | {engines}");
+    }
+
+    #[test]
+    fn a_volume_is_there_until_it_may_have_been_removed() {
+        let lost = "volume data was made and is not there";
+        check_that("create data", "data@-", "", "");
+        check_that("create data", "", "", lost);
+        check_that("run web data", "", "", lost);
+        check_that("create data?", "", "", "");
+        check_that("create data, remove data", "", "", "");
+        check_that("create data & remove data", "", "", "");
+        check_that("remove data, create data", "", "", lost);
+        let kept = "volume data was removed and is on n1";
+        check_that("create data, remove data", "", "n1: data", kept);
+        check_that(
+            "create data, remove data, run web data?",
+            "",
+            "n1: data",
+            "",
+        );
+        check_that("create data & remove data", "data@-", "", "");
+        check_that("create data5, remove data", "data@-", "", "");
+        let back = "volume data was removed, and n1 has its data still";
+        check_that(
+            "remove data, run web data",
+            "data@n1",
+            "n1: data- web+data",
+            back,
+        );
+    }
+
+    #[test]
+    fn an_abandoned_create_leaves_no_volume_unless_it_was_used() {
+        let leaked = "volume data is left over on n2";
+        check_that("run web data5", "", "n2: data!", leaked);
+        check_that("run web data5", "", "n2: data*", "");
+        check_that("create data", "", "n2: data!", "");
+        check_that("run web data5, remove data5", "data@n2", "n2: data!", "");
+        check_that("run web data5, remove data5", "", "n2: data!", leaked);
+        check_that("run web data5", "data@n2", "n2: data!", leaked);
+        check_that(
+            "remove data5, run web data5",
+            "data@n2",
+            "n2: data!",
+            leaked,
+        );
+        let afterwards = "run web data5, run db data5, remove data5";
+        check_that(afterwards, "data@n2", "n2: data!", leaked);
+        let twice = "volume data is on n1 and on n2";
+        check_that("create data", "data@n1", "n1: data; n2: data!", twice);
+        check_that("", "data@n1", "n1: data; n2: data*", twice);
+        let back = "volume data was removed and is on n2";
+        check_that("create data, remove data", "", "n2: data!", back);
+        check_that("create data, remove data", "", "n2: data*", "");
+    }
+
+    #[test]
+    fn a_volume_is_on_one_node_with_all_that_mounts_it() {
+        check_that("", "data@n1", "n1: data web+data", "");
+        check_that("", "data@n1?", "n1: web", "");
+        check_that(
+            "",
+            "data@n1",
+            "n1: web",
+            "volume data is to be on n1 and is not there",
+        );
+        check_that(
+            "",
+            "",
+            "n1: data; n2: data",
+            "volume data is on n1 and on n2",
+        );
+        check_that(
+            "",
+            "data@n1",
+            "n1: data; n2: web+data",
+            "web on n2 mounts volume data, which is on n1",
+        );
+    }
+}

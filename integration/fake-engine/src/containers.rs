@@ -1,0 +1,650 @@
+//! The containers of a simulated engine.
+//!
+//! **Invariant**: a container that does not run is in no network and has no port.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_switch::{Configuration, resolv_conf};
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use crate::health::Check;
+use crate::networks::{self, Joined};
+use crate::ports::{self, Binding, Bound};
+use crate::switches::first_configuration;
+use crate::volumes::Mount;
+use crate::{Engine, Refused, State, pairs, shapes, text};
+
+/// The exit code of a container that could not be started.
+const NOT_STARTED: i64 = 128;
+
+/// A container's phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// Made, never started.
+    Created,
+    /// It runs.
+    Running,
+    /// It runs, frozen.
+    Paused,
+    /// It ran and ended.
+    Exited,
+}
+
+impl Phase {
+    /// As an engine spells it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Exited => "exited",
+        }
+    }
+
+    /// Whether it runs, frozen or not.
+    pub const fn is_up(self) -> bool {
+        matches!(self, Self::Running | Self::Paused)
+    }
+}
+
+/// A container.
+#[derive(Debug, Clone)]
+pub struct Made {
+    pub(super) number: u64,
+    /// Its id: 64 hexadecimal digits.
+    pub id: String,
+    /// Its name, without a slash.
+    pub name: String,
+    pub(super) image: String,
+    /// The id of its image.
+    pub image_id: String,
+    pub(super) command: Vec<String>,
+    /// Its labels.
+    pub labels: Vec<(String, String)>,
+    pub(super) memory_bytes: u64,
+    /// What it may use of the CPUs.
+    pub cpu_nanos: u64,
+    /// Whether it is removed when it ends.
+    pub auto_remove: bool,
+    /// The name of its restart policy.
+    pub restart: String,
+    /// Somebody has stopped it, so that it does not start with its engine.
+    pub(super) stopped: bool,
+    pub(super) created_nanos: i64,
+    /// Its phase.
+    pub phase: Phase,
+    /// When it was last started, in nanoseconds since 1970.
+    pub started: Option<i64>,
+    /// How often it was started.
+    pub starts: u32,
+    pub(super) finished: Option<i64>,
+    pub(super) exit_code: i64,
+    /// Its last run ended because its engine did.
+    pub was_interrupted: bool,
+    /// Its program has exited by itself with 0, in any run.
+    pub has_succeeded: bool,
+    /// Why its last start failed; empty if it did not.
+    pub(super) error: String,
+    pub(super) network_mode: String,
+    /// `HostConfig.Dns`
+    pub(super) name_servers: Vec<String>,
+    /// The networks that it joins: it is in them while it runs.
+    pub networks: Vec<Joined>,
+    /// Its ports that may be published, such as `80/tcp`.
+    pub(super) exposed: Vec<String>,
+    pub(super) bindings: Vec<Binding>,
+    /// The ports of its host that it has while it runs.
+    pub ports: Vec<Bound>,
+    /// The volumes that it mounts.
+    pub mounts: Vec<Mount>,
+    pub(super) check: Option<Check>,
+    /// What it was told last, if it is a switch.
+    pub configuration: Option<Box<Configuration>>,
+}
+
+impl Made {
+    /// A container that sleeps, in no network.
+    pub(super) fn plain(id: String, created_nanos: i64) -> Self {
+        Self {
+            number: 0,
+            id,
+            name: String::new(),
+            image: "busybox".to_owned(),
+            image_id: shapes::IMAGE_ID.to_owned(),
+            command: vec!["sleep".to_owned(), "1000".to_owned()],
+            labels: Vec::new(),
+            memory_bytes: 0,
+            cpu_nanos: 0,
+            auto_remove: false,
+            restart: "no".to_owned(),
+            stopped: false,
+            created_nanos,
+            phase: Phase::Created,
+            started: None,
+            starts: 0,
+            finished: None,
+            exit_code: 0,
+            was_interrupted: false,
+            has_succeeded: false,
+            error: String::new(),
+            network_mode: "bridge".to_owned(),
+            name_servers: Vec::new(),
+            networks: Vec::new(),
+            exposed: Vec::new(),
+            bindings: Vec::new(),
+            ports: Vec::new(),
+            mounts: Vec::new(),
+            check: None,
+            configuration: None,
+        }
+    }
+}
+
+/// Until when somebody waits for a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    /// It does not run.
+    NotRunning,
+    /// It ends once more.
+    NextExit,
+    /// It is gone.
+    Removed,
+}
+
+/// Somebody who waits for a container.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    container: String,
+    awaited: Awaited,
+    told: mpsc::Sender<Bytes>,
+}
+
+/// Which containers a list shows.
+#[derive(Debug, Default)]
+pub(super) struct Filter {
+    pub(super) all: bool,
+    pub(super) limit: Option<usize>,
+    pub(super) ids: Vec<String>,
+    pub(super) labels: Vec<String>,
+}
+
+impl Engine {
+    /// Freezes or thaws a container: a change that lists show, and one event. False if it is not there.
+    pub fn set_paused(&self, id: &str, paused: bool) -> bool {
+        let mut state = self.lock();
+        let Some(made) = state.containers.get_mut(id) else {
+            return false;
+        };
+        made.phase = if paused {
+            Phase::Paused
+        } else {
+            Phase::Running
+        };
+        let action = if paused { "pause" } else { "unpause" };
+        state.container_event(id, action, &[]);
+        true
+    }
+
+    pub(super) fn list(&self, filter: &Filter) -> String {
+        let state = self.lock();
+        let now = crate::now();
+        let candidates: Box<dyn Iterator<Item = &Made>> = if filter.ids.is_empty() {
+            let newest_first = state.order.values().rev();
+            Box::new(newest_first.filter_map(|id| state.containers.get(id)))
+        } else {
+            Box::new(filter.ids.iter().filter_map(|id| state.find(id)))
+        };
+        let shown = candidates.filter(|made| filter.accepts(made));
+        let mut out = String::from("[");
+        for made in shown.take(filter.limit.unwrap_or(usize::MAX)) {
+            if out.len() > 1 {
+                out.push(',');
+            }
+            shapes::list_item(&mut out, made, &state.networks, now);
+        }
+        out.push_str("]\n");
+        out
+    }
+
+    pub(super) fn inspect(&self, reference: &str) -> Result<String, Refused> {
+        let state = self.lock();
+        let made = state.known(reference)?;
+        Ok(shapes::inspect(made, &state.networks))
+    }
+
+    /// Refuses as an engine does if there is no such container.
+    pub fn exists(&self, reference: &str) -> Result<(), Refused> {
+        self.lock().known(reference).map(drop)
+    }
+
+    pub(super) fn create(&self, name: Option<&str>, body: &Value) -> Result<String, Refused> {
+        let mut state = self.lock();
+        let image = text(&body["Image"]);
+        let image_id = state.known_image(&image)?.id.clone();
+        let (number, next) = (self.identity.number, state.next);
+        let id = shapes::id(number, next);
+        let name = name.map_or_else(|| format!("made{next}"), str::to_owned);
+        state.name_is_free(&name)?;
+        let network_mode = match networks::mode(body).strip_prefix("container:") {
+            Some(other) => format!("container:{}", state.known(other)?.id),
+            None => networks::mode(body),
+        };
+        state.next += 1;
+        let mounts = state.mount(body);
+        let limits = &body["HostConfig"];
+        let restart = match text(&limits["RestartPolicy"]["Name"]) {
+            none if none.is_empty() => "no".to_owned(),
+            policy => policy,
+        };
+        let command = body["Cmd"].as_array();
+        let name_servers = limits["Dns"].as_array().into_iter().flatten();
+        let made = Made {
+            number: next << 16 | number,
+            name,
+            image,
+            image_id,
+            command: command.map_or_else(Vec::new, |words| words.iter().map(text).collect()),
+            labels: pairs(&body["Labels"]),
+            memory_bytes: limits["Memory"].as_u64().unwrap_or_default(),
+            cpu_nanos: limits["NanoCpus"].as_u64().unwrap_or_default(),
+            auto_remove: limits["AutoRemove"].as_bool().unwrap_or_default(),
+            restart,
+            network_mode,
+            name_servers: name_servers.map(text).collect(),
+            networks: networks::joined(body),
+            exposed: pairs(&body["ExposedPorts"])
+                .into_iter()
+                .map(|(port, _)| port)
+                .collect(),
+            bindings: ports::wanted(limits),
+            mounts,
+            check: Check::read(body),
+            configuration: first_configuration(body),
+            ..Made::plain(id.clone(), state.tick())
+        };
+        state.insert(made);
+        state.container_event(&id, "create", &[]);
+        Ok(id)
+    }
+
+    /// False if it runs already.
+    pub(super) fn start(&self, reference: &str) -> Result<bool, Refused> {
+        let mut state = self.lock();
+        let (id, phase) = state.phase(reference)?;
+        if phase.is_up() {
+            return Ok(false);
+        }
+        if state.removing.contains(&id) {
+            let why = "container is marked for removal and cannot be started";
+            return Err((409, why.to_owned()));
+        }
+        let ports = state.join(&id).and_then(|()| state.free_ports(&id));
+        let ports = match ports {
+            Ok(ports) => ports,
+            Err((status, why)) => {
+                let why = format!("failed to set up container networking: {why}");
+                state.fail_to_start(&id, &why);
+                return Err((status, why));
+            }
+        };
+        let at = state.tick();
+        if let Some(made) = state.containers.get_mut(&id) {
+            made.phase = Phase::Running;
+            made.started = Some(at);
+            made.starts += 1;
+            made.exit_code = 0;
+            made.was_interrupted = false;
+            made.error.clear();
+            made.stopped = false;
+            made.check = made.check.map(Check::again);
+            made.ports = ports;
+        }
+        state.mount_events(&id, "mount");
+        state.network_events(&id, "connect");
+        state.container_event(&id, "start", &[]);
+        if state.known(&id)?.command.first().map(String::as_str) == Some(resolv_conf::COMMAND) {
+            state.end(&id, 0);
+        }
+        Ok(true)
+    }
+
+    /// False if it does not run.
+    pub(super) fn stop(&self, reference: &str) -> Result<bool, Refused> {
+        let mut state = self.lock();
+        let (id, phase) = state.phase(reference)?;
+        if !phase.is_up() {
+            return Ok(false);
+        }
+        state.container_event(&id, "kill", &[("signal", "15")]);
+        if let Some(made) = state.containers.get_mut(&id) {
+            made.stopped = true;
+        }
+        state.end(&id, 137);
+        state.container_event(&id, "stop", &[]);
+        state.remove_if_wished(&id);
+        Ok(true)
+    }
+
+    /// The engine starts again, and with it all that ran and has a restart policy. Returns their names.
+    pub fn start_all(&self) -> Vec<String> {
+        self.lock().recreate_default_bridge();
+        let starts = |made: &&Made| {
+            let is_kept_up = ["always", "unless-stopped"].contains(&made.restart.as_str());
+            is_kept_up && made.phase == Phase::Exited && !made.stopped
+        };
+        let mut all = self.containers();
+        all.sort_by_key(|made| made.created_nanos);
+        let due = all.iter().filter(starts);
+        let started = due.filter(|made| self.start(&made.id).is_ok());
+        started.map(|made| made.name.clone()).collect()
+    }
+
+    /// The container that runs `sleep` or `fail`, since when, and how long it will: then its process ends by itself, with this
+    /// code.
+    pub fn running_for(&self, reference: &str) -> Option<(String, i64, Duration, i64)> {
+        let state = self.lock();
+        let made = state.find(reference)?;
+        let [program, seconds] = made.command.as_slice() else {
+            return None;
+        };
+        let code = match program.as_str() {
+            "sleep" => 0,
+            "fail" => 1,
+            _ => return None,
+        };
+        let seconds = Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?;
+        Some((made.id.clone(), made.started?, seconds, code))
+    }
+
+    /// The process of the container that was started then ends by itself. Returns the container's name, if that runs still.
+    pub fn exit(&self, id: &str, started: i64, code: i64) -> Option<String> {
+        let mut state = self.lock();
+        let made = state.containers.get_mut(id)?;
+        if !made.phase.is_up() || made.started != Some(started) {
+            return None;
+        }
+        made.has_succeeded |= code == 0;
+        let name = made.name.clone();
+        state.end(id, code);
+        state.remove_if_wished(id);
+        Some(name)
+    }
+
+    pub(super) fn rename(&self, reference: &str, new_name: &str) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let (id, _) = state.phase(reference)?;
+        let new_name = new_name.strip_prefix('/').unwrap_or(new_name);
+        let old_name = state.known(&id)?.name.clone();
+        if old_name == new_name {
+            return Err((
+                400,
+                "Renaming a container with the same name as its current name".to_owned(),
+            ));
+        }
+        let taken = |(status, why)| (status, format!("Error when allocating new name: {why}"));
+        state.name_is_free(new_name).map_err(taken)?;
+        state.names.remove(&old_name);
+        state.names.insert(new_name.to_owned(), id.clone());
+        if let Some(made) = state.containers.get_mut(&id) {
+            made.name = new_name.to_owned();
+        }
+        for mount in state.known(&id)?.mounts.clone() {
+            if let Some(volume) = state.volumes.get_mut(&mount.volume) {
+                volume.has_renamed_user = true;
+            }
+        }
+        let old_name = format!("/{old_name}");
+        state.container_event(&id, "rename", &[("oldName", &old_name)]);
+        Ok(())
+    }
+
+    pub(super) fn update(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let (id, _) = state.phase(reference)?;
+        if let Some(made) = state.containers.get_mut(&id)
+            && let Some(cpu_nanos) = body["NanoCpus"].as_u64()
+        {
+            made.cpu_nanos = cpu_nanos;
+        }
+        if let Some(made) = state.containers.get_mut(&id)
+            && let Some(policy) = body["RestartPolicy"]["Name"].as_str()
+        {
+            policy.clone_into(&mut made.restart);
+        }
+        state.container_event(&id, "update", &[]);
+        Ok(())
+    }
+
+    /// What ends the wait, when it comes.
+    pub(super) fn wait(
+        &self,
+        reference: &str,
+        condition: &str,
+    ) -> Result<mpsc::Receiver<Bytes>, Refused> {
+        let mut state = self.lock();
+        let awaited = match condition {
+            "" | "not-running" => Awaited::NotRunning,
+            "next-exit" => Awaited::NextExit,
+            "removed" => Awaited::Removed,
+            other => return Err((400, format!("invalid condition: {other:?}"))),
+        };
+        let made = state.known(reference)?;
+        let (container, up, code) = (made.id.clone(), made.phase.is_up(), made.exit_code);
+        let (told, receiver) = mpsc::channel(1);
+        if awaited == Awaited::NotRunning && !up {
+            // The channel has room for one.
+            drop(told.try_send(exited(code)));
+        } else {
+            state.waiters.push(Waiter {
+                container,
+                awaited,
+                told,
+            });
+        }
+        Ok(receiver)
+    }
+
+    pub(super) fn remove(
+        &self,
+        reference: &str,
+        force: bool,
+        with_volumes: bool,
+    ) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let (id, phase) = state.phase(reference)?;
+        if state.removing.contains(&id) {
+            return Err((
+                409,
+                format!("removal of container {reference} is already in progress"),
+            ));
+        }
+        if phase.is_up() {
+            if !force {
+                return Err((
+                    409,
+                    format!(
+                        "cannot remove container \"{reference}\": container is running: stop the container before removing or force remove"
+                    ),
+                ));
+            }
+            state.container_event(&id, "kill", &[("signal", "9")]);
+            state.end(&id, 137);
+        }
+        state.destroy(&id, with_volumes);
+        Ok(())
+    }
+
+    /// A removal begins: until it [ends](Self::end_removal) the container is there, and another removal is refused. False
+    /// if it is another.
+    pub fn begin_removal(&self, reference: &str) -> bool {
+        let mut state = self.lock();
+        let id = state.find(reference).map(|made| made.id.clone());
+        id.is_some_and(|id| state.removing.insert(id))
+    }
+
+    /// A removal that has begun is done with; the container goes by what comes next.
+    pub fn end_removal(&self, reference: &str) {
+        let mut state = self.lock();
+        let id = state.find(reference).map(|made| made.id.clone());
+        if let Some(id) = id {
+            state.removing.remove(&id);
+        }
+    }
+}
+
+impl Filter {
+    fn accepts(&self, made: &Made) -> bool {
+        let labelled = |wanted: &String| {
+            made.labels
+                .iter()
+                .any(|(key, value)| match wanted.split_once('=') {
+                    Some((wanted, content)) => key == wanted && value == content,
+                    None => key == wanted,
+                })
+        };
+        (self.all || self.limit.is_some() || made.phase.is_up()) && self.labels.iter().all(labelled)
+    }
+}
+
+impl State {
+    pub(super) fn insert(&mut self, made: Made) {
+        self.order.insert(made.created_nanos, made.id.clone());
+        self.names.insert(made.name.clone(), made.id.clone());
+        self.containers.insert(made.id.clone(), made);
+    }
+
+    /// All that ran has ended with its engine: nobody is told.
+    pub(super) fn end_all(&mut self, exit_code: i64) {
+        self.waiters.clear();
+        self.removing.clear();
+        let at = self.tick();
+        let up = self.containers.values_mut();
+        for made in up.filter(|made| made.phase.is_up()) {
+            made.phase = Phase::Exited;
+            made.finished = Some(at);
+            made.exit_code = exit_code;
+            made.was_interrupted = true;
+            made.ports.clear();
+        }
+        let over = |made: &&Made| made.auto_remove && made.phase == Phase::Exited;
+        let over = self.containers.values().filter(over);
+        let over: Vec<_> = over.map(|made| made.id.clone()).collect();
+        over.iter().for_each(|id| self.remove(id));
+    }
+
+    fn end(&mut self, id: &str, code: i64) {
+        let at = self.tick();
+        if let Some(made) = self.containers.get_mut(id) {
+            made.phase = Phase::Exited;
+            made.finished = Some(at);
+            made.exit_code = code;
+            made.ports.clear();
+        }
+        self.network_events(id, "disconnect");
+        self.mount_events(id, "unmount");
+        let exit_code = code.to_string();
+        let attributes = [("execDuration", "1"), ("exitCode", exit_code.as_str())];
+        self.container_event(id, "die", &attributes);
+        self.tell_waiters(id, code, |awaited| awaited != Awaited::Removed);
+    }
+
+    fn fail_to_start(&mut self, id: &str, why: &str) {
+        if let Some(made) = self.containers.get_mut(id) {
+            made.exit_code = NOT_STARTED;
+            why.clone_into(&mut made.error);
+        }
+        self.network_events(id, "disconnect");
+        self.remove_if_wished(id);
+    }
+
+    fn remove_if_wished(&mut self, id: &str) {
+        let made = self.containers.get(id);
+        if made.is_some_and(|made| made.auto_remove) {
+            self.destroy(id, true);
+        }
+    }
+
+    /// Removes a container that does not run, with the volumes that only it has and nobody named if that is wished.
+    fn destroy(&mut self, id: &str, with_volumes: bool) {
+        let mounts = self.containers.get(id).map(|made| made.mounts.clone());
+        self.container_event(id, "destroy", &[]);
+        self.remove(id);
+        if with_volumes {
+            self.remove_anonymous(&mounts.unwrap_or_default());
+        }
+    }
+
+    fn remove(&mut self, id: &str) {
+        if let Some(made) = self.containers.remove(id) {
+            self.order.remove(&made.created_nanos);
+            self.names.remove(&made.name);
+            self.tell_waiters(id, made.exit_code, |_| true);
+        }
+    }
+
+    fn tell_waiters(&mut self, id: &str, code: i64, whom: impl Fn(Awaited) -> bool) {
+        self.waiters.retain(|waiter| {
+            let told = waiter.container == id && whom(waiter.awaited);
+            if told {
+                // One who has left needs no answer.
+                drop(waiter.told.try_send(exited(code)));
+            }
+            !told
+        });
+    }
+
+    fn name_is_free(&self, name: &str) -> Result<(), Refused> {
+        self.names.get(name).map_or(Ok(()), |holder| Err((
+            409,
+            format!(
+                "Conflict. The container name \"/{name}\" is already in use by container \"{holder}\". You have to remove (or rename) that container to be able to reuse that name."
+            ),
+        )))
+    }
+
+    pub(super) fn find(&self, reference: &str) -> Option<&Made> {
+        let by_id = self.containers.get(reference);
+        let by_name = || {
+            let name = reference.strip_prefix('/').unwrap_or(reference);
+            self.names.get(name).and_then(|id| self.containers.get(id))
+        };
+        let by_prefix = || {
+            let (id, made) = self.containers.range(reference.to_owned()..).next()?;
+            (!reference.is_empty() && id.starts_with(reference)).then_some(made)
+        };
+        by_id.or_else(by_name).or_else(by_prefix)
+    }
+
+    pub(super) fn known(&self, reference: &str) -> Result<&Made, Refused> {
+        self.find(reference)
+            .ok_or_else(|| (404, format!("No such container: {reference}")))
+    }
+
+    fn phase(&self, reference: &str) -> Result<(String, Phase), Refused> {
+        self.known(reference)
+            .map(|made| (made.id.clone(), made.phase))
+    }
+
+    pub(super) fn container_event(&mut self, id: &str, action: &str, more: &[(&str, &str)]) {
+        self.record(id, action);
+        let Some(made) = self.containers.get(id) else {
+            return;
+        };
+        let (name, image, labels) = (made.name.clone(), made.image.clone(), made.labels.clone());
+        let mut attributes = vec![("image", image.as_str()), ("name", name.as_str())];
+        attributes.extend(
+            labels
+                .iter()
+                .map(|(key, value)| (key.as_str(), value.as_str())),
+        );
+        attributes.extend_from_slice(more);
+        self.event("container", action, id, &attributes);
+    }
+}
+
+/// How a wait ends.
+fn exited(code: i64) -> Bytes {
+    Bytes::from(format!("{{\"StatusCode\":{code}}}\n"))
+}

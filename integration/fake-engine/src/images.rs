@@ -1,0 +1,266 @@
+//! The images of a simulated engine, which has the classic image store: tags, and archives from one engine to another.
+//!
+//! Nothing is in them, and there is no registry.
+//!
+//! **Invariant**: a tag means one image.
+
+use api_compat::image_ref::Named;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{Engine, Refused, State, shapes};
+
+/// An image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Image {
+    /// Its id: `sha256:` and 64 hexadecimal digits.
+    pub id: String,
+    /// Its tags, such as `busybox:latest`.
+    pub tags: Vec<String>,
+    pub(super) labels: Vec<(String, String)>,
+    /// In seconds since 1970.
+    pub(super) created: i64,
+}
+
+impl Image {
+    /// The image that every engine begins with.
+    pub(super) fn busybox() -> Self {
+        Self {
+            id: shapes::IMAGE_ID.to_owned(),
+            tags: vec!["busybox:latest".to_owned()],
+            labels: Vec::new(),
+            created: 1_704_067_200,
+        }
+    }
+}
+
+impl Engine {
+    /// Its images.
+    #[must_use]
+    pub fn images(&self) -> Vec<Image> {
+        self.lock().images.values().cloned().collect()
+    }
+
+    /// Somebody builds an image under this name. It is the same wherever the number is.
+    pub fn build(&self, number: u64, tag: &str) -> String {
+        let mut state = self.lock();
+        let id = format!("sha256:{}", shapes::id(u64::MAX, number));
+        let image = Image {
+            id: id.clone(),
+            tags: Vec::new(),
+            labels: Vec::new(),
+            created: Image::busybox().created + i64::try_from(number).unwrap_or_default(),
+        };
+        state.images.insert(id.clone(), image);
+        state.tag(&id, tag);
+        id
+    }
+
+    pub(super) fn list_images(&self) -> String {
+        let state = self.lock();
+        let items: Vec<_> = state.images.values().map(shapes::image_item).collect();
+        format!("[{}]\n", items.join(","))
+    }
+
+    pub(super) fn inspect_image(&self, reference: &str) -> Result<String, Refused> {
+        let state = self.lock();
+        Ok(shapes::image(state.known_image(reference)?))
+    }
+
+    pub(super) fn tag_image(&self, reference: &str, repo: &str, tag: &str) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let id = state.known_image(reference)?.id.clone();
+        let tag = if tag.is_empty() { "latest" } else { tag };
+        state.tag(&id, &looked_up(&format!("{repo}:{tag}")));
+        Ok(())
+    }
+
+    /// Removes a name, and with its last one the image; or the image by its id.
+    pub(super) fn remove_image(&self, reference: &str, force: bool) -> Result<String, Refused> {
+        let mut state = self.lock();
+        let image = state.known_image(reference)?.clone();
+        let (id, short) = (&image.id, &image.id[7..19]);
+        let is_by_id = id.starts_with(reference) || id[7..].starts_with(reference);
+        let mut users = state
+            .containers
+            .values()
+            .filter(|made| made.image_id == *id);
+        let by_need = |is_up: bool| users.clone().find(|made| made.phase.is_up() == is_up);
+        let (running, stopped) = (by_need(true), by_need(false));
+        let conflict = |how: &str, why: &str| {
+            let why = format!("conflict: unable to delete {short} ({how}) - {why}");
+            Err((409, why))
+        };
+        let mut told = Vec::new();
+        if is_by_id {
+            if let Some(made) = running {
+                let why = format!(
+                    "image is being used by running container {}",
+                    &made.id[..12]
+                );
+                return conflict("cannot be forced", &why);
+            }
+            if image.tags.len() > 1 && !force {
+                let why = "image is referenced in multiple repositories";
+                return conflict("must be forced", why);
+            }
+            if let Some(made) = stopped.filter(|_| !force) {
+                let why = format!(
+                    "image is being used by stopped container {}",
+                    &made.id[..12]
+                );
+                return conflict("must be forced", &why);
+            }
+        } else {
+            if let Some(made) = users.next()
+                && !force
+                && image.tags.len() == 1
+            {
+                let made = &made.id[..12];
+                let why = format!(
+                    "conflict: unable to remove repository reference \"{reference}\" (must force) - container {made} is using its referenced image {short}"
+                );
+                return Err((409, why));
+            }
+            let is_used = running.is_some() || (stopped.is_some() && !force);
+            let tag = looked_up(reference);
+            state.untag(&tag);
+            state.image_event(&image, "untag", id);
+            told.push(json!({ "Untagged": tag }));
+            if image.tags.len() > 1 || is_used {
+                return Ok(lines(&told));
+            }
+        }
+        for tag in image.tags.iter().filter(|_| is_by_id) {
+            state.untag(tag);
+            state.image_event(&image, "untag", id);
+            told.push(json!({ "Untagged": tag }));
+        }
+        state.images.remove(id);
+        state.image_event(&image, "delete", id);
+        told.push(json!({ "Deleted": id }));
+        Ok(lines(&told))
+    }
+
+    /// An archive of images: by name with that name, by id without any.
+    pub(super) fn save_images(&self, references: &[&str]) -> Result<Bytes, Refused> {
+        let mut state = self.lock();
+        let mut saved = Vec::new();
+        for reference in references {
+            let image = state.known_image(reference)?.clone();
+            state.image_event(&image, "save", &image.id);
+            let named = looked_up(reference);
+            let tags = image.tags.iter().filter(|tag| **tag == named);
+            let tags = tags.cloned().collect();
+            saved.push(Image { tags, ..image });
+        }
+        let saved = serde_json::to_vec(&saved).expect("images are JSON");
+        Ok(Bytes::from(saved))
+    }
+
+    /// Takes the images of an archive in. Returns what is told of them.
+    pub(super) fn load_images(&self, archive: &[u8]) -> Result<String, Refused> {
+        let loaded: Vec<Image> =
+            serde_json::from_slice(archive).map_err(|error| (500, error.to_string()))?;
+        let mut state = self.lock();
+        let mut told = String::new();
+        for image in loaded {
+            let (id, tags) = (image.id.clone(), image.tags.clone());
+            let tags_before = Vec::new();
+            let fresh = Image {
+                tags: tags_before,
+                ..image
+            };
+            let known = state.images.entry(id.clone()).or_insert(fresh).clone();
+            for tag in &tags {
+                state.tag(&id, tag);
+                told += &line(&json!({"stream": format!("Loaded image: {tag}\n")}));
+            }
+            if tags.is_empty() {
+                told += &line(&json!({"stream": format!("Loaded image ID: {id}\n")}));
+            }
+            state.image_event(&known, "load", &id);
+        }
+        Ok(told)
+    }
+
+    /// Makes an image of nothing, with a tag and the labels that `changes` set.
+    pub(super) fn import_image(&self, repo: &str, tag: &str, changes: &[String]) -> String {
+        let mut state = self.lock();
+        let id = format!("sha256:{}", state.fresh_id());
+        let set = changes
+            .iter()
+            .flat_map(|change| change.lines())
+            .filter_map(|change| change.strip_prefix("LABEL "));
+        let labels = set.filter_map(|label| label.split_once('='));
+        let image = Image {
+            id: id.clone(),
+            tags: Vec::new(),
+            labels: labels
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .collect(),
+            created: state.tick().div_euclid(1_000_000_000),
+        };
+        state.images.insert(id.clone(), image.clone());
+        if !repo.is_empty() {
+            let tag = if tag.is_empty() { "latest" } else { tag };
+            state.tag(&id, &looked_up(&format!("{repo}:{tag}")));
+        }
+        state.image_event(&image, "import", &id);
+        line(&json!({ "status": id }))
+    }
+}
+
+impl State {
+    /// The image that a name, an id or the beginning of one means.
+    pub(super) fn known_image(&self, reference: &str) -> Result<&Image, Refused> {
+        let name = looked_up(reference);
+        let by_name = |image: &&Image| image.tags.contains(&name);
+        let digits = reference.strip_prefix("sha256:").unwrap_or(reference);
+        let by_id = |image: &&Image| !digits.is_empty() && image.id[7..].starts_with(digits);
+        let named = self.images.values().find(by_name);
+        let found = named.or_else(|| self.images.values().find(by_id));
+        found.ok_or_else(|| (404, format!("No such image: {name}")))
+    }
+
+    fn tag(&mut self, id: &str, tag: &str) {
+        self.untag(tag);
+        if let Some(image) = self.images.get_mut(id) {
+            image.tags.push(tag.to_owned());
+            let image = image.clone();
+            self.image_event(&image, "tag", tag);
+        }
+    }
+
+    /// Takes a tag from whatever has it; the image stays.
+    fn untag(&mut self, tag: &str) {
+        for image in self.images.values_mut() {
+            image.tags.retain(|known| known != tag);
+        }
+    }
+
+    fn image_event(&mut self, image: &Image, action: &str, name: &str) {
+        let labels = image.labels.iter();
+        let labels = labels.map(|(key, value)| (&**key, &**value));
+        let attributes: Vec<_> = labels.chain([("name", name)]).collect();
+        self.event("image", action, &image.id, &attributes);
+    }
+}
+
+/// A name as engines keep it, with its tag; anything else as it is.
+fn looked_up(reference: &str) -> String {
+    match Named::parse(reference) {
+        Ok(Named::Reference(name)) => name.looked_up(),
+        _ => reference.to_owned(),
+    }
+}
+
+/// A line of progress.
+fn line(told: &Value) -> String {
+    format!("{told}\r\n")
+}
+
+fn lines(told: &[Value]) -> String {
+    format!("{}\n", Value::from(told.to_vec()))
+}

@@ -1,0 +1,81 @@
+//! A record of the containers that an engine starts, stops and removes, for the check that healthy work is left alone.
+//!
+//! **Invariant**: nothing is recorded until somebody asks for it.
+
+use std::time::Duration;
+
+use api_compat::labels::{SERVICE_ID, SWITCH};
+
+use crate::checker::restarts::{Change, Instance, Verb};
+use crate::{Engine, Made, State};
+
+/// The changes of one engine since recording began.
+#[derive(Debug)]
+pub(super) struct Journal {
+    node: String,
+    changes: Vec<Change>,
+}
+
+impl Engine {
+    /// Starts a new journal. Returns the running containers, without switches: the cluster may replace those.
+    pub fn start_journal(&self) -> Vec<Instance> {
+        let mut state = self.lock();
+        state.journal = Some(Journal {
+            node: self.name().to_owned(),
+            changes: Vec::new(),
+        });
+        let all = state.containers.values();
+        let running = all.filter(|made| made.phase.is_up() && !made.has_label(SWITCH));
+        running.map(|made| instance(self.name(), made)).collect()
+    }
+
+    /// The changes since the journal was started.
+    pub fn journal(&self) -> Vec<Change> {
+        let state = self.lock();
+        let journal = state.journal.iter();
+        journal.flat_map(|it| it.changes.clone()).collect()
+    }
+
+    /// The time of the engine's latest change, in nanoseconds since 1970.
+    pub fn changed_at(&self) -> i64 {
+        self.lock().last
+    }
+}
+
+impl State {
+    /// Records the container event with this action, if it is one that matters.
+    pub(super) fn record(&mut self, id: &str, action: &str) {
+        let (Some(journal), Some(made)) = (&mut self.journal, self.containers.get(id)) else {
+            return;
+        };
+        let verb = match action {
+            "start" => Verb::Start,
+            "kill" | "pause" => Verb::Stop,
+            "destroy" => Verb::Remove,
+            _ => return,
+        };
+        journal.changes.push(Change {
+            at: Duration::from_nanos(crate::now().unsigned_abs()),
+            verb,
+            container: instance(&journal.node, made),
+        });
+    }
+}
+
+impl Made {
+    fn has_label(&self, key: &str) -> bool {
+        self.labels.iter().any(|(label, _)| label == key)
+    }
+}
+
+fn instance(node: &str, made: &Made) -> Instance {
+    let is_task = made.has_label(SERVICE_ID);
+    // The container of a task is named SERVICE.SLOT.TASK.
+    let slot = made.name.rsplit_once('.').filter(|_| is_task);
+    Instance {
+        node: node.to_owned(),
+        id: made.id.clone(),
+        work: slot.map_or(&*made.name, |(slot, _)| slot).to_owned(),
+        is_task,
+    }
+}

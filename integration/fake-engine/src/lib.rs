@@ -1,0 +1,263 @@
+//! One engine that only pretends: its containers, networks, volumes and images, and their events, in the words of a real
+//! 28.5.2 engine. No sockets, no waiting, nothing runs in its containers. The integration tests hold it against a real one.
+//!
+//! **Invariant**: a change and its events become visible together, and event times never go back.
+
+pub mod checker;
+
+mod answer;
+mod archives;
+mod containers;
+mod health;
+mod images;
+mod journal;
+mod networks;
+mod ports;
+mod shapes;
+mod switches;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+pub use answer::{Asked, Said, error, unversioned};
+pub use containers::{Made, Phase};
+pub use images::Image;
+pub use networks::{Joined, Network};
+pub use ports::Bound;
+pub use shapes::Identity;
+pub use volumes::{Mount, Volume};
+
+use flotilla_runtime::clock;
+
+use containers::Waiter;
+use shapes::Counts;
+
+/// As many events as a real engine remembers.
+const REMEMBERED: usize = 256;
+/// A follower of events that is so far behind is let go.
+const FOLLOWER_BACKLOG: usize = 65_536;
+/// The ids of what is no container are counted from here.
+const OTHERS: u64 = 1 << 40;
+
+/// Why a request is refused: status and message.
+pub type Refused = (u16, String);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Tells the engine from others.
+    engine: u64,
+    containers: BTreeMap<String, Made>,
+    /// By the time of their making; times of one engine differ.
+    order: BTreeMap<i64, String>,
+    names: BTreeMap<String, String>,
+    /// Those whose removal has begun and takes its time.
+    removing: BTreeSet<String>,
+    next: u64,
+    /// By id.
+    networks: BTreeMap<String, Network>,
+    /// By name.
+    volumes: BTreeMap<String, Volume>,
+    /// By id.
+    images: BTreeMap<String, Image>,
+    /// How many networks, volumes and images got an id here.
+    others: u64,
+    last: i64,
+    remembered: VecDeque<(i64, Bytes)>,
+    followers: Vec<mpsc::Sender<Bytes>>,
+    waiters: Vec<Waiter>,
+    journal: Option<journal::Journal>,
+}
+
+/// An engine that only pretends.
+#[derive(Debug)]
+pub struct Engine {
+    identity: Identity,
+    state: Mutex<State>,
+}
+
+impl Engine {
+    /// An engine with that many running containers: five to a compose project if they are labelled.
+    pub fn new(identity: Identity, containers: usize, labelled: bool) -> Self {
+        let number = identity.number;
+        let begin = now() - 3_600_000_000_000;
+        let mut state = State {
+            engine: number,
+            next: containers as u64,
+            ..State::default()
+        };
+        let busybox = Image::busybox();
+        state.images.insert(busybox.id.clone(), busybox);
+        state.add_predefined(begin);
+        let bridge = Joined {
+            name: "bridge".to_owned(),
+            id: shapes::network_ids(number)[2].clone(),
+            ..Joined::default()
+        };
+        for index in 0..containers as u64 {
+            let global = number * containers as u64 + index;
+            let labels = if labelled {
+                vec![
+                    (
+                        "com.docker.compose.project".to_owned(),
+                        format!("p{}", global / 5),
+                    ),
+                    ("com.docker.compose.service".to_owned(), "web".to_owned()),
+                ]
+            } else {
+                Vec::new()
+            };
+            // One a tenth of a second, so that several share a second and none share an instant.
+            let at = begin + (global as i64 % 30_000) * 100_000_000 + index as i64;
+            state.insert(Made {
+                number: global,
+                name: format!("c{global}"),
+                labels,
+                phase: Phase::Running,
+                started: Some(at + 50_000_000),
+                networks: vec![bridge.clone()],
+                ..Made::plain(shapes::id(number, index), at)
+            });
+        }
+        Self {
+            identity,
+            state: Mutex::new(state),
+        }
+    }
+
+    /// The node's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.identity.name
+    }
+
+    /// Its containers, by id.
+    #[must_use]
+    pub fn containers(&self) -> Vec<Made> {
+        self.lock().containers.values().cloned().collect()
+    }
+
+    /// The full ids of its containers, in order.
+    #[must_use]
+    pub fn ids(&self) -> Vec<String> {
+        self.lock().containers.keys().cloned().collect()
+    }
+
+    /// Tells an event of a container that changes nothing, with one attribute to know it by.
+    pub fn tell(&self, id: &str, action: &str, attribute: (&str, &str)) {
+        self.lock().container_event(id, action, &[attribute]);
+    }
+
+    fn info(&self) -> String {
+        let state = self.lock();
+        let count = |phase| {
+            state
+                .containers
+                .values()
+                .filter(|made| made.phase == phase)
+                .count()
+        };
+        let counts = Counts {
+            all: state.containers.len(),
+            running: count(Phase::Running),
+            paused: count(Phase::Paused),
+        };
+        drop(state);
+        shapes::info(&self.identity, counts, now())
+    }
+
+    /// The engine was killed and is back: what ran has ended, and nobody was told.
+    pub fn restart(&self) {
+        let mut state = self.lock();
+        state.remembered.clear();
+        state.followers.clear();
+        state.end_all(137);
+    }
+
+    /// The engine stops its containers in order to shut down, and their programs exit with 0 on SIGTERM.
+    pub fn stop_all(&self) {
+        self.lock().end_all(0);
+    }
+
+    /// Returns true if an event stream is open.
+    pub fn has_followers(&self) -> bool {
+        self.lock().followers.iter().any(|one| !one.is_closed())
+    }
+
+    /// All who follow its events lose their stream.
+    pub fn drop_followers(&self) {
+        self.lock().followers.clear();
+    }
+
+    /// The events remembered since `since`.
+    fn remembered(&self, since: Option<i64>) -> Vec<u8> {
+        let state = self.lock();
+        let since = since.unwrap_or_default();
+        let lines = state.remembered.iter().filter(|(at, _)| *at >= since);
+        lines.flat_map(|(_, line)| line.to_vec()).collect()
+    }
+
+    /// The events remembered since `since` (nanoseconds since 1970), then those to come.
+    fn follow(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
+        let mut state = self.lock();
+        let (sender, receiver) = mpsc::channel(FOLLOWER_BACKLOG);
+        if let Some(since) = since {
+            for (_, line) in state.remembered.iter().filter(|(at, _)| *at >= since) {
+                // The channel holds more than are remembered.
+                drop(sender.try_send(line.clone()));
+            }
+        }
+        state.followers.push(sender);
+        receiver
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// An id for what is no container.
+    fn fresh_id(&mut self) -> String {
+        self.others += 1;
+        shapes::id(self.engine, OTHERS + self.others)
+    }
+
+    fn event(&mut self, kind: &str, action: &str, actor: &str, attributes: &[(&str, &str)]) {
+        let at = self.tick();
+        let line = Bytes::from(shapes::event(kind, action, actor, attributes, at));
+        if self.remembered.len() == REMEMBERED {
+            self.remembered.pop_front();
+        }
+        self.remembered.push_back((at, line.clone()));
+        self.followers
+            .retain(|follower| follower.try_send(line.clone()).is_ok());
+    }
+
+    fn tick(&mut self) -> i64 {
+        self.last = now().max(self.last + 1);
+        self.last
+    }
+}
+
+fn now() -> i64 {
+    i64::try_from(clock::now().as_nanosecond()).unwrap_or(i64::MAX)
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+/// The members of an object of texts.
+fn pairs(value: &Value) -> Vec<(String, String)> {
+    let members = value.as_object().into_iter().flatten();
+    members
+        .map(|(key, value)| (key.clone(), text(value)))
+        .collect()
+}

@@ -1,0 +1,420 @@
+//! The networks of a simulated engine, and the containers in them.
+//!
+//! **Invariant**: an engine knows of a network only by what runs in it: what does not run only remembers its networks, and
+//! does not keep them.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use flotilla_switch::Subnet;
+use serde_json::Value;
+
+use crate::{Engine, Refused, State, pairs, shapes, text};
+
+/// The network that containers join which name none.
+const DEFAULT: &str = "bridge";
+/// The last addresses that engines give away by themselves.
+const LAST_POOL: u64 = 47;
+
+/// A network.
+#[derive(Debug, Clone)]
+pub struct Network {
+    /// Its id: 64 hexadecimal digits.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Its labels.
+    pub labels: Vec<(String, String)>,
+    pub(super) driver: String,
+    /// Its addresses; those that come with every engine without a bridge have none.
+    pub(super) subnet: Option<String>,
+    /// The addresses that it gives out, if its client chose them. Else they follow from the containers' numbers.
+    pub(super) range: Option<Range>,
+    pub(super) created_nanos: i64,
+}
+
+/// A range of addresses, and those of it that no container gets.
+#[derive(Debug, Clone)]
+pub(super) struct Range {
+    block: Subnet,
+    kept: BTreeSet<Ipv4Addr>,
+}
+
+/// A network that a container joins.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Joined {
+    /// Its name.
+    pub name: String,
+    /// Its id. Before its first start a container knows the name only.
+    pub id: String,
+    /// The address that its client chose.
+    pub chosen: Option<Ipv4Addr>,
+    /// Its address while it runs, if the network has a range.
+    pub address: Option<Ipv4Addr>,
+}
+
+/// Where a container's network comes from.
+pub(super) fn mode(body: &Value) -> String {
+    match body["HostConfig"]["NetworkMode"].as_str() {
+        None | Some("" | "default") => DEFAULT.to_owned(),
+        Some(mode) => mode.to_owned(),
+    }
+}
+
+/// The networks that a new container is to join.
+pub(super) fn joined(body: &Value) -> Vec<Joined> {
+    let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object();
+    let named = endpoints.into_iter().flatten().map(|(name, endpoint)| {
+        let name = if name == "default" { DEFAULT } else { name };
+        Joined {
+            name: name.to_owned(),
+            id: text(&endpoint["NetworkID"]),
+            chosen: chosen(endpoint),
+            address: None,
+        }
+    });
+    let named: Vec<_> = named.collect();
+    let mode = mode(body);
+    if named.is_empty() && !mode.starts_with("container:") {
+        return vec![Joined {
+            name: mode,
+            ..Joined::default()
+        }];
+    }
+    named
+}
+
+impl Engine {
+    /// Its networks, without those that every engine has.
+    #[must_use]
+    pub fn networks(&self) -> Vec<Network> {
+        let state = self.lock();
+        let all = state.networks.values();
+        all.filter(|network| !is_predefined(&network.name))
+            .cloned()
+            .collect()
+    }
+
+    /// The name of the network that is known by this id.
+    pub fn network_name(&self, id: &str) -> Option<String> {
+        let state = self.lock();
+        state.networks.get(id).map(|network| network.name.clone())
+    }
+
+    pub(super) fn list_networks(&self) -> String {
+        let state = self.lock();
+        let all = state.networks.values();
+        let items: Vec<_> = all.map(|network| shapes::network(network, "")).collect();
+        format!("[{}]\n", items.join(","))
+    }
+
+    pub(super) fn inspect_network(&self, reference: &str) -> Result<String, Refused> {
+        let state = self.lock();
+        let network = state.known_network(reference)?;
+        let members = state.members(&network.id);
+        let members = members.map(|made| shapes::member(made, network));
+        let members: Vec<_> = members.collect();
+        Ok(shapes::network(network, &members.join(",")))
+    }
+
+    /// Creates a network and returns its ID.
+    pub fn create_network(&self, body: &Value) -> Result<String, Refused> {
+        let mut state = self.lock();
+        let name = text(&body["Name"]);
+        if state.networks.values().any(|network| network.name == name) {
+            return Err((409, format!("network with name {name} already exists")));
+        }
+        let driver = match body["Driver"].as_str() {
+            None | Some("") => DEFAULT.to_owned(),
+            Some(driver) => driver.to_owned(),
+        };
+        let subnet = state.subnet(&body["IPAM"]["Config"][0]["Subnet"])?;
+        let (id, created_nanos) = (state.fresh_id(), state.tick());
+        let network = Network {
+            id: id.clone(),
+            name,
+            labels: pairs(&body["Labels"]),
+            driver,
+            range: range(&body["IPAM"]["Config"][0]),
+            subnet: Some(subnet),
+            created_nanos,
+        };
+        state.networks.insert(id.clone(), network.clone());
+        state.network_event(&network, "create", None);
+        Ok(id)
+    }
+
+    pub(super) fn remove_network(&self, reference: &str) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let network = state.known_network(reference)?.clone();
+        let name = &network.name;
+        if is_predefined(name) {
+            let why = format!("{name} is a pre-defined network and cannot be removed");
+            return Err((403, why));
+        }
+        let members = state.members(&network.id);
+        let members = members.map(|made| {
+            let endpoint = &shapes::endpoint(made, &network)[..12];
+            format!("name:\"{}\" id:\"{endpoint}\"", made.name)
+        });
+        let members: Vec<_> = members.collect();
+        if !members.is_empty() {
+            let members = members.join(", ");
+            let why = format!("network {name} has active endpoints ({members})");
+            return Err((403, format!("error while removing network: {why}")));
+        }
+        state.networks.remove(&network.id);
+        state.network_event(&network, "destroy", None);
+        Ok(())
+    }
+
+    pub(super) fn connect(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let made = state.known(&text(&body["Container"]))?;
+        let (id, name, is_up) = (made.id.clone(), made.name.clone(), made.phase.is_up());
+        let joined = match state.known_network(reference) {
+            Ok(network) => Joined {
+                name: network.name.clone(),
+                id: match is_up {
+                    true => network.id.clone(),
+                    false => text(&body["EndpointConfig"]["NetworkID"]),
+                },
+                chosen: chosen(&body["EndpointConfig"]),
+                address: match is_up {
+                    true => state.free_address(network, chosen(&body["EndpointConfig"]))?,
+                    false => None,
+                },
+            },
+            Err(missing) if is_up => return Err(missing),
+            // The engine looks for it when the container starts.
+            Err(_) => Joined {
+                name: reference.to_owned(),
+                chosen: chosen(&body["EndpointConfig"]),
+                ..Joined::default()
+            },
+        };
+        let joins = |made: &crate::Made| {
+            let mut all = made.networks.iter();
+            all.position(|known| known.name == joined.name)
+        };
+        let Some(made) = state.containers.get_mut(&id) else {
+            return Ok(());
+        };
+        match joins(made) {
+            Some(_) if is_up => {
+                let network = &joined.name;
+                let why = format!("endpoint with name {name} already exists in network {network}");
+                return Err((403, why));
+            }
+            Some(at) => made.networks[at] = joined,
+            None => made.networks.push(joined.clone()),
+        }
+        if is_up && let Ok(network) = state.known_network(reference).cloned() {
+            state.network_event(&network, "connect", Some(&id));
+        }
+        Ok(())
+    }
+
+    pub(super) fn disconnect(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+        let mut state = self.lock();
+        let container = text(&body["Container"]);
+        let force = body["Force"].as_bool().unwrap_or_default();
+        let made = match state.known(&container) {
+            Ok(made) => made,
+            // Nothing is left here of a container that is gone.
+            Err(_) if force => {
+                state.known_network(reference)?;
+                return Err((404, format!("endpoint {container} not found")));
+            }
+            Err(missing) => return Err(missing),
+        };
+        let (id, is_up) = (made.id.clone(), made.phase.is_up());
+        let network = state.known_network(reference).cloned();
+        let name = match &network {
+            Ok(network) => network.name.clone(),
+            Err(missing) if is_up && !force => return Err(missing.clone()),
+            Err(_) => reference.to_owned(),
+        };
+        let is_in = |joined: &Joined| joined.name == name;
+        if !state.known(&id)?.networks.iter().any(is_in) {
+            let the = if is_up { "" } else { "the " };
+            let why = format!("container {id} is not connected to {the}network {name}");
+            return Err((500, why));
+        }
+        if let Some(made) = state.containers.get_mut(&id) {
+            made.networks.retain(|joined| !is_in(joined));
+        }
+        if let Ok(network) = network
+            && is_up
+        {
+            state.network_event(&network, "disconnect", Some(&id));
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// An engine creates its default bridge again whenever it starts. Here it keeps its id.
+    pub(super) fn recreate_default_bridge(&mut self) {
+        let at = self.tick();
+        if let Some(bridge) = self.networks.values_mut().find(|one| one.name == DEFAULT) {
+            bridge.created_nanos = at;
+        }
+    }
+
+    /// The networks that come with an engine.
+    pub(super) fn add_predefined(&mut self, created_nanos: i64) {
+        let [none, host, bridge] = shapes::network_ids(self.engine);
+        for (id, name, driver) in [
+            (none, "none", "null"),
+            (host, "host", "host"),
+            (bridge, DEFAULT, DEFAULT),
+        ] {
+            let network = Network {
+                id: id.clone(),
+                name: name.to_owned(),
+                labels: Vec::new(),
+                driver: driver.to_owned(),
+                subnet: (name == DEFAULT).then(|| pool(17)),
+                range: None,
+                created_nanos,
+            };
+            self.networks.insert(id, network);
+        }
+    }
+
+    pub(super) fn known_network(&self, reference: &str) -> Result<&Network, Refused> {
+        let all = || self.networks.values();
+        let by_id = self.networks.get(reference);
+        let by_name = || all().find(|network| network.name == reference);
+        let by_prefix = || {
+            let is_prefix = |network: &&Network| network.id.starts_with(reference);
+            all().find(is_prefix).filter(|_| !reference.is_empty())
+        };
+        let found = by_id.or_else(by_name).or_else(by_prefix);
+        found.ok_or_else(|| (404, format!("network {reference} not found")))
+    }
+
+    /// Has a container that is started join its networks. Refuses if one of them is gone: one that it has been in is known by
+    /// its id, so another one of that name will not do.
+    pub(super) fn join(&mut self, container: &str) -> Result<(), Refused> {
+        let made = self.known(container)?;
+        if let Some(other) = made.network_mode.strip_prefix("container:")
+            && !self.known(other)?.phase.is_up()
+        {
+            let why = format!("cannot join network of a non running container: {other}");
+            return Err((409, why));
+        }
+        let joins = &made.networks;
+        let look_up = |joined: &Joined| {
+            let is_known = !joined.id.is_empty() && !is_predefined(&joined.name);
+            let reference = if is_known { &joined.id } else { &joined.name };
+            let network = self.known_network(reference)?;
+            Ok(Joined {
+                name: network.name.clone(),
+                id: network.id.clone(),
+                chosen: joined.chosen,
+                address: self.free_address(network, joined.chosen)?,
+            })
+        };
+        let joined = joins.iter().map(look_up).collect::<Result<_, Refused>>()?;
+        if let Some(made) = self.containers.get_mut(container) {
+            made.networks = joined;
+        }
+        Ok(())
+    }
+
+    /// Tells that a container has come into its networks, or left them.
+    pub(super) fn network_events(&mut self, container: &str, action: &str) {
+        let made = self.containers.get(container);
+        let joined = made.map(|made| made.networks.clone()).unwrap_or_default();
+        for joined in joined {
+            if let Some(network) = self.networks.get(&joined.id).cloned() {
+                self.network_event(&network, action, Some(container));
+            }
+        }
+    }
+
+    fn network_event(&mut self, network: &Network, action: &str, container: Option<&str>) {
+        let container = container.map(|id| ("container", id));
+        let named = [("name", &*network.name), ("type", &*network.driver)];
+        let attributes: Vec<_> = container.into_iter().chain(named).collect();
+        self.event("network", action, &network.id, &attributes);
+    }
+
+    /// An address that no running container has, from the network's range. `None` if it has none.
+    fn free_address(
+        &self,
+        network: &Network,
+        chosen: Option<Ipv4Addr>,
+    ) -> Result<Option<Ipv4Addr>, Refused> {
+        let Some(range) = &network.range else {
+            return Ok(chosen);
+        };
+        let joined = self.members(&network.id).flat_map(|made| &made.networks);
+        let used = joined.filter(|joined| joined.id == network.id);
+        let used: BTreeSet<_> = used.filter_map(|joined| joined.address).collect();
+        if let Some(chosen) = chosen {
+            let why = || (403, "Address already in use".to_owned());
+            return match used.contains(&chosen) {
+                true => Err(why()),
+                false => Ok(Some(chosen)),
+            };
+        }
+        let all = u32::from(range.block.first()) + 1..u32::from(range.block.last());
+        let mut free = all.map(Ipv4Addr::from);
+        let free = free.find(|address| !used.contains(address) && !range.kept.contains(address));
+        let why = "no available IPv4 addresses on this network's address pools";
+        free.map(Some).ok_or_else(|| (500, why.to_owned()))
+    }
+
+    fn members(&self, network: &str) -> impl Iterator<Item = &crate::Made> {
+        let up = self.containers.values().filter(|made| made.phase.is_up());
+        up.filter(move |made| made.networks.iter().any(|joined| joined.id == network))
+    }
+
+    /// The addresses of a new network: those that were asked for, else the next that are free.
+    fn subnet(&self, wanted: &Value) -> Result<String, Refused> {
+        let is_free = |subnet: &String| {
+            let mut all = self.networks.values();
+            all.all(|network| network.subnet.as_ref() != Some(subnet))
+        };
+        if let Some(wanted) = wanted.as_str() {
+            // Subnets that only overlap are not known here.
+            let wanted = Some(wanted.to_owned()).filter(is_free);
+            let why = "invalid pool request: Pool overlaps with other one on this address space";
+            return wanted.ok_or_else(|| (403, why.to_owned()));
+        }
+        let why = "all predefined address pools have been fully subnetted";
+        let free = (17..=LAST_POOL).map(pool).find(is_free);
+        free.ok_or_else(|| (400, why.to_owned()))
+    }
+}
+
+/// The address that an endpoint asks for.
+fn chosen(endpoint: &Value) -> Option<Ipv4Addr> {
+    let address = endpoint["IPAMConfig"]["IPv4Address"].as_str()?;
+    address.parse().ok()
+}
+
+fn range(config: &Value) -> Option<Range> {
+    let reserved = pairs(&config["AuxiliaryAddresses"]).into_iter();
+    let reserved = reserved.map(|(_, address)| address);
+    let kept = reserved.chain([text(&config["Gateway"])]);
+    Some(Range {
+        block: config["IPRange"].as_str()?.parse().ok()?,
+        kept: kept.filter_map(|address| address.parse().ok()).collect(),
+    })
+}
+
+fn is_predefined(name: &str) -> bool {
+    matches!(name, "none" | "host" | DEFAULT)
+}
+
+/// The addresses that engines give away by themselves, in their order.
+fn pool(number: u64) -> String {
+    match number {
+        ..32 => format!("172.{number}.0.0/16"),
+        _ => format!("192.168.{}.0/20", (number - 32) * 16),
+    }
+}

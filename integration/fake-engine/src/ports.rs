@@ -1,0 +1,126 @@
+//! The ports of its host that a simulated engine gives to containers.
+//!
+//! **Invariant**: no two containers that run have one port.
+
+use std::ops::RangeInclusive;
+
+use serde_json::{Value, json};
+
+use crate::{Engine, Refused, State, shapes, text};
+
+/// The ports that an engine chooses from when any will do.
+const ANY: RangeInclusive<u16> = 32768..=60999;
+
+/// A port of its host that a container is to have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Binding {
+    /// The container's port, such as `80/tcp`.
+    pub(super) private: String,
+    address: String,
+    /// 0: any.
+    number: u16,
+}
+
+/// A port of its host that a container has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bound {
+    /// The container's port, such as `80/tcp`.
+    pub private: String,
+    /// The address of the host; that of all if none was asked for.
+    pub(super) address: String,
+    /// The number.
+    pub number: u16,
+}
+
+impl Binding {
+    /// The container's port, and that of the host as it was asked for.
+    pub(super) fn shown(&self) -> (&str, Value) {
+        let number = match self.number {
+            0 => String::new(),
+            number => number.to_string(),
+        };
+        let host = json!({"HostIp": self.address, "HostPort": number});
+        (&self.private, host)
+    }
+}
+
+/// The ports that a new container is to have.
+pub(super) fn wanted(host: &Value) -> Vec<Binding> {
+    let all = host["PortBindings"].as_object().into_iter().flatten();
+    let each = all.flat_map(|(private, bindings)| {
+        let bindings = bindings.as_array().into_iter().flatten();
+        bindings.map(|binding| Binding {
+            private: private.clone(),
+            address: text(&binding["HostIp"]),
+            number: text(&binding["HostPort"]).parse().unwrap_or_default(),
+        })
+    });
+    each.collect()
+}
+
+impl State {
+    /// The ports that a container gets if it is started. Refuses if another one has them.
+    pub(super) fn free_ports(&self, container: &str) -> Result<Vec<Bound>, Refused> {
+        let made = self.known(container)?;
+        let mut bound = Vec::with_capacity(made.bindings.len());
+        for binding in &made.bindings {
+            let address = match &*binding.address {
+                "" => "0.0.0.0".to_owned(),
+                address => address.to_owned(),
+            };
+            let with = |number| Bound {
+                private: binding.private.clone(),
+                address: address.clone(),
+                number,
+            };
+            let is_free = |port: &Bound| {
+                let others = self.containers.values().flat_map(|made| &made.ports);
+                !others
+                    .chain(&bound)
+                    .any(|other| port.is_in_the_way_of(other))
+            };
+            let found = match binding.number {
+                0 => ANY.map(with).find(is_free),
+                number => Some(with(number)).filter(is_free),
+            };
+            bound.push(found.ok_or_else(|| {
+                let (name, endpoint) = (&made.name, shapes::id(made.number, 0));
+                let (address, number) = (&address, binding.number);
+                let why = format!("Bind for {address}:{number} failed: port is already allocated");
+                let doing = "driver failed programming external connectivity on endpoint";
+                (500, format!("{doing} {name} ({endpoint}): {why}"))
+            })?);
+        }
+        Ok(bound)
+    }
+}
+
+impl Engine {
+    /// Returns true if a running container publishes this port.
+    pub fn publishes(&self, number: u16) -> bool {
+        let state = self.lock();
+        let mut ports = state.containers.values().flat_map(|made| &made.ports);
+        ports.any(|port| port.number == number)
+    }
+}
+
+impl Bound {
+    /// The container's port, and that of the host.
+    pub(super) fn shown(&self) -> (&str, Value) {
+        let host = json!({"HostIp": self.address, "HostPort": self.number.to_string()});
+        (&self.private, host)
+    }
+
+    fn is_in_the_way_of(&self, other: &Self) -> bool {
+        let protocol = |bound: &Self| {
+            bound
+                .private
+                .split_once('/')
+                .map(|(_, name)| name.to_owned())
+        };
+        let is_all = |bound: &Self| matches!(&*bound.address, "0.0.0.0" | "::");
+        self.number == other.number
+            && protocol(self) == protocol(other)
+            && (self.address == other.address || is_all(self) || is_all(other))
+    }
+}

@@ -1,0 +1,59 @@
+//! Switches of networks that cross hosts, as a manager sees them: containers that keep the last configuration that they were told.
+//!
+//! **Invariant**: an older configuration changes nothing.
+
+use api_compat::labels;
+use flotilla_switch::configuration::VARIABLE;
+use flotilla_switch::{Configuration, Order, Report};
+use serde_json::Value;
+
+use crate::Engine;
+
+impl Engine {
+    /// Returns true if it has an image of which switches are made.
+    pub fn has_switch_image(&self) -> bool {
+        let state = self.lock();
+        let mut labels = state.images.values().flat_map(|image| &image.labels);
+        labels.any(|(name, _)| name == labels::SWITCH)
+    }
+
+    /// Makes its switches look like those of a release that did not record their image.
+    pub fn outdate_switches(&self) {
+        for made in self.lock().containers.values_mut() {
+            made.labels.retain(|(name, _)| name != labels::SWITCH_IMAGE);
+        }
+    }
+
+    /// Returns true if the container with this id is a switch.
+    pub fn is_switch(&self, id: &str) -> bool {
+        let state = self.lock();
+        let made = state.containers.get(id);
+        made.is_some_and(|made| made.configuration.is_some())
+    }
+
+    /// What a running switch answers to a line. Nothing if it is none, or the line no order.
+    pub fn tell_switch(&self, id: &str, line: &str) -> Option<String> {
+        let order = serde_json::from_str(line).ok()?;
+        let mut state = self.lock();
+        let switch = state.containers.get_mut(id);
+        let switch = switch.filter(|made| made.phase.is_up())?;
+        let known = switch.configuration.as_mut()?;
+        if let Order::Configure(new) = order
+            && new.revision >= known.revision
+        {
+            *known = new;
+        }
+        let report = Report::State {
+            revision: known.revision,
+            connected: true,
+        };
+        serde_json::to_string(&report).ok()
+    }
+}
+
+/// The configuration that a new container begins with, if it is a switch.
+pub(super) fn first_configuration(body: &Value) -> Option<Box<Configuration>> {
+    let variables = body["Env"].as_array()?.iter().filter_map(Value::as_str);
+    let mut own = variables.filter_map(|one| one.strip_prefix(VARIABLE)?.strip_prefix('='));
+    serde_json::from_str(own.next()?).ok()
+}

@@ -1,0 +1,42 @@
+//! What a client asks of images.
+
+use fake_engine::checker::Action;
+use fake_engine::checker::images::Asked;
+use http::{Method, StatusCode};
+use serde_json::Value;
+
+use super::{Answer, Client, id};
+
+impl Client {
+    /// Has `name` mean what `source` means, which is the image with this id.
+    pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Answer {
+        let action = Action::Image(Asked::Tag {
+            name: name.to_owned(),
+            image: image.to_owned(),
+        });
+        let (repo, tag) = name.split_once(':').unwrap_or((name, "latest"));
+        let target = format!("/images/{source}/tag?repo={repo}&tag={tag}");
+        let what = format!("tag {source} {name}");
+        self.act(action, &what, Method::POST, &target, Value::Null)
+            .await
+    }
+
+    /// Removes a name, and with its last one the image.
+    pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Answer {
+        let target = format!("/images/{name}?force={force}");
+        let what = format!("rmi {name}");
+        let name = name.to_owned();
+        let action = Action::Image(Asked::Remove { name });
+        self.act(action, &what, Method::DELETE, &target, Value::Null)
+            .await
+    }
+
+    /// The id of the image that this name means, if the manager knows one.
+    pub(crate) async fn find_image(&self, name: &str) -> Option<String> {
+        let target = format!("/images/{name}/json");
+        match self.ask(Method::GET, &target, Value::Null).await {
+            Answer::Given(StatusCode::OK, body) => id(&body),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What a client asks of networks.
+
+use fake_engine::checker::Action;
+use fake_engine::checker::networks::Asked;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::{Answer, Client, id, short};
+
+impl Client {
+    /// Creates a network.
+    pub(crate) async fn create_network(&self, name: &str) -> Answer {
+        let action = Action::Network(Asked::Create {
+            name: name.to_owned(),
+        });
+        let (what, body) = (format!("network create {name}"), json!({ "Name": name }));
+        self.act(action, &what, Method::POST, "/networks/create", body)
+            .await
+    }
+
+    /// Removes the network that has this name now, by its id. Nothing if there is none.
+    pub(crate) async fn remove_network(&self, name: &str) -> Option<Answer> {
+        let network = self.find_network(name).await?;
+        let target = format!("/networks/{network}");
+        let action = Action::Network(Asked::Remove { network });
+        let what = format!("network rm {name}");
+        let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
+        Some(removed.await)
+    }
+
+    /// Connects a container to a network.
+    pub(crate) async fn connect(&self, network: &str, container: &str) -> Answer {
+        let target = format!("/networks/{network}/connect");
+        let what = format!("network connect {network} {}", short(container));
+        let body = json!({ "Container": container });
+        self.act(Action::Other, &what, Method::POST, &target, body)
+            .await
+    }
+
+    /// Cuts a container off from a network; `id` is what it is known by in the history.
+    pub(crate) async fn disconnect(
+        &self,
+        network: &str,
+        container: &str,
+        id: &str,
+        force: bool,
+    ) -> Answer {
+        let action = Action::Network(Asked::Disconnect {
+            container: id.to_owned(),
+            network: network.to_owned(),
+        });
+        let target = format!("/networks/{network}/disconnect");
+        let what = format!("network disconnect {network} {}", short(container));
+        let body = json!({ "Container": container, "Force": force });
+        self.act(action, &what, Method::POST, &target, body).await
+    }
+
+    /// The id of the network that this name means, if the manager knows one.
+    pub(crate) async fn find_network(&self, name: &str) -> Option<String> {
+        let target = format!("/networks/{name}");
+        match self.ask(Method::GET, &target, Value::Null).await {
+            Answer::Given(StatusCode::OK, body) => id(&body),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! What a client asks of volumes.
+
+use fake_engine::checker::Action;
+use fake_engine::checker::volumes::Asked;
+use http::Method;
+use serde_json::{Value, json};
+
+use super::{Answer, Client};
+
+impl Client {
+    /// Creates a volume, or is told of the one that there is.
+    pub(crate) async fn create_volume(&self, name: &str) -> Answer {
+        let (body, what) = (json!({ "Name": name }), format!("volume create {name}"));
+        let name = name.to_owned();
+        let action = Action::Volume(Asked::Create { name });
+        self.act(action, &what, Method::POST, "/volumes/create", body)
+            .await
+    }
+
+    /// Removes a volume.
+    pub(crate) async fn remove_volume(&self, name: &str, force: bool) -> Answer {
+        let target = format!("/volumes/{name}?force={force}");
+        let (what, there) = (format!("volume rm {name}"), self.world.volumes_called(name));
+        self.world.note_seen(&there);
+        let name = name.to_owned();
+        let action = Action::Volume(Asked::Remove { name });
+        let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
+        let removed = removed.await;
+        if removed.is(204) {
+            self.world.note_removed(there);
+        }
+        removed
+    }
+}

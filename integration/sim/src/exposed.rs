@@ -1,0 +1,96 @@
+//! A simulated manager that takes any bytes from a client, for a fuzzer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_runtime::clock;
+use http::Method;
+use jiff::Timestamp;
+use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
+
+use crate::client::Client;
+use crate::seed::{beginning, serving};
+use crate::world::{Shape, World};
+
+/// Time that a client stays. A request that waits for nothing takes less.
+const STAY: Duration = Duration::from_millis(100);
+
+/// The requests that give the cluster one object of each kind.
+const OBJECTS: [(&str, &str); 7] = [
+    ("/networks/create", r#"{"Name":"front"}"#),
+    ("/volumes/create", r#"{"Name":"data"}"#),
+    (
+        "/containers/create?name=web",
+        r#"{"Image":"busybox","Cmd":["sleep","9999"],"Labels":{"a":"b"}}"#,
+    ),
+    ("/containers/web/start", "null"),
+    ("/swarm/init", "{}"),
+    ("/secrets/create", r#"{"Name":"key","Data":"eA=="}"#),
+    (
+        "/services/create",
+        r#"{"Name":"api","TaskTemplate":{"ContainerSpec":{"Image":"busybox","Args":["sleep","9999"]}}}"#,
+    ),
+];
+
+/// A manager with two engines. Needs what [`run`](crate::run) needs.
+#[derive(Debug)]
+pub struct Exposed {
+    client: Client,
+    now: Timestamp,
+    inputs: u64,
+}
+
+impl Exposed {
+    /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the service `api`.
+    pub async fn start() -> Result<Self, String> {
+        let _clock = clock::simulate(beginning(), 0);
+        let world = World::new(Shape {
+            seed: 1,
+            engines: 2,
+            cpus: 4,
+            managers: 1,
+        });
+        world.spawn(Arc::clone(&world).supervise());
+        serving(&world).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let name = "client".to_owned();
+        let client = Client { name, world };
+        for (target, body) in OBJECTS {
+            post(&client, target, body).await?;
+        }
+        Ok(Self {
+            client,
+            now: clock::now(),
+            inputs: 0,
+        })
+    }
+
+    /// Sends bytes on a new connection, reads for a moment, and leaves. An error says what that did to the manager.
+    pub async fn send(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.inputs += 1;
+        let _clock = clock::simulate(self.now, self.inputs);
+        let mut end = self.client.world.enter("fuzzer").ok_or("nobody serves")?;
+        // The manager may hang up or stay silent.
+        let _ = timeout(STAY, end.write_all(bytes)).await;
+        let _ = timeout(STAY, end.read_to_end(&mut Vec::new())).await;
+        drop(end);
+        let answer = self.client.ask(Method::GET, "/_ping", Value::Null).await;
+        self.now = clock::now();
+        match self.client.world.panics().pop() {
+            Some(panic) => Err(panic),
+            None if answer.is(200) => Ok(()),
+            None => Err(answer.in_words()),
+        }
+    }
+}
+
+async fn post(client: &Client, target: &str, body: &str) -> Result<(), String> {
+    let body = serde_json::from_str(body).map_err(|error| error.to_string())?;
+    let answer = client.ask(Method::POST, target, body).await;
+    let is_done = [200, 201, 204].into_iter().any(|status| answer.is(status));
+    is_done
+        .then_some(())
+        .ok_or_else(|| format!("{target}: {}", answer.in_words()))
+}

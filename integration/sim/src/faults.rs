@@ -1,0 +1,175 @@
+//! The record of the faults in a world: how often each kind took effect, and when each host was out of service.
+//!
+//! **Invariant**: a fault is counted where it disturbs something, not where it is scheduled.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use fake_engine::checker::restarts::{Cause, Outage};
+use flotilla_runtime::clock;
+
+/// Something that a fault has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// An engine was slow to handle a request.
+    SlowRequest,
+    /// A connection was reset before its request was handled.
+    ResetRequest,
+    /// An engine handled a request, and the response was lost.
+    LostResponse,
+    /// An engine handled a request after its connection was reset.
+    LateRequest,
+    /// An event was delayed.
+    LateEvent,
+    /// An event was never sent.
+    LostEvent,
+    /// An open event stream was closed.
+    BrokenEventStream,
+    /// A host refused a connection because its engine was stopped.
+    RefusedConnection,
+    /// An ssh host accepted a connection and then reported that its engine was stopped.
+    RefusedOverSsh,
+    /// A connection attempt went to a host that was cut off or had no power.
+    SilentHost,
+    /// A request waited for a hung engine.
+    HungRequest,
+    /// A packet was dropped because a manager was cut off from a host in both directions.
+    IsolatedManager,
+    /// A packet to a host was dropped by a one-way cut.
+    DroppedRequest,
+    /// A packet from a host was dropped by a one-way cut.
+    DroppedResponse,
+    /// A packet was lost at random and had to be retransmitted.
+    LostPacket,
+    /// A packet was delayed by latency.
+    DelayedPacket,
+    /// A manager was killed.
+    KilledManager,
+    /// A manager lost power.
+    ManagerPowerLoss,
+    /// A manager started while a host had not booted yet.
+    StaggeredBoot,
+    /// A write to the log failed because the disk was full.
+    FullDisk,
+    /// The leader lost the state of its term.
+    NewTerm,
+    /// Change notifications were lost before the leader processed them.
+    LostNotification,
+    /// A node was drained.
+    DrainedNode,
+    /// A message between managers was lost or duplicated at random.
+    DisturbedMessage,
+    /// A message between managers was dropped by a partition.
+    PartitionedManagers,
+    /// A new manager took the place of another.
+    ReplacedManager,
+}
+
+impl Effect {
+    /// The effects that every long run of seeds with this many managers must have.
+    #[must_use]
+    pub fn expected(managers: usize) -> Vec<Self> {
+        let mut expected = vec![
+            Self::SlowRequest,
+            Self::ResetRequest,
+            Self::LostResponse,
+            Self::LateRequest,
+            Self::LateEvent,
+            Self::LostEvent,
+            Self::BrokenEventStream,
+            Self::RefusedConnection,
+            Self::RefusedOverSsh,
+            Self::SilentHost,
+            Self::HungRequest,
+            Self::IsolatedManager,
+            Self::DroppedRequest,
+            Self::DroppedResponse,
+            Self::LostPacket,
+            Self::DelayedPacket,
+            Self::KilledManager,
+            Self::ManagerPowerLoss,
+            Self::StaggeredBoot,
+            Self::FullDisk,
+            Self::NewTerm,
+            Self::LostNotification,
+            Self::DrainedNode,
+        ];
+        if managers > 1 {
+            expected.extend([
+                Self::DisturbedMessage,
+                Self::PartitionedManagers,
+                Self::ReplacedManager,
+            ]);
+        }
+        expected
+    }
+}
+
+/// The faults of one world.
+#[derive(Debug, Default)]
+pub(super) struct FaultLog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    effects: BTreeMap<Effect, u64>,
+    outages: Vec<Outage>,
+    blackouts: Vec<Duration>,
+}
+
+impl FaultLog {
+    /// Counts one effect of a fault.
+    pub(super) fn count(&self, effect: Effect) {
+        *self.lock().effects.entry(effect).or_default() += 1;
+    }
+
+    /// How often this effect has occurred.
+    pub(super) fn times(&self, effect: Effect) -> u64 {
+        let times = self.lock().effects.get(&effect).copied();
+        times.unwrap_or_default()
+    }
+
+    /// How often each effect has occurred.
+    pub(super) fn effects(&self) -> BTreeMap<Effect, u64> {
+        self.lock().effects.clone()
+    }
+
+    /// Records that an outage of a host begins (`is_out`) or ends.
+    pub(super) fn set_outage(&self, node: &str, cause: Cause, is_out: bool) {
+        let mut state = self.lock();
+        if is_out {
+            return state.outages.push(Outage {
+                node: node.to_owned(),
+                cause,
+                from: now(),
+                until: Duration::MAX,
+            });
+        }
+        let is_open = |one: &&mut Outage| {
+            one.node == node && one.cause == cause && one.until == Duration::MAX
+        };
+        if let Some(outage) = state.outages.iter_mut().find(is_open) {
+            outage.until = now();
+        }
+    }
+
+    /// Records that all hosts and managers lose power now.
+    pub(super) fn note_blackout(&self) {
+        self.lock().blackouts.push(now());
+    }
+
+    /// All outages of hosts, and the times of all blackouts.
+    pub(super) fn outages(&self) -> (Vec<Outage>, Vec<Duration>) {
+        let state = self.lock();
+        (state.outages.clone(), state.blackouts.clone())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The time since 1970, as engines record it.
+fn now() -> Duration {
+    clock::now().as_duration().unsigned_abs()
+}

@@ -1,0 +1,823 @@
+//! A simulated machine with an engine on it: its network, its connections, and what goes wrong with them.
+//!
+//! **Invariant**: an engine that has read a request does what it asks, whether or not anybody still waits for the answer;
+//! what is on its way when the engine is killed is lost.
+
+mod ssh;
+mod work;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use fake_engine::checker::restarts::Cause;
+use fake_engine::{Asked, Engine, Identity, Said, unversioned};
+use flotilla_model::Endpoint;
+use flotilla_runtime::spawn::Process;
+use flotilla_transport::{Connection, Dial, Dialling, Knock, Knocking};
+use http::header::{CONNECTION, UPGRADE};
+use http::{HeaderValue, Request, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use raft_store::sim::Dice;
+use raft_store::watch;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::sync::oneshot;
+use tokio::time::Sleep;
+
+use self::work::{Work, short};
+use crate::faults::Effect;
+use crate::link::{Condition, Link};
+use crate::network::{End, Handle, connect_over};
+use crate::steps::{Life, Steps};
+
+/// As long as the transports of a real manager wait for a connection.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+/// The end of the path by which somebody talks to a container.
+const ATTACH: &str = "/attach";
+
+/// What goes wrong with one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// It takes so long before anything is done, and so long again before the answer is sent.
+    Slow(Duration, Duration),
+    /// The connection is reset, and nothing is done.
+    ResetBefore,
+    /// It is done, and then the connection is reset.
+    ReplyLost,
+    /// The connection is reset, and it is done so much later.
+    Late(Duration),
+    /// Of a removal: it begins, and is done so much later. Meanwhile another is refused.
+    Long(Duration),
+}
+
+impl Fault {
+    const fn effect(self) -> Effect {
+        match self {
+            Self::Slow(..) | Self::Long(_) => Effect::SlowRequest,
+            Self::ResetBefore => Effect::ResetRequest,
+            Self::ReplyLost => Effect::LostResponse,
+            Self::Late(_) => Effect::LateRequest,
+        }
+    }
+}
+
+/// How often things go wrong: so many of a thousand requests that change something, in the order of [`Fault`]; and so
+/// many of a thousand reads that are slow or reset, and events that do not come as they should.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Rates {
+    /// Slow changes.
+    pub slow: u64,
+    /// Changes whose connection is reset before anything is done.
+    pub reset_before: u64,
+    /// Changes whose answer is lost.
+    pub reply_lost: u64,
+    /// Changes that come late.
+    pub late: u64,
+    /// Reads that go wrong.
+    pub reads: u64,
+    /// Events that are late, or never told though the stream goes on.
+    pub events: u64,
+}
+
+/// What becomes of one event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Telling {
+    AtOnce,
+    Late(Duration),
+    Never,
+}
+
+/// A fault that waits for the next request like this.
+#[derive(Debug, Clone)]
+struct Planned {
+    what: String,
+    fault: Fault,
+}
+
+#[derive(Debug)]
+struct State {
+    /// Whether the engine runs. Counts its runs: what was asked of an earlier one is lost.
+    up: bool,
+    run: u64,
+    /// Nothing reaches the machine, nothing leaves it.
+    cut: bool,
+    /// Only its second endpoint leads to it.
+    is_renumbered: bool,
+    /// Managers reach it by ssh.
+    is_ssh: bool,
+    /// Event streams are open, and tell nothing.
+    silent: bool,
+    wires: Vec<Handle>,
+    rates: Rates,
+    planned: VecDeque<Planned>,
+    dice: Dice,
+}
+
+/// A machine with an engine.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) name: String,
+    pub(super) engine: Engine,
+    state: Mutex<State>,
+    /// Whether the engine does nothing, though its machine takes connections.
+    hung: watch::Sender<bool>,
+    reachable: watch::Sender<bool>,
+    /// While set, no container exits or changes its health by itself.
+    frozen: watch::Sender<bool>,
+    /// Its link to each manager.
+    links: Vec<Arc<Link>>,
+    steps: Arc<Steps>,
+    world: Process,
+}
+
+impl Host {
+    pub(super) fn new(
+        identity: Identity,
+        managers: usize,
+        dice: Dice,
+        steps: Arc<Steps>,
+        world: Process,
+    ) -> Self {
+        let mut seeds = dice.clone();
+        let link = |_| {
+            let dice = Dice::new(seeds.roll());
+            Arc::new(Link::new(identity.name.clone(), dice, Arc::clone(&steps)))
+        };
+        Self {
+            links: (0..managers).map(link).collect(),
+            name: identity.name.clone(),
+            engine: Engine::new(identity, 0, false),
+            state: Mutex::new(State {
+                up: true,
+                run: 0,
+                cut: false,
+                is_renumbered: false,
+                is_ssh: false,
+                silent: false,
+                wires: Vec::new(),
+                rates: Rates::default(),
+                planned: VecDeque::new(),
+                dice,
+            }),
+            hung: watch::Sender::new(false),
+            reachable: watch::Sender::new(true),
+            frozen: watch::Sender::new(false),
+            steps,
+            world,
+        }
+    }
+
+    pub(super) fn endpoint(&self) -> Endpoint {
+        let text = format!("tcp://{}:2375", self.name);
+        text.parse().expect("a host's name makes an endpoint")
+    }
+
+    /// Another endpoint of the same engine.
+    pub(super) fn second_endpoint(&self) -> Endpoint {
+        let text = format!("tcp://{}-new:2375", self.name);
+        text.parse().expect("a host's name makes an endpoint")
+    }
+
+    /// Takes the address of its first endpoint away. Packets to that vanish from now on.
+    pub(super) fn renumber(&self) {
+        let mut state = self.lock();
+        state.is_renumbered = true;
+        state.wires.drain(..).for_each(|wire| wire.hold(true));
+        drop(state);
+        self.steps.tell(format!("{}: has a new address", self.name));
+    }
+
+    /// How often things go wrong from now on.
+    pub(super) fn set_rates(&self, rates: Rates) {
+        self.lock().rates = rates;
+    }
+
+    /// The next request that changes something in this way (`create`, `start` …) meets this fault.
+    pub(super) fn plan(&self, what: &str, fault: Fault) {
+        let what = what.to_owned();
+        self.lock().planned.push_back(Planned { what, fault });
+    }
+
+    /// Returns true if every manager could reach the engine now.
+    pub(super) fn answers(&self) -> bool {
+        let is_cut = self.links.iter().any(|link| link.condition().is_cut());
+        let state = self.lock();
+        state.up && !state.cut && !is_cut && !*self.hung.borrow()
+    }
+
+    /// Its link to the manager with this number.
+    pub(super) fn link(&self, manager: usize) -> &Arc<Link> {
+        &self.links[manager]
+    }
+
+    /// Ends all faults of its links.
+    pub(super) fn clear_links(&self) {
+        self.links
+            .iter()
+            .for_each(|link| link.set(Condition::Clear));
+    }
+
+    /// Postpones the exits and health checks of containers, or lets them happen again.
+    pub(super) fn freeze(&self, frozen: bool) {
+        self.frozen.send_replace(frozen);
+    }
+
+    /// The host loses power. Unlike a killed engine it closes no connection.
+    pub(super) fn power_off(&self) {
+        self.cut(true);
+        let open = std::mem::take(&mut self.lock().wires);
+        self.stop();
+        self.lock().wires = open;
+    }
+
+    /// The host boots, and its engine with it.
+    pub(super) fn boot(&self) {
+        self.start();
+        self.cut(false);
+    }
+
+    /// Returns true if the engine runs, whether or not it can be reached.
+    pub(super) fn runs(&self) -> bool {
+        self.lock().up
+    }
+
+    /// Kills the engine; its machine refuses connections.
+    pub(super) fn stop(&self) {
+        let mut state = self.lock();
+        if !std::mem::replace(&mut state.up, false) {
+            return;
+        }
+        state.run += 1;
+        state.wires.drain(..).for_each(|wire| wire.reset());
+        drop(state);
+        self.engine.restart();
+        self.note_outage(Cause::EngineStopped, true);
+        self.steps.tell(format!("{}: engine ends", self.name));
+    }
+
+    /// Shuts the engine down in good order. Like a real one, it answers no request once it stops its containers.
+    pub(super) fn shut_down(&self) {
+        self.engine.stop_all();
+        self.stop();
+    }
+
+    /// Starts the engine again.
+    pub(super) fn start(&self) {
+        if std::mem::replace(&mut self.lock().up, true) {
+            return;
+        }
+        // Connections from before a loss of power are unknown now.
+        self.lock().wires.drain(..).for_each(|wire| wire.reset());
+        self.note_outage(Cause::EngineStopped, false);
+        self.steps.tell(format!("{}: engine starts", self.name));
+        for name in self.engine.start_all() {
+            self.steps
+                .tell(format!("{}: {name} starts by itself", self.name));
+        }
+    }
+
+    /// Lets nothing to the machine and nothing from it, or lets it again.
+    pub(super) fn cut(&self, cut: bool) {
+        let mut state = self.lock();
+        if std::mem::replace(&mut state.cut, cut) == cut {
+            return;
+        }
+        state.wires.retain(|wire| !wire.is_gone());
+        state.wires.iter().for_each(|wire| wire.hold(cut));
+        drop(state);
+        self.reachable.send_replace(!cut);
+        self.note_outage(Cause::Unreachable, cut);
+        let what = if cut { "is cut off" } else { "is reachable" };
+        self.steps.tell(format!("{}: {what}", self.name));
+    }
+
+    /// Stops the engine's threads, or lets them go on.
+    pub(super) fn hang(&self, hung: bool) {
+        if *self.hung.send_replace(hung) != hung {
+            self.note_outage(Cause::EngineHung, hung);
+            let what = if hung { "hangs" } else { "goes on" };
+            self.steps.tell(format!("{}: engine {what}", self.name));
+        }
+    }
+
+    /// Has the engine tell of no events though their streams are open, or tell of them again.
+    pub(super) fn silence_events(&self, silent: bool) {
+        if std::mem::replace(&mut self.lock().silent, silent) != silent {
+            let what = if silent { "no events" } else { "events" };
+            self.steps.tell(format!("{}: tells of {what}", self.name));
+        }
+    }
+
+    /// Breaks all event streams off.
+    pub(super) fn break_events(&self) {
+        if self.engine.has_followers() {
+            self.steps.faults.count(Effect::BrokenEventStream);
+        }
+        self.engine.drop_followers();
+        self.steps
+            .tell(format!("{}: event streams break", self.name));
+    }
+
+    fn note_outage(&self, cause: Cause, is_out: bool) {
+        self.steps.faults.set_outage(&self.name, cause, is_out);
+    }
+
+    /// A connection from the manager with this number, if one comes about.
+    async fn dial(self: Arc<Self>, manager: usize) -> io::Result<End> {
+        let link = Arc::clone(self.link(manager));
+        if self.lock().is_ssh {
+            return Ok(self.dial_over_ssh(link));
+        }
+        self.reach(&link).await?;
+        let (here, there, handle) = connect_over(&link);
+        if !self.accept(there, &handle) {
+            self.steps.faults.count(Effect::RefusedConnection);
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        Ok(here)
+    }
+
+    /// Waits until the host's kernel replies to a connection attempt.
+    async fn reach(&self, link: &Link) -> io::Result<()> {
+        if self.lock().cut {
+            self.steps.faults.count(Effect::SilentHost);
+        }
+        let reached = async {
+            link.handshake().await;
+            let _ = self.reachable.subscribe().wait_for(|it| *it).await;
+        };
+        let reached = tokio::time::timeout(CONNECT_PATIENCE, reached).await;
+        reached.map_err(|_| io::ErrorKind::TimedOut.into())
+    }
+
+    /// Has the engine serve a new connection. Returns false if it does not run.
+    fn accept(self: &Arc<Self>, end: End, handle: &Handle) -> bool {
+        let mut state = self.lock();
+        if !state.up {
+            return false;
+        }
+        if state.cut {
+            handle.hold(true);
+        }
+        state.wires.retain(|wire| !wire.is_gone());
+        state.wires.push(handle.clone());
+        let run = state.run;
+        drop(state);
+        let serving = Arc::clone(self).serve(end, handle.clone(), run);
+        self.world.spawn(serving);
+        true
+    }
+
+    /// Connects to the engine's port, or to sshd. The kernel replies, whether or not the engine hangs.
+    async fn knock(&self, manager: usize) -> Knock {
+        if self.reach(self.link(manager)).await.is_err() {
+            return Knock::Silent;
+        }
+        let state = self.lock();
+        match state.up || state.is_ssh {
+            true => Knock::Accepted,
+            false => Knock::Refused,
+        }
+    }
+
+    /// Connects to a published port. The kernel replies, whether or not the engine hangs.
+    pub(super) async fn knock_at_port(self: Arc<Self>, manager: usize, port: u16) -> Knock {
+        self.link(manager).handshake().await;
+        if self.lock().cut {
+            return std::future::pending().await;
+        }
+        match self.engine.publishes(port) {
+            true => Knock::Accepted,
+            false => Knock::Refused,
+        }
+    }
+
+    async fn serve(self: Arc<Self>, end: End, handle: Handle, run: u64) {
+        let service = service_fn(move |request| {
+            let (host, handle) = (Arc::clone(&self), handle.clone());
+            async move { Ok::<_, Infallible>(host.take(request, handle, run).await) }
+        });
+        // What breaks off here is noticed at the other end.
+        let _ = hyper::server::conn::http1::Builder::new()
+            .serve_connection(TokioIo::new(end), service)
+            .with_upgrades()
+            .await;
+    }
+
+    /// Connects whoever asks with the input and output of a switch.
+    fn attach(self: &Arc<Self>, request: Request<Incoming>, run: u64) -> Response<Told> {
+        let path = unversioned(request.uri().path());
+        let id = path.trim_start_matches("/containers/");
+        let id = id.trim_end_matches(ATTACH).to_owned();
+        let host = Arc::clone(self);
+        self.world.spawn(async move {
+            if let Ok(stream) = hyper::upgrade::on(request).await {
+                // Who has left needs no answer.
+                let _ = host.talk(TokioIo::new(stream), &id, run).await;
+            }
+        });
+        let said = Said::Whole(Bytes::new());
+        let host = Arc::clone(self);
+        let mut reply = Response::new(Told {
+            said,
+            host,
+            is_of_events: false,
+            late: None,
+        });
+        *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = reply.headers_mut();
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
+        reply
+    }
+
+    async fn talk(&self, stream: TokioIo<Upgraded>, id: &str, run: u64) -> io::Result<()> {
+        let (input, mut output) = tokio::io::split(stream);
+        let mut lines = BufReader::new(input).lines();
+        let what = Work::Change {
+            verb: "tell".to_owned(),
+            object: short(id),
+        };
+        while let Some(line) = lines.next_line().await? {
+            self.while_hung().await;
+            let (fault, _) = self.draw(&what);
+            match fault {
+                Some(Fault::ResetBefore) => break,
+                Some(Fault::Slow(by, _) | Fault::Late(by)) => tokio::time::sleep(by).await,
+                Some(Fault::ReplyLost | Fault::Long(_)) | None => {}
+            }
+            if !self.runs_still(run) {
+                break;
+            }
+            let answer = self.engine.tell_switch(id, &line);
+            if fault == Some(Fault::ReplyLost) {
+                break;
+            }
+            if let Some(answer) = answer {
+                self.steps.take(format!("{}: a switch is told", self.name));
+                output.write_all(format!("{answer}\n").as_bytes()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a request and has it done, come what may of the connection.
+    async fn take(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        wire: Handle,
+        run: u64,
+    ) -> Response<Told> {
+        if request.uri().path().ends_with(ATTACH) {
+            return self.attach(request, run);
+        }
+        let (parts, body) = request.into_parts();
+        let Ok(body) = body.collect().await else {
+            return std::future::pending().await;
+        };
+        let asked = Asked {
+            method: parts.method,
+            path: parts.uri.path().to_owned(),
+            query: parts.uri.query().unwrap_or_default().to_owned(),
+            body: body.to_bytes(),
+        };
+        let path = unversioned(&asked.path);
+        let is_of_events = path == "/events";
+        // Most requests are pings. They change nothing, so they need no task that outlives the connection.
+        let reply = if path == "/_ping" {
+            self.while_hung().await;
+            self.runs_still(run).then(|| self.engine.answer(&asked))
+        } else {
+            let (answer, answered) = oneshot::channel();
+            let host = Arc::clone(&self);
+            self.world.spawn(async move {
+                let _ = answer.send(host.perform(asked, &wire, run).await);
+            });
+            answered.await.ok().flatten()
+        };
+        // Nothing comes if the connection was reset, or the engine has ended.
+        let Some(reply) = reply else {
+            return std::future::pending().await;
+        };
+        reply.map(|said| Told {
+            said,
+            host: self,
+            is_of_events,
+            late: None,
+        })
+    }
+
+    async fn perform(
+        self: &Arc<Self>,
+        asked: Asked,
+        wire: &Handle,
+        run: u64,
+    ) -> Option<Response<Said>> {
+        let what = Work::of(&asked, &self.engine);
+        self.while_hung().await;
+        self.steps.take(format!("{} is asked to {what}", self.name));
+        let (mut fault, pause) = self.draw(&what);
+        if let Some(Fault::Late(_)) = fault
+            && what.is_by_name()
+        {
+            // Late, it would remove another one that has the name by then, and nobody could tell.
+            fault = Some(Fault::ReplyLost);
+        }
+        if let Some(fault) = fault {
+            self.steps.faults.count(fault.effect());
+        }
+        let (mut before, mut after) = (pause, Duration::ZERO);
+        match fault {
+            None => {}
+            Some(Fault::ResetBefore) => {
+                self.steps
+                    .note(format!("{}: reset before {what}", self.name));
+                wire.reset();
+                return None;
+            }
+            Some(Fault::Slow(until_done, until_sent)) => {
+                before += until_done;
+                after = until_sent;
+            }
+            Some(Fault::Late(by)) => {
+                self.steps
+                    .note(format!("{}: {what} will be late", self.name));
+                wire.reset();
+                before += by;
+            }
+            Some(Fault::Long(until_done)) => self.drag_removal_out(&asked, until_done).await,
+            Some(Fault::ReplyLost) => {}
+        }
+        tokio::time::sleep(before).await;
+        self.while_hung().await;
+        if !self.runs_still(run) {
+            return None;
+        }
+        let reply = self.engine.answer(&asked);
+        self.done(&what, &asked, &reply);
+        if fault == Some(Fault::ReplyLost) {
+            self.steps
+                .note(format!("{}: the answer is lost", self.name));
+            wire.reset();
+            return None;
+        }
+        tokio::time::sleep(after).await;
+        self.runs_still(run).then_some(reply)
+    }
+
+    /// Returns when a removal may be done that takes so long; at once if another is under way.
+    async fn drag_removal_out(&self, asked: &Asked, until_done: Duration) {
+        let path = unversioned(&asked.path);
+        let reference = path.strip_prefix("/containers/").unwrap_or_default();
+        if self.engine.begin_removal(reference) {
+            tokio::time::sleep(until_done).await;
+            self.engine.end_removal(reference);
+        }
+    }
+
+    /// Tells of what was done, and has started containers end by themselves when their time has come.
+    fn done(self: &Arc<Self>, what: &Work, asked: &Asked, reply: &Response<Said>) {
+        let status = reply.status();
+        let text = format!("{}: {what} {}", self.name, status.as_u16());
+        match what {
+            Work::Change { .. } if status.is_success() => self.steps.tell(text.clone()),
+            Work::Change { .. } | Work::Read { .. } => {}
+        }
+        if let Said::Whole(body) = reply.body()
+            && status.as_u16() >= 400
+        {
+            let why = String::from_utf8_lossy(body);
+            self.steps.note(format!("{text}: {}", why.trim_end()));
+        }
+        self.steps.take(format!("{text} is done"));
+        let path = unversioned(&asked.path);
+        let Some(reference) = path
+            .strip_prefix("/containers/")
+            .and_then(|rest| rest.strip_suffix("/start"))
+            .filter(|_| status.is_success())
+        else {
+            return;
+        };
+        if let Some((id, started, after)) = self.engine.checked_after(reference) {
+            let host = Arc::clone(self);
+            self.world.spawn(async move {
+                tokio::time::sleep(after).await;
+                host.while_frozen().await;
+                host.engine.check_health(&id, started);
+            });
+        }
+        let Some((id, started, seconds, code)) = self.engine.running_for(reference) else {
+            return;
+        };
+        let host = Arc::clone(self);
+        self.world.spawn(async move {
+            tokio::time::sleep(seconds).await;
+            host.while_frozen().await;
+            if let Some(name) = host.engine.exit(&id, started, code) {
+                host.steps.tell(format!("{}: {name} exits", host.name));
+            }
+        });
+    }
+
+    async fn while_hung(&self) {
+        if *self.hung.borrow() {
+            self.steps.faults.count(Effect::HungRequest);
+            let _ = self.hung.subscribe().wait_for(|hung| !*hung).await;
+        }
+    }
+
+    async fn while_frozen(&self) {
+        let _ = self.frozen.subscribe().wait_for(|frozen| !*frozen).await;
+    }
+
+    fn runs_still(&self, run: u64) -> bool {
+        let state = self.lock();
+        state.up && state.run == run
+    }
+
+    /// What goes wrong with this one, and how long an engine thinks about it.
+    fn draw(&self, what: &Work) -> (Option<Fault>, Duration) {
+        let mut state = self.lock();
+        let pause = Duration::from_millis(state.dice.below(4));
+        let (verb, changes) = match what {
+            Work::Change { verb, .. } => (verb.as_str(), true),
+            Work::Read { verb, .. } => (*verb, false),
+        };
+        let place = state
+            .planned
+            .iter()
+            .position(|planned| planned.what == verb);
+        if let Some(place) = place
+            && let Some(planned) = state.planned.remove(place)
+        {
+            return match planned.fault {
+                Fault::Slow(Duration::ZERO, Duration::ZERO) => (None, Duration::ZERO),
+                fault @ (Fault::Slow(..)
+                | Fault::Late(_)
+                | Fault::Long(_)
+                | Fault::ResetBefore
+                | Fault::ReplyLost) => (Some(fault), pause),
+            };
+        }
+        let rates = state.rates;
+        let roll = state.dice.below(1000);
+        let long = Duration::from_millis(state.dice.below(6000));
+        let fault = if !changes {
+            match roll {
+                roll if roll < rates.reads / 2 => Some(Fault::Slow(long, Duration::ZERO)),
+                roll if roll < rates.reads => Some(Fault::ResetBefore),
+                _ => None,
+            }
+        } else {
+            let faults = [
+                (rates.slow, Fault::Slow(long / 2, long / 2)),
+                (rates.reset_before, Fault::ResetBefore),
+                (rates.reply_lost, Fault::ReplyLost),
+                (rates.late, Fault::Late(long)),
+            ];
+            let mut left = roll;
+            faults.into_iter().find_map(|(rate, fault)| {
+                let hit = left < rate;
+                left = left.saturating_sub(rate);
+                hit.then_some(fault)
+            })
+        };
+        (fault, pause)
+    }
+
+    /// What becomes of the next event.
+    fn draw_event(&self) -> Telling {
+        let mut state = self.lock();
+        if state.silent {
+            return Telling::Never;
+        }
+        let rate = state.rates.events;
+        if rate == 0 || state.dice.below(1000) >= rate {
+            return Telling::AtOnce;
+        }
+        match state.dice.below(2) {
+            0 => Telling::Never,
+            _ => Telling::Late(Duration::from_millis(state.dice.below(3000))),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What an engine says; each line of a stream is a step.
+struct Told {
+    said: Said,
+    host: Arc<Host>,
+    is_of_events: bool,
+    /// An event that is told later, and all others after it.
+    late: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
+}
+
+impl Told {
+    fn take_late(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        if let Some((time, _)) = &mut self.late {
+            ready!(time.as_mut().poll(cx));
+        }
+        Poll::Ready(self.late.take().map(|(_, frame)| frame))
+    }
+}
+
+impl Body for Told {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if !matches!(self.said, Said::Following(_)) {
+            return Pin::new(&mut self.said).poll_frame(cx);
+        }
+        let frame = loop {
+            if let Some(frame) = ready!(self.take_late(cx)) {
+                break frame;
+            }
+            let Some(Ok(frame)) = ready!(Pin::new(&mut self.said).poll_frame(cx)) else {
+                return Poll::Ready(None);
+            };
+            let telling = match self.is_of_events {
+                true => self.host.draw_event(),
+                false => Telling::AtOnce,
+            };
+            match telling {
+                Telling::AtOnce => break frame,
+                Telling::Late(by) => {
+                    self.host.steps.faults.count(Effect::LateEvent);
+                    self.late = Some((Box::pin(tokio::time::sleep(by)), frame));
+                }
+                Telling::Never => {
+                    self.host.steps.faults.count(Effect::LostEvent);
+                    let missed = format!("{}: an event is never told", self.host.name);
+                    self.host.steps.note(missed);
+                }
+            }
+        };
+        self.host
+            .steps
+            .take(format!("{} tells of an event", self.host.name));
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.said.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.said.size_hint()
+    }
+}
+
+/// How one life of a manager reaches one host.
+#[derive(Debug)]
+pub(super) struct DialHost {
+    /// `None` for an endpoint where nothing listens.
+    pub(super) host: Option<Arc<Host>>,
+    /// It uses the host's first endpoint.
+    pub(super) is_first: bool,
+    /// The manager's number.
+    pub(super) manager: usize,
+    pub(super) life: Arc<Life>,
+}
+
+impl Dial for DialHost {
+    fn dial(&self) -> Dialling {
+        let (host, life) = (self.host.clone(), Arc::clone(&self.life));
+        let (manager, is_first) = (self.manager, self.is_first);
+        Box::pin(async move {
+            let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
+            if is_first && host.lock().is_renumbered {
+                tokio::time::sleep(CONNECT_PATIENCE).await;
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            Ok(Box::new(host.dial(manager).await?.of(&life)) as Connection)
+        })
+    }
+
+    fn knock(&self) -> Knocking {
+        let (host, manager, is_first) = (self.host.clone(), self.manager, self.is_first);
+        Box::pin(async move {
+            match host {
+                Some(host) if is_first && host.lock().is_renumbered => std::future::pending().await,
+                Some(host) => host.knock(manager).await,
+                None => Knock::Refused,
+            }
+        })
+    }
+}

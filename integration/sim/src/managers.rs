@@ -1,0 +1,273 @@
+//! What is between several managers: messages and connections, which are lost, late, doubled and cut.
+//!
+//! **Invariant**: nothing passes a cut way, in the one direction or in both.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use flotilla_model::ManagerId;
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, FEATURE_LEVEL};
+use flotilla_transport::{Dial, Dialling};
+use raft_store::sim::Dice;
+use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
+
+use crate::faults::{Effect, FaultLog};
+use crate::steps::Life;
+use crate::world::World;
+
+/// The time between two looks at the members.
+const UPKEEP: Duration = Duration::from_millis(300);
+/// Time limit for a change of the members.
+const CHANGE: Duration = Duration::from_secs(5);
+
+/// The ways between managers.
+#[derive(Debug)]
+pub(super) struct Ways(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    dice: Dice,
+    /// From whom to whom nothing passes.
+    cut: BTreeSet<(ManagerId, ManagerId)>,
+    /// Messages that are lost or doubled, in percent.
+    faults: u64,
+}
+
+impl Ways {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Mutex::new(State {
+            dice: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
+            cut: BTreeSet::new(),
+            faults: 0,
+        }))
+    }
+
+    /// Loses and doubles so many messages, in percent.
+    pub(super) fn set_faults(&self, percent: u64) {
+        self.lock().faults = percent;
+    }
+
+    /// Cuts the way from one manager to another.
+    pub(super) fn cut(&self, from: ManagerId, to: ManagerId) {
+        self.lock().cut.insert((from, to));
+    }
+
+    /// Opens all ways.
+    pub(super) fn heal(&self) {
+        let mut state = self.lock();
+        state.cut.clear();
+        state.faults = 0;
+    }
+
+    fn is_open(&self, from: ManagerId, to: ManagerId) -> bool {
+        !self.lock().cut.contains(&(from, to))
+    }
+
+    /// The times after which a message arrives: none if it is lost.
+    fn delays(&self, from: ManagerId, to: ManagerId, log: &FaultLog) -> Vec<Duration> {
+        let mut state = self.lock();
+        if state.cut.contains(&(from, to)) {
+            log.count(Effect::PartitionedManagers);
+            return Vec::new();
+        }
+        let faults = state.faults;
+        let copies = match state.dice.below(100) {
+            roll if roll < faults => 0,
+            roll if roll < 2 * faults => 2,
+            _ => 1,
+        };
+        if copies != 1 {
+            log.count(Effect::DisturbedMessage);
+        }
+        let longest = if faults > 0 { 40 } else { 3 };
+        let delay = |_| Duration::from_millis(1 + state.dice.below(longest));
+        (0..copies).map(delay).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl World {
+    /// The way out for the messages of a manager's log.
+    pub(super) fn transport(self: &Arc<Self>, number: usize, life: &Arc<Life>) -> impl Transport {
+        let (world, life) = (Arc::downgrade(self), Arc::clone(life));
+        let from = self.member(number);
+        move |message: Message| {
+            let Some(world) = world.upgrade().filter(|_| !life.is_over()) else {
+                return false;
+            };
+            let to = ManagerId::from_bytes(message.to.0);
+            for delay in world.ways.delays(from, to, &world.steps.faults) {
+                let (message, carrier) = (message.clone(), Arc::clone(&world));
+                world.spawn(async move {
+                    tokio::time::sleep(delay).await;
+                    if let Some(store) = carrier.store_of(to) {
+                        // Whoever is not there hears nothing.
+                        let _ = store.deliver(message).await;
+                    }
+                });
+            }
+            true
+        }
+    }
+
+    /// How a manager dials the others.
+    pub(super) fn others_of(
+        self: &Arc<Self>,
+        number: usize,
+        life: &Arc<Life>,
+    ) -> Arc<dyn flotilla_transport::PeerDialer> {
+        Arc::new(Others {
+            world: Arc::downgrade(self),
+            from: self.member(number),
+            life: Arc::clone(life),
+        })
+    }
+
+    /// Removes the managers that were replaced, adds those that wait for it, and gives them their votes, until all vote.
+    pub(super) async fn keep_managers(self: Arc<Self>) {
+        while !self.is_complete() {
+            tokio::time::sleep(UPKEEP).await;
+            self.change_members(|status| next_changes(status, &self.members()))
+                .await;
+        }
+    }
+
+    /// Replaces a manager by a new one. It is removed while it runs, or after it was lost with its disk.
+    pub(super) async fn replace_manager(self: &Arc<Self>, number: usize, is_lost: bool) {
+        let (old, life) = (self.member(number), self.give_up(number));
+        let how = if is_lost { "lost" } else { "removed" };
+        self.steps
+            .tell(format!("manager {} is {how} for good", number + 1));
+        if !is_lost {
+            let member = MemberId(*old.as_bytes());
+            // A leader does not remove itself.
+            let removal = |status: &Status| {
+                Vec::from_iter((status.member != member).then_some(Change::Remove(member)))
+            };
+            self.change_members(removal).await;
+            tokio::time::sleep(CHANGE).await;
+        }
+        life.end();
+        while self.member(number) == old && self.refused().is_none() {
+            tokio::time::sleep(UPKEEP).await;
+        }
+        self.spawn(Arc::clone(self).keep_managers());
+    }
+
+    /// Has the leader pass leadership on to another manager.
+    pub(super) async fn step_down(&self) {
+        let leads = |store: &Store<Cluster>| store.status().borrow().is_leader();
+        let leader = self.stores().find(leads);
+        if let Some(leader) = leader
+            && leader.hand_over(clock::deadline(CHANGE)).await
+        {
+            self.steps.tell("the leader steps down".to_owned());
+        }
+    }
+
+    /// Returns true if each manager knows that all of them are members, and nobody else. All vote, except one of an even number.
+    pub(super) fn is_complete(&self) -> bool {
+        let all = self.members();
+        let knows = |store: &Store<Cluster>| {
+            let status = store.status().borrow().clone();
+            let is_learner = |peer: &&Peer| peer.role != Role::Voter;
+            let learners = status.members.values().filter(is_learner).count();
+            let is_even = all.len().is_multiple_of(2);
+            !status.changing && status.members.keys().eq(&all) && learners <= usize::from(is_even)
+        };
+        self.stores().filter(knows).count() == all.len()
+    }
+
+    /// Has the leader, if there is one, try to make these changes.
+    async fn change_members(&self, decide: impl FnOnce(&Status) -> Vec<Change>) {
+        let leader = self
+            .stores()
+            .find(|store| store.status().borrow().is_leader());
+        let Some(store) = leader else { return };
+        let status = store.status().borrow().clone();
+        let changes = decide(&status);
+        if !changes.is_empty() {
+            // It is tried again if it failed.
+            let _ = store.change(changes, clock::deadline(CHANGE)).await;
+        }
+    }
+
+    fn members(&self) -> BTreeSet<MemberId> {
+        let id = |number| MemberId(*self.member(number).as_bytes());
+        (0..self.managers()).map(id).collect()
+    }
+
+    fn stores(&self) -> impl Iterator<Item = Store<Cluster>> {
+        (0..self.managers()).filter_map(|number| self.store_of(self.member(number)))
+    }
+}
+
+/// The next step towards a cluster in which just these members vote.
+fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
+    if let Some(gone) = status.members.keys().find(|id| !all.contains(id)) {
+        return vec![Change::Remove(*gone)];
+    }
+    if let Some(&member) = all.iter().find(|id| !status.members.contains_key(id)) {
+        let context = bytes::Bytes::new();
+        return vec![Change::Add { member, context }];
+    }
+    to_promote(status)
+        .into_iter()
+        .map(Change::Promote)
+        .collect()
+}
+
+/// The other managers, as one of them reaches them.
+#[derive(Debug, Clone)]
+struct Others {
+    world: Weak<World>,
+    from: ManagerId,
+    life: Arc<Life>,
+}
+
+impl flotilla_transport::PeerDialer for Others {
+    fn dial(self: Arc<Self>, manager: ManagerId) -> Arc<dyn Dial> {
+        Arc::new(Way {
+            others: Arc::unwrap_or_clone(self),
+            to: manager,
+        })
+    }
+
+    fn feature_level(&self) -> u32 {
+        FEATURE_LEVEL
+    }
+
+    fn addresses(&self) -> Vec<Ipv4Addr> {
+        Vec::new()
+    }
+}
+
+#[derive(Debug)]
+struct Way {
+    others: Others,
+    to: ManagerId,
+}
+
+impl Dial for Way {
+    fn dial(&self) -> Dialling {
+        let (others, to) = (self.others.clone(), self.to);
+        Box::pin(async move {
+            let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+            let world = others.world.upgrade().ok_or_else(refused)?;
+            let is_open =
+                world.ways.is_open(others.from, to) && world.ways.is_open(to, others.from);
+            let end = is_open
+                .then(|| world.enter_as_manager(others.from, to))
+                .flatten();
+            let end = end.ok_or_else(refused)?;
+            Ok(Box::new(end.of(&others.life)) as flotilla_transport::Connection)
+        })
+    }
+}

@@ -1,0 +1,274 @@
+//! The state and the engines as the checker takes them.
+//!
+//! **Invariant**: engines are shown as they are, not as a manager sees them.
+
+pub(super) mod services;
+
+use std::sync::Arc;
+
+use api_compat::labels;
+use fake_engine::checker::{
+    self, Action, Contents, Existing, Operation, Outcome, Placed, crossing, networks, volumes,
+};
+use fake_engine::{Engine, Joined, Made, Network, Phase};
+use flotilla_state::{Cause, Cluster};
+
+use crate::watching;
+use crate::world::{MEMORY_GIB, World};
+
+impl World {
+    /// Everything that is wrong once nothing happens any more.
+    pub(super) fn wrong(&self) -> Vec<String> {
+        let (history, placements) = (self.history(), self.placements());
+        let (contents, seen) = (self.contents(), self.seen());
+        let mut wrong = checker::check(&history, &placements, &contents);
+        wrong.extend(checker::held(&placements, &contents));
+        wrong.extend(checker::moves::check(&history, &contents));
+        wrong.extend(checker::kept::check(&self.kept(&seen)));
+        wrong.extend(checker::names::check(&history));
+        wrong.extend(checker::reservations::check(&history, MEMORY_GIB));
+        let known = known_networks(&seen);
+        wrong.extend(networks::check(&history, &known, &placements, &contents));
+        wrong.extend(crossing::check(&contents));
+        wrong.extend(volumes::check(
+            &history,
+            &known_volumes(self, &seen),
+            &contents,
+        ));
+        wrong.extend(checker::images::check(
+            &self.before_loss(history),
+            &contents,
+        ));
+        wrong.extend(self.needless_restarts());
+        wrong.extend(watching::unfinished(&seen));
+        wrong.extend(self.lost_data(&seen));
+        wrong
+    }
+
+    /// The history without the creates that ended after a node was first down. If all nodes with the right image are down, a
+    /// tag resolves to the image that the other nodes have.
+    fn before_loss(&self, mut history: Vec<Operation>) -> Vec<Operation> {
+        let first_down = self.first_down().unwrap_or(u64::MAX);
+        history
+            .retain(|one| one.ended <= first_down || !matches!(one.action, Action::Create { .. }));
+        history
+    }
+
+    /// The volumes that were left behind for their users, and are gone.
+    fn lost_data(&self, seen: &Cluster) -> Vec<String> {
+        let mut lost = Vec::new();
+        for node in seen.nodes() {
+            let Some(host) = self.host(&node.name.to_string()) else {
+                continue;
+            };
+            let there = host.engine.volumes();
+            let left = seen.superseded_volumes_on(node.id);
+            let gone = left.filter(|name| there.iter().all(|volume| volume.name != *name));
+            lost.extend(gone.map(|name| format!("volume {}/{name} is gone", node.name)));
+        }
+        lost
+    }
+
+    /// What clients asked for. A container that was made anew has the id that it had first, here and everywhere below.
+    fn history(&self) -> Vec<Operation> {
+        let mut history = self.history.all();
+        for operation in &mut history {
+            for id in operation.containers_mut() {
+                *id = self.first_id(id);
+            }
+            if let Outcome::Refused { message, .. } = &mut operation.outcome {
+                let parts: Vec<_> = message.split('"').map(|part| self.first_id(part)).collect();
+                *message = parts.join("\"");
+            }
+        }
+        history
+    }
+
+    /// The objects of all engines.
+    pub(super) fn contents(&self) -> Vec<Contents> {
+        let seen = self.seen();
+        let hosts = self.hosts.iter();
+        hosts
+            .map(|host| self.contents_of(&host.engine, &seen))
+            .collect()
+    }
+
+    fn contents_of(&self, engine: &Engine, seen: &Cluster) -> Contents {
+        let networks = engine.networks();
+        let existing = |made: Made| Existing {
+            request: self.request(&made, seen),
+            run: services::run(&made),
+            is_up: made.phase.is_up(),
+            has_ended: made.phase == Phase::Exited,
+            networks: made
+                .networks
+                .iter()
+                .filter_map(|joined| self.joined(joined, &networks))
+                .collect(),
+            volumes: made.mounts.into_iter().map(|mount| mount.volume).collect(),
+            image: made.image_id,
+            is_exclusive: made.labels.iter().any(|(name, value)| {
+                name == labels::EXCLUSIVE && api_compat::lenient::boolean(value) == Some(true)
+            }),
+            id: self.checked_id(&made.id),
+            name: made.name,
+        };
+        let is_switch = |made: &Made| self.label(&made.labels, labels::SWITCH).is_some();
+        let (switches, mut containers): (Vec<_>, Vec<_>) =
+            engine.containers().into_iter().partition(is_switch);
+        // Kept containers have rules of their own.
+        containers.retain(|made| !self.is_kept(made, seen));
+        let node = seen
+            .nodes()
+            .find(|node| node.name.to_string() == engine.name());
+        // What was left behind by a container that moved is called `NODE/NAME`, and in nobody's way.
+        let is_left =
+            |name: &str| node.is_some_and(|node| seen.is_superseded_volume(node.id, name));
+        let volumes = engine.volumes().into_iter();
+        let volumes = volumes.filter(|volume| !is_left(&volume.name));
+        Contents {
+            node: engine.name().to_owned(),
+            members: containers
+                .iter()
+                .flat_map(|made| self.crossing(made, &networks))
+                .collect(),
+            has_switch_image: engine.has_switch_image(),
+            switches: switches
+                .iter()
+                .filter_map(|made| self.switch(made))
+                .collect(),
+            containers: containers.into_iter().map(existing).collect(),
+            networks: networks.iter().map(|network| self.made(network)).collect(),
+            volumes: volumes
+                .map(|volume| {
+                    let key = (engine.name().to_owned(), volume.name, volume.created_nanos);
+                    let (is_meant, is_removed) = self.was_meant_and_removed(&key);
+                    volumes::Made {
+                        first_seen: self.volume_first_seen(&key),
+                        name: key.1,
+                        is_meant,
+                        is_removed,
+                        was_used: volume.was_used || volume.has_renamed_user,
+                    }
+                })
+                .collect(),
+        }
+    }
+
+    /// The request that a container was made for.
+    fn request(&self, made: &Made, seen: &Cluster) -> Option<String> {
+        let request = self.label(&made.labels, labels::ID)?;
+        let stone = request
+            .parse()
+            .ok()
+            .and_then(|request| seen.tombstone(request));
+        // One that came too late and that somebody started or renamed before it was removed is a stranger's.
+        let is_taken = stone.is_some_and(|stone| {
+            let is_used = made.phase != Phase::Created || *made.name != *stone.name;
+            is_used && stone.cause == Cause::Released
+        });
+        (!is_taken).then(|| request.to_owned())
+    }
+
+    /// A network that a container joins, unless it is gone or every engine has it. One that never ran knows the name only.
+    fn joined(&self, joined: &Joined, networks: &[Network]) -> Option<networks::Made> {
+        let mut networks = networks.iter();
+        let found = networks.find(|network| match &*joined.id {
+            "" => network.name == joined.name,
+            id => network.id == id,
+        });
+        found.map(|network| self.made(network))
+    }
+
+    fn made(&self, network: &Network) -> networks::Made {
+        let ours = self.label(&network.labels, labels::NETWORK);
+        networks::Made {
+            id: ours.unwrap_or(&network.id).to_owned(),
+            name: network.name.clone(),
+            is_ours: ours.is_some(),
+            crosses_hosts: self
+                .label(&network.labels, labels::NETWORK_OVERLAY)
+                .is_some(),
+        }
+    }
+
+    /// The places of a running container in networks that cross hosts.
+    fn crossing(&self, made: &Made, networks: &[Network]) -> Vec<crossing::Member> {
+        let joined = made.networks.iter().filter(|_| made.phase.is_up());
+        let members = joined.filter_map(|joined| {
+            let network = self.joined(joined, networks)?;
+            network.crosses_hosts.then_some(())?;
+            Some(crossing::Member {
+                network: network.id,
+                name: made.name.clone(),
+                address: joined.address?,
+            })
+        });
+        members.collect()
+    }
+
+    fn switch(&self, made: &Made) -> Option<crossing::Switch> {
+        let known = made.configuration.iter().flat_map(|known| &known.members);
+        let known =
+            known.filter_map(|member| Some((member.names.first()?.clone(), member.address)));
+        let peers = made.configuration.iter().flat_map(|known| &known.peers);
+        let peers = peers.filter(|peer| !peer.down);
+        let resolution = made.configuration.iter().flat_map(|it| &it.resolution);
+        let clients = resolution.flat_map(|resolution| &resolution.clients);
+        Some(crossing::Switch {
+            network: self.label(&made.labels, labels::SWITCH)?.to_owned(),
+            is_up: made.phase.is_up(),
+            known: known.collect(),
+            clients: clients.map(|client| client.address).collect(),
+            peers: peers.map(|peer| peer.name.clone()).collect(),
+        })
+    }
+
+    /// A label of what was made for this cluster.
+    fn label<'a>(&self, labels: &'a [(String, String)], key: &str) -> Option<&'a str> {
+        let value = |key: &str| labels.iter().find(|(label, _)| label == key);
+        let ours = value(labels::CLUSTER).is_some_and(|(_, id)| *id == self.cluster.to_string());
+        value(key).filter(|_| ours).map(|(_, value)| value.as_str())
+    }
+
+    /// All placements.
+    pub(super) fn placements(&self) -> Vec<Placed> {
+        let seen = self.seen();
+        let placed = seen.placements().map(|placement| Placed {
+            request: placement.request.to_string(),
+            name: placement.name.clone(),
+            node: watching::node_name(&seen, placement.node),
+            container: placement
+                .container
+                .map(|id| self.checked_id(&id.to_string())),
+            networks: placement.networks.iter().map(ToString::to_string).collect(),
+            holds: placement.holds_resources,
+            waits_for_restart: placement.restarts.due.is_some(),
+        });
+        placed.collect()
+    }
+}
+
+fn known_networks(seen: &Cluster) -> Vec<networks::Known> {
+    let all = seen.networks().map(Arc::as_ref);
+    let known = all.map(|network| networks::Known {
+        id: network.id.to_string(),
+        name: network.name.clone(),
+        node: network.node().map(|node| watching::node_name(seen, node)),
+    });
+    known.collect()
+}
+
+fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::Known> {
+    let all = seen.volumes().map(Arc::as_ref);
+    let known = all.map(|volume| {
+        let node = volume.residence.bound();
+        volumes::Known {
+            name: volume.spec.name.clone(),
+            node: node.map(|node| watching::node_name(seen, node)),
+            is_made: watching::is_made(volume),
+            confirmed: world.volume_confirmed(&volume.spec.name),
+        }
+    });
+    known.collect()
+}

@@ -1,0 +1,158 @@
+//! What the checker of services needs of the state and the engines.
+//!
+//! **Invariant**: a task is known by the labels of its container, as any client could know it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::labels;
+use api_compat::swarm::service_spec::{ServiceSpec, UpdateOrder};
+use fake_engine::Made;
+use fake_engine::checker::services::{self, Listed, Room, Run, Running};
+use fake_engine::checker::{Contents, containers};
+use flotilla_model::{Service, ServiceId, Task, TaskId};
+use flotilla_state::Cluster;
+
+use super::World;
+
+/// The label that swarm mode puts on the container of a task.
+const TASK: &str = "com.docker.swarm.task.id";
+
+/// The task that a container was made for.
+pub(super) fn run(made: &Made) -> Option<Run> {
+    let label = |key: &str| {
+        let mut labels = made.labels.iter();
+        let found = labels.find(|(label, _)| label == key);
+        found.map(|(_, value)| value.clone())
+    };
+    Some(Run {
+        service: label(labels::SERVICE_ID)?,
+        task: label(TASK)?,
+        was_interrupted: made.was_interrupted && !made.has_succeeded,
+        started: made.started.unwrap_or_default(),
+        starts: made.starts,
+    })
+}
+
+impl World {
+    /// What is wrong with services once nothing happens any more.
+    pub(crate) fn wrong_services(&self, listed: &Listed) -> Vec<String> {
+        services::check(&self.history(), listed, &self.rooms(), &self.contents())
+    }
+
+    /// What nodes have left for tasks. Running unmanaged containers use CPUs and ports without a reservation.
+    fn rooms(&self) -> Vec<Room> {
+        let seen = self.seen();
+        let rooms = seen.nodes().map(|node| {
+            let name = node.name.to_string();
+            let host = self.host(&name).into_iter();
+            let unmanaged: Vec<_> = host
+                .flat_map(|host| host.engine.containers())
+                .filter(|made| made.phase.is_up() && self.request(made, &seen).is_none())
+                .collect();
+            let used: u64 = unmanaged.iter().map(|made| made.cpu_nanos).sum();
+            let used = used + seen.totals(node.id).claimed.cpu_nanos;
+            let holders = seen.placements();
+            let holders = holders.filter(|one| one.node == node.id && one.holds_resources);
+            let claims = holders.flat_map(|one| &one.ports);
+            let mut ports: BTreeSet<_> = claims.map(|claim| claim.port.number).collect();
+            let bound = unmanaged.iter().flat_map(|made| &made.ports);
+            ports.extend(bound.map(|port| port.number));
+            Room {
+                node: name,
+                id: node.id.to_string(),
+                cpu_nanos: node.capacity().cpu_nanos.saturating_sub(used),
+                ports,
+            }
+        });
+        rooms.collect()
+    }
+
+    /// The tasks that run on nodes that answer, of services whose tasks take turns.
+    pub(crate) fn running(&self, now: &Cluster, engines: &[Contents]) -> Vec<Running> {
+        if now.services().next().is_none() {
+            return Vec::new();
+        }
+        let up = containers(engines).filter(|(_, one)| one.is_up);
+        let tasks = up.filter_map(|(node, one)| {
+            let run = one.run.as_ref()?;
+            let task = now.task(run.service.parse().ok()?, run.task.parse().ok()?)?;
+            Some((node, one, task))
+        });
+        let tasks: Vec<_> = tasks.collect();
+        let is_alone = |task: &Task| {
+            let place = (task.service, task.slot);
+            let same = tasks
+                .iter()
+                .filter(|(.., one)| (one.service, one.slot) == place);
+            same.count() == 1
+        };
+        // Hardly any are not, and whatever is asked of them takes time.
+        let others = tasks.iter().filter(|(.., task)| !is_alone(task));
+        let running = others.filter_map(|(node, one, task)| {
+            let service = now
+                .service(task.service)
+                .filter(|_| self.takes_turns(task))?;
+            let leaves = task.desired_since.max(task.state_since).as_nanosecond();
+            let leaves = i64::try_from(leaves).unwrap_or(i64::MAX);
+            self.is_ready(node).then(|| Running {
+                place: format!("{} {:?}", service.name, task.slot),
+                name: one.name.clone(),
+                started: one.run.as_ref().map_or(0, |run| run.started),
+                leaves: (!task.is_live()).then_some(leaves),
+            })
+        });
+        running.collect()
+    }
+
+    /// Returns true if the task's service has been exclusive ever since the task was created. Removing a node by force gives up
+    /// its tasks, so those do not count.
+    pub(crate) fn is_exclusive_run(&self, now: &Cluster, run: &Run) -> bool {
+        let service = run.service.parse().ok().and_then(|id| now.service(id));
+        let (Some(service), Ok(id)) = (service, run.task.parse::<TaskId>()) else {
+            return false;
+        };
+        let node = now.task(service.id, id).and_then(|task| task.node);
+        let mut numbers = self.last_not_exclusive(service.id) + 1..=service.tasks_made;
+        node.is_none_or(|node| now.node(node).is_some())
+            && numbers.any(|number| TaskId::nth(service.id, number) == id)
+    }
+}
+
+/// The services whose tasks may overlap now, each with the number of tasks that it has made.
+pub(crate) fn overlapping<'a>(
+    before: &'a Cluster,
+    now: &'a Cluster,
+) -> impl Iterator<Item = (ServiceId, u64)> {
+    let overlapping = changed(before, now).filter(|service| !take_turns(service));
+    overlapping.map(|service| (service.id, service.tasks_made))
+}
+
+/// Returns true if no task of the service starts before its predecessor has stopped, by the spec of now and that of before.
+fn take_turns(service: &Arc<Service>) -> bool {
+    let is_in_turn = |spec: ServiceSpec| {
+        let orders = [spec.update.order, spec.rollback.order];
+        !orders.contains(&UpdateOrder::StartFirst)
+    };
+    let specs = [Some(&service.spec), service.previous.as_ref()];
+    let mut specs = specs.into_iter().flatten();
+    specs.all(|spec| spec.read().is_ok_and(is_in_turn))
+}
+
+/// The services that are not exclusive now, each with the number of tasks that it has created.
+pub(crate) fn not_exclusive<'a>(
+    before: &'a Cluster,
+    now: &'a Cluster,
+) -> impl Iterator<Item = (ServiceId, u64)> {
+    let services = changed(before, now);
+    let shared = services.filter(|service| !service.spec.read().is_ok_and(|it| it.is_exclusive()));
+    shared.map(|service| (service.id, service.tasks_made))
+}
+
+/// The services that differ from `before`. Parsing the specs of all others after each commit would be expensive.
+fn changed<'a>(before: &'a Cluster, now: &'a Cluster) -> impl Iterator<Item = &'a Arc<Service>> {
+    now.services().filter(move |service| {
+        let known = before.service(service.id);
+        known.is_none_or(|known| !Arc::ptr_eq(known, service))
+    })
+}

@@ -1,0 +1,137 @@
+//! Follows containers from node to node: which ids belong to one container, and which ones their former nodes keep.
+//!
+//! **Invariant**: a kept container that no user has taken over is judged by [`kept::check`](fake_engine::checker::kept::check).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use fake_engine::Made;
+use fake_engine::checker::kept::Kept;
+use flotilla_model::inventory::superseded;
+use flotilla_runtime::clock;
+use flotilla_state::{Cluster, Replaced};
+use jiff::SignedDuration;
+
+use crate::world::World;
+
+/// An expired container is removed within this time.
+const REMOVAL: SignedDuration = SignedDuration::from_secs(10);
+
+/// What the states of a world have shown about rescheduled containers.
+#[derive(Debug, Default)]
+pub(super) struct Lineage(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    /// The id by which each container was known first.
+    first_ids: BTreeMap<String, String>,
+    /// The containers that were ever stopped and kept.
+    kept: BTreeSet<String>,
+    /// The containers that a user may have started or renamed while they were kept.
+    taken_over: BTreeSet<String>,
+}
+
+impl Lineage {
+    /// Notes which containers take the places of others, and which are kept.
+    pub(super) fn note(&self, now: &Cluster) {
+        let mut known = self.lock();
+        for placement in now.placements().filter(|one| !one.past.is_empty()) {
+            let ids = placement.past.iter().chain(&placement.container);
+            let ids: Vec<_> = ids.map(ToString::to_string).collect();
+            let first = ids.iter().find_map(|id| known.first_ids.get(id));
+            let first = first.or(ids.first()).cloned().unwrap_or_default();
+            for id in ids {
+                known.first_ids.insert(id, first.clone());
+            }
+        }
+        let kept = records(now).filter(|record| record.since.is_some());
+        known
+            .kept
+            .extend(kept.map(|record| record.container.to_string()));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl World {
+    /// The id by which a container was known first. For its users it is the same one wherever it runs.
+    pub(super) fn first_id(&self, id: &str) -> String {
+        let known = self.lineage.lock();
+        known
+            .first_ids
+            .get(id)
+            .map_or(id, String::as_str)
+            .to_owned()
+    }
+
+    /// The id by which the checker knows a container of an engine. One that was kept is no longer the one that its user created.
+    pub(super) fn checked_id(&self, id: &str) -> String {
+        let is_kept = self.lineage.lock().kept.contains(id);
+        match is_kept {
+            true => format!("kept-{id}"),
+            false => self.first_id(id),
+        }
+    }
+
+    /// Returns true if a request names a kept container. `takes_over` is true for a start or a rename.
+    pub(super) fn reaches_kept(&self, request: &str, takes_over: bool) -> bool {
+        let seen = self.seen();
+        let renamed = self.hosts.iter().flat_map(|host| host.engine.containers());
+        let renamed = renamed.filter(|made| self.is_kept(made, &seen));
+        let named = renamed.filter(|made| request.contains(&format!("/{}/", made.name)));
+        let ids: Vec<_> = named.map(|made| made.id).collect();
+        let is_any = !ids.is_empty();
+        if takes_over {
+            self.lineage.lock().taken_over.extend(ids);
+        }
+        is_any
+    }
+
+    /// Returns true if a container has the name of a kept one, and the cluster has decided to keep it.
+    pub(super) fn is_kept(&self, made: &Made, seen: &Cluster) -> bool {
+        superseded::name_before(&made.name).is_some()
+            && (self.lineage.lock().kept.contains(&made.id) || record_of(seen, &made.id).is_some())
+    }
+
+    /// The kept containers of the cluster's nodes that no user has taken over.
+    pub(super) fn kept(&self, seen: &Cluster) -> Vec<Kept> {
+        let known = self.lineage.lock();
+        let retention = SignedDuration::try_from(seen.policy().keep_replaced);
+        let limit = retention
+            .unwrap_or(SignedDuration::MAX)
+            .saturating_add(REMOVAL);
+        let mut all = Vec::new();
+        for host in &self.hosts {
+            let node = seen.nodes().find(|node| node.name.as_str() == host.name);
+            for made in host.engine.containers() {
+                let since = record_of(seen, &made.id).and_then(|record| record.since);
+                let is_users = since.is_none() && known.taken_over.contains(&made.id);
+                if node.is_some() && known.kept.contains(&made.id) && !is_users {
+                    all.push(Kept {
+                        node: host.name.clone(),
+                        is_renamed: superseded::name_before(&made.name).is_some(),
+                        is_up: made.phase.is_up(),
+                        restarts: made.restart != "no",
+                        expires: since.is_some(),
+                        is_overdue: since
+                            .is_some_and(|since| clock::now().duration_since(since) > limit),
+                        name: made.name,
+                    });
+                }
+            }
+        }
+        all
+    }
+}
+
+fn records(cluster: &Cluster) -> impl Iterator<Item = &Replaced> {
+    cluster
+        .nodes()
+        .flat_map(|node| cluster.replaced_on(node.id))
+}
+
+fn record_of<'a>(cluster: &'a Cluster, id: &str) -> Option<&'a Replaced> {
+    records(cluster).find(|record| record.container.to_string() == id)
+}

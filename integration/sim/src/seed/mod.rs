@@ -1,0 +1,734 @@
+//! What happens in the world of one seed: who does what when, what goes wrong, and what must hold in the end.
+//!
+//! **Invariant**: everything is drawn from the seed; in the end all faults are over, and nothing may be stuck.
+
+mod steady;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_runtime::clock;
+use futures_util::future::{LocalBoxFuture, join, join_all, join4, join5};
+use jiff::Timestamp;
+use raft_store::sim::Dice;
+
+use self::steady::{LATENCY, Steady};
+use crate::client::{Answer, Client, Wanted};
+use crate::faults::Effect;
+use crate::focus::{Focus, Frequent};
+use crate::host::Rates;
+use crate::link::Condition;
+use crate::steps::Crash;
+use crate::user::{IMAGES, NAMES, NETWORKS, PORTS, User, VOLUMES};
+use crate::world::{Shape, World};
+
+/// As long as it takes until whatever was under way is known to be over, and everything was looked at.
+const SETTLING: Duration = Duration::from_secs(200);
+/// Engines have removed by then what they need no more.
+const TIDYING: Duration = Duration::from_secs(15);
+/// No step of a task takes longer if nothing fails.
+const MOMENT: Duration = Duration::from_millis(500);
+/// Tasks that cannot exit have all been started by then, or wait for a restart delay.
+const RESTING: Duration = Duration::from_secs(30);
+/// A manager that starts serves by then.
+const STARTING: Duration = Duration::from_secs(60);
+
+/// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary seed
+/// rarely meets are much more frequent in them.
+const FIRST_DENSE_SEED: u64 = 1_000_000_000_000;
+
+/// What came of one seed.
+#[derive(Debug)]
+pub struct Report {
+    /// All that happened, a line each.
+    pub trace: String,
+    /// What must never be, and was.
+    pub broken: Vec<String>,
+    /// How many steps there were at which a manager could die.
+    pub steps: u64,
+    /// How often one did.
+    pub crashes: u64,
+    /// Why the log was refused, if a bit of it was flipped.
+    pub refused: Option<String>,
+    /// How often each kind of fault took effect.
+    pub effects: BTreeMap<Effect, u64>,
+}
+
+/// When every world begins.
+pub(super) fn beginning() -> Timestamp {
+    Timestamp::from_second(1_900_000_000).expect("a time in range")
+}
+
+/// Runs the world of one seed. Needs a runtime of one thread with a paused clock.
+pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
+    // Boxed, so that the product is not compiled again in the test program.
+    Box::pin(run_seed(seed, managers))
+}
+
+async fn run_seed(seed: u64, managers: usize) -> Report {
+    let _clock = clock::simulate(beginning(), seed);
+    let mut dice = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
+    let crosses_hosts = seed % 8 == 5;
+    let is_steady = seed % 8 == 7;
+    let has_services = seed % 8 == 1 || is_steady;
+    let focus = Focus::of(seed, has_services);
+    let engines = 1 + dice.below(3) + u64::from(is_steady);
+    let world = World::new(Shape {
+        seed,
+        engines: engines.max(1 + u64::from(crosses_hosts || focus.is_some())),
+        cpus: 2 + dice.below(3),
+        managers,
+    });
+    // Each is on one engine at first.
+    for ((host, image), number) in world.hosts.iter().rev().cycle().zip(IMAGES).zip(1..) {
+        host.engine.build(number, image);
+    }
+    let play = Play {
+        world: Arc::clone(&world),
+        has_services,
+        has_rivals: seed % 4 == 2,
+        crosses_hosts: crosses_hosts || seed % 32 == 15,
+        is_steady,
+        has_bad_network: seed % 5 == 3,
+        is_dense: seed >= FIRST_DENSE_SEED,
+        focus,
+        keep_replaced: [None, Some("20s"), Some("0s")]
+            [usize::try_from(seed % 3).unwrap_or_default()],
+    };
+    let mut network = Dice::new(!seed);
+    if is_steady || play.has_bad_network {
+        let over_ssh = world.hosts.iter().filter(|_| network.below(3) == 0);
+        over_ssh.for_each(|host| host.use_ssh());
+    }
+    world.spawn(Arc::clone(&world).supervise());
+    if managers > 1 {
+        world.spawn(Arc::clone(&world).keep_managers());
+    }
+    play.perform(&mut dice, &mut network).await;
+    world.end().await;
+    Report {
+        trace: world.steps.trace(),
+        broken: world.steps.broken(),
+        steps: world.steps.taken(),
+        crashes: world.crashes(),
+        refused: world.refused(),
+        effects: world.steps.faults.effects(),
+    }
+}
+
+/// All faults are over.
+pub(super) fn heal(world: &World) {
+    world.steps.calm();
+    world.ways.heal();
+    world.fill_disk(false);
+    for host in &world.hosts {
+        host.set_rates(Rates::default());
+        host.start();
+        host.cut(false);
+        host.clear_links();
+        host.hang(false);
+        host.silence_events(false);
+    }
+    (0..world.managers()).for_each(|number| world.boot_manager(number));
+}
+
+/// Waits until a manager serves, or none ever will for a good reason. False if it takes too long.
+pub(super) async fn serving(world: &World) -> bool {
+    let serving = async {
+        while !world.serves() && world.refused().is_none() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(STARTING, serving).await.is_ok()
+}
+
+/// What is wrong with services once nothing happens any more.
+pub(super) async fn wrong_services(client: &Client) -> Vec<String> {
+    let Some(listed) = client.services().await else {
+        return vec!["services cannot be listed".to_owned()];
+    };
+    client.world.wrong_services(&listed)
+}
+
+struct Play {
+    world: Arc<World>,
+    /// One world in eight has services. Their tasks go on by themselves, so it takes as long as four others.
+    has_services: bool,
+    /// In one world of four, further clients compete for the memory of a node.
+    has_rivals: bool,
+    /// In one world of eight networks cross hosts, and most containers are in some.
+    crosses_hosts: bool,
+    /// In one world of eight the workload is [steady], and must not be restarted.
+    is_steady: bool,
+    /// In every fifth of the other worlds, the links between managers and hosts fail too.
+    has_bad_network: bool,
+    /// See [`FIRST_DENSE_SEED`].
+    is_dense: bool,
+    /// A focused world is dense too.
+    focus: Option<Focus>,
+    /// The time for which replaced containers are kept, unless it is the default.
+    keep_replaced: Option<&'static str>,
+}
+
+impl Play {
+    async fn perform(&self, dice: &mut Dice, network: &mut Dice) {
+        if self.crosses_hosts {
+            self.cross_hosts().await;
+        }
+        if let Some(time) = self.keep_replaced {
+            self.keep_replaced_for(time).await;
+        }
+        if self.is_steady {
+            let steady = Steady {
+                client: self.client("operator"),
+                dice: Dice::new(dice.roll()),
+                has_overlay: self.crosses_hosts,
+            };
+            steady.perform().await;
+        } else {
+            join(self.churn(dice), self.network_faults(network)).await;
+        }
+        heal(&self.world);
+        if !self.settle().await {
+            return;
+        }
+        self.judge().await;
+        self.world.release_work();
+        self.remove_services().await;
+        self.try_all_names().await;
+        tokio::time::sleep(TIDYING).await;
+        self.judge().await;
+    }
+
+    /// Clients change everything while anything may fail.
+    async fn churn(&self, dice: &mut Dice) {
+        let rates = match self.focus {
+            Some(focus) => focus.raise(rates(dice, false), dice),
+            None => rates(dice, self.is_dense),
+        };
+        self.world
+            .hosts
+            .iter()
+            .for_each(|host| host.set_rates(rates));
+        let number = 1 + self.count(dice, 4);
+        let clients: Vec<_> = (0..number)
+            .map(|number| {
+                let client = Client {
+                    name: format!("c{}", number + 1),
+                    world: Arc::clone(&self.world),
+                };
+                let dice = Dice::new(dice.roll());
+                User::new(client, dice, self.has_services, self.crosses_hosts)
+                    .with_focus(self.focus)
+            })
+            .collect();
+        let rounds = 1 + u64::from(self.is_dense) + u64::from(self.focus.is_some());
+        let users = join_all(clients.into_iter().map(|user| user.live(rounds)));
+        let mut mishaps = Dice::new(dice.roll());
+        let mut further = Dice::new(dice.roll());
+        let mut deaths = Dice::new(dice.roll());
+        let mut terms = Dice::new(dice.roll());
+        let mut cuts = Dice::new(dice.roll());
+        let mut operator = Dice::new(dice.roll());
+        let mut endpoints = Dice::new(dice.roll());
+        let fate = join5(
+            join(self.mishaps(&mut mishaps), self.further(&mut further)),
+            self.deaths(&mut deaths),
+            self.terms(&mut terms),
+            self.cuts(&mut cuts),
+            join(self.drains(&mut operator), self.endpoints(&mut endpoints)),
+        );
+        let mut members = Dice::new(dice.roll());
+        join4(
+            users,
+            fate,
+            self.rivals(dice),
+            self.replacement(&mut members),
+        )
+        .await;
+    }
+
+    /// Draws a number below `limit`. In a dense world it is in the upper half.
+    fn count(&self, dice: &mut Dice, limit: u64) -> u64 {
+        let least = if self.is_dense { limit / 2 } else { 0 };
+        least + dice.below(limit - least)
+    }
+
+    /// Like [`Self::count`], and three times as many if the fault is frequent in this world.
+    fn count_of(&self, fault: Frequent, dice: &mut Dice, limit: u64) -> u64 {
+        self.count(dice, limit) * if self.is_frequent(fault) { 3 } else { 1 }
+    }
+
+    fn is_frequent(&self, fault: Frequent) -> bool {
+        self.focus.is_some_and(|focus| focus.has(fault))
+    }
+
+    /// Waits for less than `limit` milliseconds before a fault. In a dense world it is half as long.
+    async fn pause(&self, dice: &mut Dice, limit: u64) {
+        let limit = if self.is_dense { limit / 2 } else { limit };
+        tokio::time::sleep(millis(dice, limit)).await;
+    }
+
+    /// The links of one manager or of all, to one host or to all, are cut, lose packets or are slow.
+    async fn network_faults(&self, dice: &mut Dice) {
+        if !self.has_bad_network {
+            return;
+        }
+        fn one_or_all<T: Clone>(all: &[T], dice: &mut Dice) -> Vec<T> {
+            let at = usize::try_from(dice.below(2 * all.len() as u64)).unwrap_or_default();
+            all.get(at..=at).unwrap_or(all).to_vec()
+        }
+        for _ in 0..=self.count(dice, 3) {
+            self.pause(dice, 6000).await;
+            let condition = match dice.below(6) {
+                0 => Condition::Cut,
+                1 => Condition::DropsRequests,
+                2 => Condition::DropsResponses,
+                3 => Condition::Slow(LATENCY),
+                _ => Condition::Lossy(5 + dice.below(26)),
+            };
+            let managers = one_or_all(&self.world.all_managers(), dice);
+            let hosts = one_or_all(&self.world.hosts, dice);
+            self.world.set_links(&managers, &hosts, condition);
+            tokio::time::sleep(millis(dice, 20_000)).await;
+            self.world.set_links(&managers, &hosts, Condition::Clear);
+        }
+    }
+
+    /// Three clients, each at another manager if there are several, want more memory than their node has.
+    async fn rivals(&self, dice: &mut Dice) {
+        if self.has_rivals {
+            let rival = |name| User::new(self.client(name), Dice::new(dice.roll()), false, false);
+            join_all(["r1", "r2", "r3"].map(rival).map(User::compete)).await;
+        }
+    }
+
+    /// In every third world of several managers, one is replaced at a time when the others can do without it.
+    async fn replacement(&self, dice: &mut Dice) {
+        let managers = self.world.managers() as u64;
+        if managers < 3 || dice.below(3) > 0 {
+            return;
+        }
+        for _ in 0..5 {
+            tokio::time::sleep(millis(dice, 6000)).await;
+            if self.world.is_complete() {
+                let number = usize::try_from(dice.below(managers)).unwrap_or_default();
+                return self.world.replace_manager(number, dice.below(2) == 0).await;
+            }
+        }
+    }
+
+    /// In every third world a second machine may fail while the first one is away.
+    async fn further(&self, dice: &mut Dice) {
+        if dice.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
+            self.mishaps(dice).await;
+        }
+    }
+
+    /// Has networks cross hosts in this world, before anything goes wrong.
+    async fn cross_hosts(&self) {
+        let operator = self.client("operator");
+        let wanted = async {
+            while !operator.cross_hosts().await {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
+        };
+        let done = tokio::time::timeout(STARTING, wanted).await;
+        if done.is_err() {
+            let what = "networks cannot cross hosts";
+            self.world.steps.break_off(what.to_owned());
+        }
+        for network in NETWORKS {
+            operator.create_network(network).await;
+        }
+    }
+
+    /// Sets the time for which replaced containers are kept, before anything goes wrong.
+    async fn keep_replaced_for(&self, time: &str) {
+        let operator = self.client("operator");
+        let set = async {
+            while !operator.set("keep-replaced", time).await {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        if tokio::time::timeout(STARTING, set).await.is_err() {
+            let what = "keep-replaced cannot be set";
+            self.world.steps.break_off(what.to_owned());
+        }
+    }
+
+    /// What happens to machines.
+    async fn mishaps(&self, dice: &mut Dice) {
+        for _ in 0..self.count(dice, 5) {
+            self.pause(dice, 8000).await;
+            let number = dice.below(self.world.hosts.len() as u64);
+            let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
+            let long = match dice.below(4) {
+                0 => millis(dice, 60_000),
+                _ => millis(dice, 10_000),
+            };
+            match dice.below(5) {
+                0 => {
+                    match dice.below(2) {
+                        0 => host.stop(),
+                        _ => host.shut_down(),
+                    }
+                    tokio::time::sleep(long).await;
+                    host.start();
+                }
+                1 => {
+                    host.cut(true);
+                    tokio::time::sleep(long).await;
+                    host.cut(false);
+                }
+                2 => {
+                    host.hang(true);
+                    tokio::time::sleep(long).await;
+                    host.hang(false);
+                }
+                3 => {
+                    host.cut(true);
+                    host.stop();
+                    tokio::time::sleep(long / 2).await;
+                    if dice.below(2) == 0 {
+                        let operator = self.client("operator");
+                        let answer = operator.confirm_lost(&host.name).await.in_words();
+                        let what = format!("operator: {} is off: {answer}", host.name);
+                        self.world.steps.tell(what);
+                    }
+                    tokio::time::sleep(long / 2).await;
+                    host.start();
+                    host.cut(false);
+                }
+                _ => host.break_events(),
+            }
+        }
+    }
+
+    /// An operator drains nodes, and has them take containers again.
+    async fn drains(&self, dice: &mut Dice) {
+        let client = self.client("operator");
+        for _ in 0..self.count(dice, 3) {
+            self.pause(dice, 15_000).await;
+            let number = dice.below(self.world.hosts.len() as u64);
+            let node = &self.world.hosts[usize::try_from(number).unwrap_or_default()].name;
+            for availability in ["drain", "active"] {
+                let answer = client.set_availability(node, availability).await;
+                if availability == "drain" && answer.is(200) {
+                    self.world.steps.faults.count(Effect::DrainedNode);
+                }
+                let answer = answer.in_words();
+                let what = format!("operator: {node} is to be {availability}: {answer}");
+                self.world.steps.tell(what);
+                tokio::time::sleep(millis(dice, 20_000)).await;
+            }
+        }
+    }
+
+    /// An operator gives nodes another endpoint, in worlds with services or overlay networks.
+    async fn endpoints(&self, dice: &mut Dice) {
+        if !self.has_services && !self.crosses_hosts {
+            return;
+        }
+        let client = self.client("operator");
+        for _ in 0..self.count(dice, 3) {
+            self.pause(dice, 15_000).await;
+            let number = dice.below(self.world.hosts.len() as u64);
+            let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
+            let endpoint = match dice.below(3) {
+                0 => host.endpoint().to_string(),
+                _ => host.second_endpoint().to_string(),
+            };
+            let answer = client.set_endpoint(&host.name, &endpoint).await.in_words();
+            let what = format!("operator: {} is at {endpoint}: {answer}", host.name);
+            self.world.steps.tell(what);
+        }
+    }
+
+    fn client(&self, name: &str) -> Client {
+        Client {
+            name: name.to_owned(),
+            world: Arc::clone(&self.world),
+        }
+    }
+
+    /// When terms of leadership end, notes of changes are lost, and the disk is full.
+    async fn terms(&self, dice: &mut Dice) {
+        for _ in 0..self.count_of(Frequent::LeaderFaults, dice, 6) {
+            self.pause(dice, 4000).await;
+            match dice.below(5) {
+                0..2 => self.world.begin_term().await,
+                2..4 => self.world.lose_notes().await,
+                _ => {
+                    self.world
+                        .steps
+                        .tell("the disk is full for a while".to_owned());
+                    self.world.fill_disk(true);
+                    tokio::time::sleep(millis(dice, 8000)).await;
+                    self.world.fill_disk(false);
+                }
+            }
+        }
+    }
+
+    /// What happens between managers: messages are lost, and ways are cut in one direction or in both.
+    async fn cuts(&self, dice: &mut Dice) {
+        let managers = self.world.managers() as u64;
+        if managers < 2 {
+            return;
+        }
+        self.world.ways.set_faults(dice.below(3) * 5);
+        for _ in 0..self.count(dice, 4) {
+            self.pause(dice, 8000).await;
+            let number =
+                |dice: &mut Dice| usize::try_from(dice.below(managers)).unwrap_or_default();
+            let alone = self.world.member(number(dice));
+            let kind = dice.below(3);
+            for other in 0..self.world.managers() {
+                let other = self.world.member(other);
+                if kind != 1 {
+                    self.world.ways.cut(alone, other);
+                }
+                if kind != 2 {
+                    self.world.ways.cut(other, alone);
+                }
+            }
+            let what = ["in both directions", "from the others", "to the others"];
+            let what = what[usize::try_from(kind).unwrap_or_default()];
+            self.world
+                .steps
+                .tell(format!("manager {alone} is cut off {what}"));
+            tokio::time::sleep(millis(dice, 8000)).await;
+            self.world.ways.heal();
+            self.world
+                .steps
+                .tell("all managers reach each other".to_owned());
+        }
+    }
+
+    /// How a manager dies.
+    async fn deaths(&self, dice: &mut Dice) {
+        let flips = dice.below(25) == 0 && self.world.managers() == 1;
+        for _ in 0..self.count_of(Frequent::ManagerCrashes, dice, 6) {
+            self.pause(dice, 6000).await;
+            let crash = if dice.below(2) == 0 {
+                Crash::Kill
+            } else {
+                Crash::PowerLoss
+            };
+            self.world.set_downtime(millis(dice, 5000));
+            let at = self.world.steps.taken() + dice.below(300);
+            let managers = self.world.managers() as u64;
+            let number = if managers > 1 {
+                dice.below(managers)
+            } else {
+                0
+            };
+            let number = usize::try_from(number).unwrap_or_default();
+            self.world.steps.crash_at(at, crash, number);
+        }
+        if flips {
+            tokio::time::sleep(millis(dice, 6000)).await;
+            self.world.set_downtime(Duration::from_secs(2));
+            self.world.crash(Crash::Kill);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            self.world.flip_a_bit();
+        }
+    }
+
+    /// Waits until nothing is under way any more. False if there is no manager for a good reason.
+    async fn settle(&self) -> bool {
+        if !serving(&self.world).await {
+            self.world.steps.break_off("no manager serves".to_owned());
+            return false;
+        }
+        if self.world.refused().is_some() {
+            return false;
+        }
+        self.world.set_calm(true);
+        let operator = self.client("operator");
+        for host in &self.world.hosts {
+            // The managers may still be electing a leader.
+            let activating = async {
+                loop {
+                    let answer = operator.set_availability(&host.name, "active").await;
+                    if answer.is(200) {
+                        break;
+                    }
+                    // An engine that has not joined before the second manager did must be added by an operator.
+                    let is_unused = host.engine.containers().is_empty();
+                    if answer.is(404) && is_unused && self.world.managers() > 1 {
+                        operator.add_node(&host.endpoint().to_string()).await;
+                    }
+                    tokio::time::sleep(MOMENT).await;
+                }
+            };
+            if tokio::time::timeout(STARTING, activating).await.is_err() {
+                let what = format!("{} cannot be made active", host.name);
+                self.world.steps.break_off(what);
+            }
+        }
+        tokio::time::sleep(SETTLING).await;
+        true
+    }
+
+    /// Reports everything that is wrong now.
+    async fn judge(&self) {
+        let wrong = match self.has_services {
+            true => self.wrong_at_rest().await,
+            false => self.wrong().await,
+        };
+        for wrong in wrong {
+            self.world.steps.break_off(wrong);
+        }
+    }
+
+    /// Tasks that exit again and again always have a step in progress. So their exits are postponed, and the world is checked
+    /// once nothing has changed for a moment.
+    async fn wrong_at_rest(&self) -> Vec<String> {
+        let world = &self.world;
+        world.hosts.iter().for_each(|host| host.freeze(true));
+        let at_rest = async {
+            loop {
+                let revision = world.revision();
+                tokio::time::sleep(MOMENT).await;
+                let wrong = self.wrong().await;
+                if world.revision() == revision {
+                    return wrong;
+                }
+            }
+        };
+        let wrong = tokio::time::timeout(RESTING, at_rest).await;
+        world.hosts.iter().for_each(|host| host.freeze(false));
+        wrong.unwrap_or_else(|_| vec!["the cluster keeps changing without a cause".to_owned()])
+    }
+
+    async fn wrong(&self) -> Vec<String> {
+        let mut wrong = self.world.wrong();
+        if !self.world.is_complete() {
+            wrong.push("the managers do not agree that just they vote".to_owned());
+        }
+        if self.has_services {
+            wrong.extend(wrong_services(&self.client("last")).await);
+        }
+        wrong
+    }
+
+    /// Each service can be removed, and nothing is left of it.
+    async fn remove_services(&self) {
+        let client = self.client("last");
+        let Some(listed) = client.services().await.filter(|_| self.has_services) else {
+            return;
+        };
+        for service in listed.services {
+            let name = &service.spec.name;
+            let removed = client.remove_service(name).await;
+            if !removed.is_some_and(|removed| removed.is(200)) {
+                self.world
+                    .steps
+                    .break_off(format!("service {name} is stuck"));
+            }
+        }
+        tokio::time::sleep(TIDYING).await;
+    }
+
+    /// A superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node can take a new one.
+    fn superseded_holder(&self, name: &str) -> Option<String> {
+        let seen = self.world.seen();
+        let is_everywhere = seen
+            .nodes()
+            .all(|node| seen.is_superseded_volume(node.id, name));
+        let node = seen.nodes().next().filter(|_| is_everywhere)?;
+        Some(format!("{}/{name}", node.name))
+    }
+
+    /// Each name can be had: at once if nobody has it, else once its holder is removed. So can each port.
+    async fn try_all_names(&self) {
+        let client = self.client("last");
+        let stuck = |what: &str, answer: &Answer| {
+            let words = answer.in_words();
+            self.world
+                .steps
+                .break_off(format!("{what} is stuck: {words}"));
+        };
+        let Some(listed) = client.list().await else {
+            let what = "containers cannot be listed";
+            return self.world.steps.break_off(what.to_owned());
+        };
+        for (id, name) in listed {
+            let removed = client.remove(&id, &id, true).await;
+            if !removed.is(204) {
+                stuck(&name, &removed);
+            }
+        }
+        let objects = NETWORKS.iter().zip(VOLUMES).zip(PORTS);
+        let mut objects = objects.map(|((network, volume), port)| (*network, volume, port));
+        for name in NAMES {
+            let with = objects.next();
+            if let Some((network, volume, _)) = with {
+                if let Some(removed) = client.remove_network(network).await
+                    && !removed.is(204)
+                {
+                    stuck(network, &removed);
+                }
+                for volume in self
+                    .superseded_holder(volume)
+                    .into_iter()
+                    .chain([volume.to_owned()])
+                {
+                    let removed = client.remove_volume(&volume, true).await;
+                    if !removed.is(204) {
+                        stuck(&volume, &removed);
+                    }
+                }
+                let made = client.create_network(network).await;
+                if !made.is(201) {
+                    stuck(network, &made);
+                }
+            }
+            let wanted = Wanted {
+                name: Some(name.to_owned()),
+                seconds: 1000.0,
+                networks: with.iter().map(|with| with.0.to_owned()).collect(),
+                volumes: with.iter().map(|with| with.1.to_owned()).collect(),
+                ports: with.iter().map(|with| with.2).collect(),
+                ..Wanted::default()
+            };
+            let (answer, made) = client.create(&wanted).await;
+            let Some(id) = made else {
+                stuck(name, &answer);
+                continue;
+            };
+            if let Some((_, _, port)) = with {
+                let started = client.verb("start", &id, &id).await;
+                if !started.is(204) {
+                    stuck(&format!("{name} on port {port}"), &started);
+                }
+            }
+            client.remove(&id, &id, true).await;
+        }
+    }
+}
+
+/// A third of all ordinary worlds have engines that never fail to answer; in a sixth hardly anything goes well.
+fn rates(dice: &mut Dice, is_dense: bool) -> Rates {
+    let times = match dice.below(6) {
+        0 | 1 if is_dense => 2,
+        0 | 1 => return Rates::default(),
+        2..5 => 1,
+        _ => 4,
+    };
+    Rates {
+        slow: dice.below(80 * times),
+        reset_before: dice.below(40 * times),
+        reply_lost: dice.below(60 * times),
+        late: dice.below(60 * times),
+        reads: dice.below(30 * times),
+        events: dice.below(30 * times),
+    }
+}
+
+pub(super) fn millis(dice: &mut Dice, below: u64) -> Duration {
+    Duration::from_millis(dice.below(below))
+}

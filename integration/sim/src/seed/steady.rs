@@ -1,0 +1,292 @@
+//! A world with a steady workload that no client touches, and faults that must not restart any of it.
+//!
+//! **Invariant**: the only fault that justifies a restart is the loss of one host, and each fault is shown to take effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fake_engine::checker::restarts::{self, Instance, Verb};
+use raft_store::sim::Dice;
+
+use super::{STARTING, millis, serving};
+use crate::client::{Answer, Client, Kind, ServiceWanted, Wanted};
+use crate::faults::Effect;
+use crate::host::Host;
+use crate::link::Condition;
+use crate::user::{NETWORKS, VOLUMES};
+
+/// The run time of the workload in seconds: longer than any world lasts.
+const FOR_EVER: f64 = 100_000.0;
+/// The plain containers that are rescheduled if their host is lost. The first one publishes a port.
+const MOVABLE: [&str; 3] = ["web", "job", "worker"];
+/// Elections and failovers are over this long after a change in the network.
+const ELECTION: Duration = Duration::from_secs(8);
+/// The work of a lost host runs elsewhere by then.
+const RESCHEDULING: Duration = Duration::from_secs(20);
+/// The latency of a slow network.
+pub(super) const LATENCY: Duration = Duration::from_millis(300);
+
+/// The course of such a world.
+pub(super) struct Steady {
+    pub(super) client: Client,
+    pub(super) dice: Dice,
+    /// The containers join an overlay network.
+    pub(super) has_overlay: bool,
+}
+
+impl Steady {
+    /// Deploys the workload and injects two or three faults, one after the other. In every third world a host is lost too.
+    pub(super) async fn perform(mut self) {
+        let world = Arc::clone(&self.client.world);
+        let running = match self.deploy().await {
+            Ok(running) => running,
+            Err(why) => return world.steps.break_off(format!("deploying failed: {why}")),
+        };
+        let faults = 2 + self.dice.below(2);
+        // First, because other faults rightly delay rescheduling for a while.
+        if self.dice.below(3) == 0 {
+            self.lose_a_host(&running).await;
+        }
+        for _ in 0..faults {
+            let pause = self.seconds(5, 25);
+            self.wait(pause).await;
+            let before = world.steps.faults.effects();
+            let effect = match self.dice.below(10) {
+                0..2 => self.isolate(Condition::Cut).await,
+                2 => self.isolate(Condition::DropsRequests).await,
+                3 => self.isolate(Condition::DropsResponses).await,
+                4..6 => self.hang().await,
+                6..8 => {
+                    let percent = 5 + self.dice.below(26);
+                    self.degrade(Condition::Lossy(percent)).await
+                }
+                8 => self.degrade(Condition::Slow(LATENCY)).await,
+                _ => self.boot_staggered().await,
+            };
+            let after = world.steps.faults.effects();
+            if effect.is_none_or(|effect| after.get(&effect) == before.get(&effect)) {
+                world
+                    .steps
+                    .break_off(format!("a fault had no effect: {effect:?}"));
+            }
+        }
+    }
+
+    /// Starts plain containers and services, and protects them once all run.
+    async fn deploy(&mut self) -> Result<Vec<Instance>, String> {
+        let (client, world) = (&self.client, &self.client.world);
+        let is_up = || {
+            let mut hosts = world.hosts.iter();
+            world.is_complete() && world.serves() && hosts.all(|host| world.is_ready(&host.name))
+        };
+        if !until(STARTING, is_up).await {
+            return Err("the cluster does not come up".to_owned());
+        }
+        let networks = Vec::from_iter(self.has_overlay.then(|| NETWORKS[0].to_owned()));
+        let plain = |name: &str| Wanted {
+            name: Some(name.to_owned()),
+            seconds: FOR_EVER,
+            restarts: true,
+            networks: networks.clone(),
+            ..Wanted::default()
+        };
+        let mut containers = MOVABLE.map(plain).to_vec();
+        containers[0].ports = vec![9000];
+        containers.push(Wanted {
+            volumes: vec![VOLUMES[0].to_owned()],
+            ..plain("db")
+        });
+        containers.push(Wanted {
+            exclusive: true,
+            ..plain("cache")
+        });
+        for wanted in &containers {
+            let (answer, id) = client.create(wanted).await;
+            let id = id.ok_or_else(|| answer.in_words())?;
+            expect(&client.verb("start", &id, &id).await, 204)?;
+        }
+        expect(&client.init_swarm(5).await, 200)?;
+        let replicas = 2 + self.dice.below(3);
+        for (name, kind, port) in [
+            ("api", Kind::Replicas(replicas), None),
+            ("proxy", Kind::Replicas(1), Some(9001)),
+            ("log", Kind::Global, None),
+        ] {
+            let wanted = ServiceWanted {
+                kind,
+                port,
+                seconds: FOR_EVER,
+                healthy: (self.dice.below(3) == 0).then_some(true),
+                networks: networks.clone(),
+                ..ServiceWanted::new(name)
+            };
+            expect(&client.create_service(&wanted).await, 201)?;
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let running = world.protect_work();
+        let expected = (containers.len() + 1 + world.hosts.len()) as u64 + replicas;
+        match running.len() as u64 {
+            count if count == expected => Ok(running),
+            count => Err(format!("{count} of {expected} containers run")),
+        }
+    }
+
+    /// One host loses power. Its work must be restarted elsewhere, which also shows that restarts are noticed.
+    async fn lose_a_host(&mut self, running: &[Instance]) {
+        let world = Arc::clone(&self.client.world);
+        let host = self.some_hosts(1).remove(0);
+        host.power_off();
+        self.wait(RESCHEDULING).await;
+        let mut starts = world.container_changes();
+        starts.retain(|change| change.verb == Verb::Start);
+        for lost in running.iter().filter(|one| one.node == host.name) {
+            let is_movable = match lost.is_task {
+                true => !lost.work.starts_with("log."),
+                false => MOVABLE.contains(&lost.work.as_str()),
+            };
+            if is_movable && starts.iter().all(|one| restarts::harm(lost, one).is_none()) {
+                let Instance { work, node, .. } = lost;
+                let what = format!("{work} was not rescheduled, though {node} lost power");
+                world.steps.break_off(what);
+            }
+        }
+        let rest = self.seconds(0, 40);
+        self.wait(rest).await;
+        host.boot();
+    }
+
+    /// Cuts managers off from all hosts or from most, for 5 s to 5 minutes. The hosts return together or one by one.
+    async fn isolate(&mut self, condition: Condition) -> Option<Effect> {
+        let world = Arc::clone(&self.client.world);
+        let managers = self.some_managers();
+        let all = world.hosts.len();
+        let count = [all, all, all / 2 + 1][self.below(3)];
+        let hosts = self.some_hosts(count);
+        world.set_links(&managers, &hosts, condition);
+        // A single manager may lose the other managers too.
+        if let ([alone], 0) = (&managers[..], self.dice.below(2)) {
+            for other in world.all_managers() {
+                world.ways.cut(world.member(*alone), world.member(other));
+                world.ways.cut(world.member(other), world.member(*alone));
+            }
+        }
+        let longest = [15, 15, 60, 300][self.below(4)];
+        let length = self.seconds(5, longest);
+        self.wait(length).await;
+        world.ways.heal();
+        let at_once = [1, count][self.below(2)];
+        for (turn, some) in hosts.chunks(at_once).enumerate() {
+            if turn > 0 {
+                let longest = [3, 40][self.below(2)];
+                let gap = self.seconds(0, longest);
+                self.wait(gap).await;
+            }
+            world.set_links(&managers, some, Condition::Clear);
+        }
+        condition.effect()
+    }
+
+    /// One engine, or sometimes several, hang for 6 to 45 s while their containers run.
+    async fn hang(&mut self) -> Option<Effect> {
+        let count = [1, 1, 1, 2, usize::MAX][self.below(5)];
+        let hosts = self.some_hosts(count);
+        hosts.iter().for_each(|host| host.hang(true));
+        let length = self.seconds(6, 45);
+        self.wait(length).await;
+        hosts.iter().for_each(|host| host.hang(false));
+        Some(Effect::HungRequest)
+    }
+
+    /// The links to one host or to all lose or delay packets, for one or two minutes.
+    async fn degrade(&mut self, condition: Condition) -> Option<Effect> {
+        let world = Arc::clone(&self.client.world);
+        let count = [1, usize::MAX][self.below(2)];
+        let (managers, hosts) = (world.all_managers(), self.some_hosts(count));
+        let effect = condition.effect()?;
+        let times = || world.steps.faults.times(effect);
+        let before = times();
+        world.set_links(&managers, &hosts, condition);
+        let length = self.seconds(60, 120);
+        self.wait(length).await;
+        // At 5%, one link in a few hundred has not lost a packet yet.
+        until(restarts::OUTAGE, || times() > before).await;
+        world.set_links(&managers, &hosts, Condition::Clear);
+        Some(effect)
+    }
+
+    /// Everything loses power. Hosts and managers boot in any order within five minutes, and the last host later.
+    async fn boot_staggered(&mut self) -> Option<Effect> {
+        let world = Arc::clone(&self.client.world);
+        world.black_out();
+        let mut hosts = self.some_hosts(usize::MAX);
+        let last = hosts.pop()?;
+        let mut managers = world.all_managers();
+        let longest = 300 / (hosts.len() + managers.len()) as u64;
+        while !hosts.is_empty() || !managers.is_empty() {
+            let gap = self.seconds(2, longest);
+            self.wait(gap).await;
+            match self.below(hosts.len() + managers.len()) {
+                at if at < hosts.len() => hosts.remove(at).boot(),
+                at => world.boot_manager(managers.remove(at - hosts.len())),
+            }
+        }
+        let gap = self.seconds(10, 150);
+        self.wait(gap).await;
+        last.boot();
+        serving(&world).await;
+        Some(Effect::StaggeredBoot)
+    }
+
+    /// Lets time pass. Once elections are over the logs tick slowly, which makes minutes cheap.
+    async fn wait(&self, length: Duration) {
+        let world = &self.client.world;
+        world.set_calm(false);
+        tokio::time::sleep(length.min(ELECTION)).await;
+        world.set_calm(true);
+        tokio::time::sleep(length.saturating_sub(ELECTION)).await;
+    }
+
+    /// All managers, the leader, or any one.
+    fn some_managers(&mut self) -> Vec<usize> {
+        let world = Arc::clone(&self.client.world);
+        let any = self.below(world.managers());
+        match self.dice.below(4) {
+            0 => vec![any],
+            1 => world.all_managers(),
+            _ => vec![world.leader().unwrap_or(any)],
+        }
+    }
+
+    /// At most `count` hosts, in a random order.
+    fn some_hosts(&mut self, count: usize) -> Vec<Arc<Host>> {
+        let mut rest = self.client.world.hosts.clone();
+        let count = count.min(rest.len());
+        let take = |_| rest.remove(self.below(rest.len()));
+        (0..count).map(take).collect()
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        usize::try_from(self.dice.below(end as u64)).unwrap_or_default()
+    }
+
+    fn seconds(&mut self, least: u64, most: u64) -> Duration {
+        Duration::from_secs(least) + millis(&mut self.dice, (most - least) * 1000)
+    }
+}
+
+/// Waits for a condition. Returns false if it does not hold within `timeout`.
+async fn until(timeout: Duration, holds: impl Fn() -> bool) -> bool {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(timeout, waiting).await.is_ok()
+}
+
+fn expect(answer: &Answer, status: u16) -> Result<(), String> {
+    answer
+        .is(status)
+        .then_some(())
+        .ok_or_else(|| answer.in_words())
+}

@@ -1,0 +1,98 @@
+//! Shows an answer in a few lines of a scenario: the status, why it failed, and the fields that the script asks for.
+//!
+//! **Invariant**: the same answer gives the same lines.
+
+use serde_json::Value;
+
+use crate::client::Answer;
+
+/// The lines for one answer. `fields` are paths into each element of the answer, such as `Name` or `Labels.kind`. A `.`
+/// shows the whole answer.
+pub(super) fn lines(asked: &str, answer: &Answer, fields: &[&str]) -> Vec<String> {
+    let mut lines = vec![format!("client: {asked}: {}", answer.in_words())];
+    let Answer::Given(status, body) = answer else {
+        return lines;
+    };
+    if !status.is_success() || fields.is_empty() {
+        return lines;
+    }
+    match serde_json::from_slice(body) {
+        Ok(parsed) => lines.extend(elements(&parsed).iter().map(|item| shown(item, fields))),
+        Err(_) => lines.push(format!("    {}", String::from_utf8_lossy(body).trim_end())),
+    }
+    lines
+}
+
+/// The elements of a list, also of one that is the only list of an object, as in `{"Volumes": […], "Warnings": null}`.
+fn elements(answer: &Value) -> Vec<&Value> {
+    let is_list = |value: &&Value| value.is_array();
+    let list = match answer {
+        Value::Object(members) if members.values().filter(is_list).count() == 1 => {
+            members.values().find(is_list)
+        }
+        other => Some(other),
+    };
+    match list {
+        Some(Value::Array(items)) => items.iter().collect(),
+        _ => vec![answer],
+    }
+}
+
+fn shown(item: &Value, fields: &[&str]) -> String {
+    let one = |field: &&str| match *field {
+        "." => item.to_string(),
+        field => format!("{field}={}", inside(item, field)),
+    };
+    let shown: Vec<_> = fields.iter().map(one).collect();
+    format!("    {}", shown.join(" "))
+}
+
+/// The value at a path. Keys with dots, as labels have them, are found too.
+fn inside<'a>(value: &'a Value, path: &str) -> &'a Value {
+    if path.is_empty() {
+        return value;
+    }
+    if let Some(found) = value.get(path) {
+        return found;
+    }
+    let ends = path.match_indices('.').map(|(end, _)| end);
+    let mut deeper = ends.filter_map(|end| Some((value.get(&path[..end])?, &path[end + 1..])));
+    deeper
+        .next()
+        .map_or(&Value::Null, |(found, rest)| inside(found, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(body: &str, fields: &str, wanted: &[&str]) {
+        let answer = Answer::Given(http::StatusCode::OK, body.to_owned().into());
+        let fields: Vec<_> = fields.split_whitespace().collect();
+        assert_eq!(lines("GET /it", &answer, &fields)[1..], *wanted);
+    }
+
+    #[test]
+    fn each_element_is_a_line_with_its_fields() {
+        let list = r#"[{"Name":"a","Labels":{"com.x":"1"}},{"Name":"b"}]"#;
+        let wanted = [
+            r#"    Name="a" Labels.com.x="1""#,
+            r#"    Name="b" Labels.com.x=null"#,
+        ];
+        check(list, "Name Labels.com.x", &wanted);
+        check(
+            &format!(r#"{{"Volumes":{list},"Warnings":null}}"#),
+            "Name",
+            &[r#"    Name="a""#, r#"    Name="b""#],
+        );
+        check(
+            r#"{"State":{"Running":true}}"#,
+            "State.Running",
+            &["    State.Running=true"],
+        );
+        check("[]", "Name", &[]);
+        check("OK", ".", &["    OK"]);
+        check(list, "", &[]);
+    }
+}

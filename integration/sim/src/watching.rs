@@ -1,0 +1,271 @@
+//! What became of the state from one look to the next: in words, and what must never become of it.
+//!
+//! **Invariant**: nothing here awaits; both looks are values.
+
+use std::sync::Arc;
+
+use flotilla_model::{Node, NodeId, NodeStatus, Placement, Residence, Volume, VolumeOrigin};
+use flotilla_state::{Cause, Cluster, Tombstone, audit};
+
+/// What changed, a line each.
+pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in now.nodes() {
+        let known = before.node(node.id);
+        if known.is_none_or(|known| status(known) != status(node)) {
+            lines.push(format!("{} is {}", node.name, status(node)));
+        }
+    }
+    for placement in before.placements() {
+        if now.placement(placement.request).is_none() {
+            lines.push(ended(now, placement));
+        }
+    }
+    for placement in now.placements() {
+        match before.placement(placement.request) {
+            None if before.unconfirmed_replacement(placement.request).is_some() => {
+                let node = node_name(now, placement.node);
+                lines.push(format!("{} stays on {node}", placement.name));
+            }
+            None => lines.push(begun(now, placement)),
+            Some(known) => lines.extend(changed(known, placement)),
+        }
+    }
+    lines.extend(networks(before, now));
+    lines.extend(volumes(before, now));
+    for node in before.nodes() {
+        let settled = before.deferred_removals_on(node.id).filter(|stone| {
+            let now = now.tombstone(stone.request);
+            now.is_none_or(|now| now.cause != Cause::RemovalDeferred)
+        });
+        let settled = settled.filter(|stone| now.placement(stone.request).is_none());
+        let line = |stone: &Tombstone| match now.replaced(node.id, stone.request) {
+            Some(_) => format!("{} is retired on {}", stone.name, node.name),
+            None => format!("{} is removed from {} at last", stone.name, node.name),
+        };
+        lines.extend(settled.map(line));
+    }
+    lines
+}
+
+fn networks(before: &Cluster, now: &Cluster) -> Vec<String> {
+    let mut lines = Vec::new();
+    for network in before.networks() {
+        if now.network(network.id).is_none() {
+            lines.push(format!("network {} is forgotten", network.name));
+        }
+    }
+    for network in now.networks() {
+        let (name, node) = (&network.name, network.node());
+        let known = before.network(network.id);
+        if known.is_none() {
+            lines.push(format!("network {name} is known"));
+        }
+        let was = known.and_then(|known| known.node());
+        match node.map(|node| node_name(now, node)) {
+            _ if was == node => {}
+            Some(node) => lines.push(format!("network {name} is bound to {node}")),
+            None => lines.push(format!("network {name} is bound to no node")),
+        }
+    }
+    lines
+}
+
+fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
+    let mut lines = Vec::new();
+    for volume in before.volumes() {
+        if now.volume(volume.realm, &volume.spec.name).is_none() {
+            lines.push(format!("volume {} is forgotten", volume.spec.name));
+        }
+    }
+    for volume in now.volumes() {
+        let name = &volume.spec.name;
+        let known = before.volume(volume.realm, name);
+        if known.is_none() {
+            lines.push(format!("volume {name} is known"));
+        }
+        let (was, node) = (
+            known.and_then(|known| known.residence.bound()),
+            volume.residence.bound(),
+        );
+        match node.map(|node| node_name(now, node)) {
+            _ if was == node => {}
+            Some(node) => lines.push(format!("volume {name} is bound to {node}")),
+            None => lines.push(format!("volume {name} is bound to no node")),
+        }
+    }
+    for node in before.nodes() {
+        for name in before.deferred_volumes_on(node.id) {
+            if !now.deferred_volumes_on(node.id).any(|due| due == name) {
+                lines.push(format!(
+                    "volume {name} is removed from {} at last",
+                    node.name
+                ));
+            }
+        }
+        for name in now.deferred_volumes_on(node.id) {
+            if !before.deferred_volumes_on(node.id).any(|due| due == name) {
+                let node = &node.name;
+                lines.push(format!(
+                    "volume {name} is to be removed from {node} when it is back"
+                ));
+            }
+        }
+    }
+    lines
+}
+
+/// The volumes that nodes are known to have now, and were not before: nodes and names. That includes those of newly bound
+/// containers: if a recorded volume was missing, the engine has created it again with the container. Strays that are kept
+/// are left out, so that the checker still judges whether they had to be kept.
+pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, String)> {
+    let is_kept_stray = |volume: &Volume| {
+        let name = &volume.spec.name;
+        let is_requested =
+            volume.origin == VolumeOrigin::Asked && before.volume(volume.realm, name).is_none();
+        let node = volume.residence.bound();
+        node.is_some_and(|node| before.is_stray_volume(node, name))
+            && now.volume_users(volume.realm, name) == 0
+            && !is_requested
+    };
+    let is_new = |volume: &&Arc<Volume>| {
+        let known = before.volume(volume.realm, &volume.spec.name);
+        is_made(volume)
+            && known.is_none_or(|known| known.residence != volume.residence)
+            && !is_kept_stray(volume)
+    };
+    let is_newly_bound = |placement: &&Arc<Placement>| {
+        let known = before.placement(placement.request);
+        placement.container.is_some() && known.is_none_or(|known| known.container.is_none())
+    };
+    let mounted = now
+        .placements()
+        .filter(is_newly_bound)
+        .flat_map(|placement| {
+            let names = placement.volumes.iter();
+            names.filter_map(move |name| now.volume(placement.realm, name))
+        });
+    let new = now.volumes().filter(is_new).chain(mounted);
+    let new = new.filter_map(|volume| {
+        let node = node_name(now, volume.residence.bound()?);
+        Some((node, volume.spec.name.clone()))
+    });
+    new.collect()
+}
+
+/// Returns true if the node that a volume is bound to is known to have it.
+pub(super) fn is_made(volume: &Volume) -> bool {
+    matches!(volume.residence, Residence::On { made: true, .. })
+}
+
+/// The deferred jobs of ready nodes. There are none once some time has passed.
+pub(super) fn unfinished(now: &Cluster) -> Vec<String> {
+    let ready = now.nodes().filter(|node| node.is_ready());
+    let jobs = ready.flat_map(|node| now.deferred_on(node.id).map(move |job| (node, job)));
+    jobs.map(|(node, job)| format!("{job:?} is still to be done on {}", node.name))
+        .collect()
+}
+
+/// The name of a node, or its id if it is gone.
+pub(super) fn node_name(cluster: &Cluster, node: NodeId) -> String {
+    cluster
+        .node(node)
+        .map_or_else(|| node.to_string(), |node| node.name.to_string())
+}
+
+fn status(node: &Node) -> &'static str {
+    match node.status {
+        NodeStatus::Joining => "joining",
+        NodeStatus::Ready => "ready",
+        NodeStatus::Down { .. } => "down",
+    }
+}
+
+fn begun(now: &Cluster, placement: &Placement) -> String {
+    let how = if placement.container.is_some() {
+        "adopted"
+    } else {
+        "reserved"
+    };
+    format!(
+        "{} is {how} on {}",
+        placement.name,
+        node_name(now, placement.node)
+    )
+}
+
+fn ended(now: &Cluster, placement: &Placement) -> String {
+    let node = node_name(now, placement.node);
+    let name = &placement.name;
+    match now.tombstone(placement.request).map(|stone| stone.cause) {
+        Some(Cause::Released) => format!("{name} on {node} is given up"),
+        Some(Cause::Removed) => format!("{name} on {node} is removed"),
+        Some(Cause::RemovalDeferred) => {
+            format!("{name} is to be removed from {node} when it is back")
+        }
+        Some(Cause::Superseded) => format!("{name} on {node} is superseded"),
+        None => format!("{name} on {node} is forgotten"),
+    }
+}
+
+fn changed(before: &Placement, now: &Placement) -> Vec<String> {
+    let mut lines = Vec::new();
+    let name = &now.name;
+    if before.container.is_none() && now.container.is_some() {
+        lines.push(format!("{name} is bound"));
+    }
+    match (&before.renaming, &now.renaming) {
+        (None, Some(new_name)) => lines.push(format!("{name} is being renamed to {new_name}")),
+        (Some(_), None) if before.name == now.name => lines.push(format!("{name} stays {name}")),
+        _ => {}
+    }
+    if before.name != now.name {
+        lines.push(format!("{} is now {name}", before.name));
+    }
+    match (before.holds_resources, now.holds_resources) {
+        (true, false) => lines.push(format!("{name} claims nothing")),
+        (false, true) => lines.push(format!("{name} claims again")),
+        _ => {}
+    }
+    lines
+}
+
+/// What must never become of a state.
+pub(super) fn broken(before: &Cluster, now: &Cluster) -> Vec<String> {
+    let mut broken: Vec<_> = audit(now).iter().map(ToString::to_string).collect();
+    broken.extend(overpromised(before, now));
+    broken
+}
+
+/// The nodes on which a new reservation requests a resource that is overcommitted. Overcommitment alone is no violation: a
+/// container that its engine has started unasked is counted whether it fits or not.
+fn overpromised(before: &Cluster, now: &Cluster) -> Vec<String> {
+    // A retried create keeps its reservation under another request id.
+    let is_retry = |placement: &Placement| {
+        let earlier = before.placement_named(placement.realm, &placement.name);
+        earlier.is_some_and(|it| {
+            (it.node, it.at, it.claim) == (placement.node, placement.at, placement.claim)
+                && it.container.is_none()
+        })
+    };
+    let new = now.placements().filter(|placement| {
+        before.placement(placement.request).is_none()
+            && placement.container.is_none()
+            && !is_retry(placement)
+    });
+    let over = new.filter_map(|placement| {
+        let node = now.node(placement.node)?;
+        let (claimed, has) = (now.totals(node.id).claimed, node.capacity());
+        let (wants, stock) = (placement.claim, now.stock(node.id));
+        let is_over = (wants.cpu_nanos > 0 && claimed.cpu_nanos > has.cpu_nanos)
+            || (wants.memory_bytes > 0 && claimed.memory_bytes > has.memory_bytes)
+            || (!placement.generic.is_empty() && stock.is_overdrawn());
+        is_over.then(|| {
+            format!(
+                "{} is reserved on {}, which has {has:?} and promised {claimed:?}, of {stock:?}",
+                placement.name, node.name
+            )
+        })
+    });
+    over.collect()
+}

@@ -1,0 +1,47 @@
+//! The transport by which a simulated manager reaches hosts.
+//!
+//! **Invariant**: every connection of a manager goes over that manager's own link to the host.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flotilla_model::Endpoint;
+use flotilla_transport::{Dial, Dials, Knock, Knocking};
+
+use crate::host::{DialHost, Host};
+use crate::steps::Life;
+
+/// How one life of a manager reaches the hosts.
+#[derive(Debug)]
+pub(super) struct Reach {
+    pub(super) hosts: Vec<Arc<Host>>,
+    /// The manager's number.
+    pub(super) manager: usize,
+    pub(super) life: Arc<Life>,
+}
+
+impl Reach {
+    fn host(&self, endpoint: &Endpoint) -> Option<&Arc<Host>> {
+        let mut hosts = self.hosts.iter();
+        hosts.find(|host| [host.endpoint(), host.second_endpoint()].contains(endpoint))
+    }
+}
+
+impl Dials for Reach {
+    fn knock_at_port(&self, endpoint: &Endpoint, _: Option<IpAddr>, port: u16) -> Knocking {
+        match self.host(endpoint) {
+            Some(host) => Box::pin(Arc::clone(host).knock_at_port(self.manager, port)),
+            None => Box::pin(std::future::ready(Knock::Refused)),
+        }
+    }
+
+    fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
+        let host = self.host(endpoint);
+        Arc::new(DialHost {
+            host: host.cloned(),
+            is_first: host.is_some_and(|host| host.endpoint() == *endpoint),
+            manager: self.manager,
+            life: Arc::clone(&self.life),
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! What happens to a whole site: network faults between managers and hosts, and power cuts. And the check that these leave
+//! healthy work alone.
+//!
+//! **Invariant**: the check reads what happened to hosts and engines, never the state of a manager.
+
+use std::sync::Arc;
+
+use fake_engine::checker::restarts::{self, Change, Hosts, Instance};
+
+use super::{World, lock};
+use crate::faults::Effect;
+use crate::host::Host;
+use crate::link::Condition;
+use crate::steps::Crash;
+
+impl World {
+    /// Sets the condition of the links between these managers and hosts.
+    pub(crate) fn set_links(&self, managers: &[usize], hosts: &[Arc<Host>], condition: Condition) {
+        for host in hosts {
+            for manager in managers {
+                host.link(*manager).set(condition);
+            }
+        }
+        let from: Vec<_> = managers.iter().map(|one| self.name_of(*one)).collect();
+        let to: Vec<_> = hosts.iter().map(|host| host.name.as_str()).collect();
+        let (from, to, what) = (from.join(", "), to.join(", "), condition.describe());
+        self.steps
+            .tell(format!("the network from {from} to {to} {what}"));
+    }
+
+    /// The numbers of all managers.
+    pub(crate) fn all_managers(&self) -> Vec<usize> {
+        (0..self.machines.len()).collect()
+    }
+
+    /// The number of the manager that leads.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        let leader = self.at_the_door(|door| Arc::clone(&door.life))?;
+        let mut machines = self.machines.iter();
+        machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).life, &leader))
+    }
+
+    /// All hosts and managers lose power, and stay off until each is booted.
+    pub(crate) fn black_out(&self) {
+        self.steps.tell("the site loses power".to_owned());
+        self.steps.faults.note_blackout();
+        for (number, machine) in self.machines.iter().enumerate() {
+            lock(&machine.state).is_off = true;
+            self.steps.crash_now(Crash::PowerLoss, number);
+        }
+        self.hosts.iter().for_each(|host| host.power_off());
+    }
+
+    /// Powers a manager's machine on after a blackout.
+    pub(crate) fn boot_manager(&self, number: usize) {
+        let was_off = std::mem::take(&mut lock(&self.machines[number].state).is_off);
+        if was_off && self.hosts.iter().any(|host| !host.runs()) {
+            self.steps.faults.count(Effect::StaggeredBoot);
+        }
+    }
+
+    /// From now on the running containers must be left alone unless their hosts fail. Returns them.
+    pub(crate) fn protect_work(&self) -> Vec<Instance> {
+        let engines = self.hosts.iter().map(|host| &host.engine);
+        let running: Vec<_> = engines.flat_map(|it| it.start_journal()).collect();
+        self.lock().protected.clone_from(&running);
+        running
+    }
+
+    /// Clients may change containers again.
+    pub(crate) fn release_work(&self) {
+        self.lock().protected.clear();
+    }
+
+    /// What engines have done to containers since [`Self::protect_work`], in the order of time.
+    pub(crate) fn container_changes(&self) -> Vec<Change> {
+        let engines = self.hosts.iter().map(|host| &host.engine);
+        let mut changes: Vec<_> = engines.flat_map(|it| it.journal()).collect();
+        changes.sort_by_key(|change| change.at);
+        changes
+    }
+
+    /// The protected containers that were restarted without a reason.
+    pub(crate) fn needless_restarts(&self) -> Vec<String> {
+        let (outages, blackouts) = self.steps.faults.outages();
+        let hosts = Hosts {
+            count: self.hosts.len(),
+            outages,
+            blackouts,
+        };
+        let protected = self.lock().protected.clone();
+        restarts::check(&protected, &self.container_changes(), &hosts)
+    }
+
+    /// A value that differs after every commit and every change on an engine.
+    pub(crate) fn revision(&self) -> (u64, Vec<i64>) {
+        let engines = self.hosts.iter().map(|host| host.engine.changed_at());
+        let engines = engines.collect();
+        (self.lock().seen_at, engines)
+    }
+}

@@ -1,0 +1,213 @@
+//! Seeds of the simulated world, and scenarios. `SEEDS=n` runs so many seeds, from `FIRST=k` on; `SEED=k` runs one and
+//! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
+//! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A run of at least this many seeds must contain every kind of fault.
+const ALL_FAULTS_WITHIN: u64 = 200;
+
+/// Runs `world` in one thread, by a clock that jumps to whatever comes next.
+fn simulate<T>(world: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
+    runtime.expect("a runtime").block_on(world)
+}
+
+fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().expect("a number"))
+}
+
+#[test]
+fn nothing_is_lost_doubled_or_stuck_whatever_fails() {
+    try_seeds(1, 200);
+}
+
+#[test]
+fn several_managers_do_as_one_does() {
+    try_seeds(3, 200);
+}
+
+/// Prints past the test harness, which keeps what a test prints until it ends.
+fn say_now(text: &str) {
+    // If nobody reads it, the test still fails in the end.
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// A seed that uses this much processor time is in a busy loop. Most take a second in a debug build.
+const SEED_CPU_LIMIT: Duration = Duration::from_secs(300);
+
+/// Returns the processor time of the thread with this directory in `/proc`.
+fn cpu_time(thread: &Path) -> Option<Duration> {
+    let stats = std::fs::read_to_string(thread.join("schedstat")).ok()?;
+    Some(Duration::from_nanos(stats.split(' ').next()?.parse().ok()?))
+}
+
+/// Runs `seed`. A busy loop stops the simulated clock and cannot be interrupted, so it ends the process with `replay`.
+/// The limit counts processor time, because CI runs seeds at idle priority. Without `/proc` there is no limit.
+fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
+    let thread = std::fs::canonicalize("/proc/thread-self").unwrap_or_default();
+    let limit = cpu_time(&thread).map(|used| used + SEED_CPU_LIMIT);
+    std::thread::scope(|scope| {
+        let (_running, finished) = mpsc::sync_channel::<()>(0);
+        scope.spawn(move || {
+            while finished.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+                if cpu_time(&thread) > limit {
+                    say_now(&format!("{replay}\n    the seed is in a busy loop"));
+                    std::process::exit(1);
+                }
+            }
+        });
+        seed()
+    })
+}
+
+/// Runs the worlds of many seeds, with so many managers each.
+fn try_seeds(managers: usize, usual: u64) {
+    if let Some(seed) = number("SEED") {
+        let report = simulate(flotilla_sim::run(seed, managers));
+        println!("{}", report.trace);
+        assert!(report.broken.is_empty(), "{:#?}", report.broken);
+        return;
+    }
+    let seeds = match std::env::var("SEEDS").as_deref() {
+        Ok("forever") => u64::MAX,
+        _ => number("SEEDS").unwrap_or(usual),
+    };
+    let first = number("FIRST").unwrap_or(0);
+    let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+    let (crashes, refusals) = (AtomicU64::new(0), AtomicU64::new(0));
+    let effects = Mutex::new(BTreeMap::<flotilla_sim::Effect, u64>::new());
+    let work = || {
+        loop {
+            let seed = first + next.fetch_add(1, Ordering::Relaxed);
+            if seed - first >= seeds {
+                return;
+            }
+            if seeds == u64::MAX && seed.is_multiple_of(1000) {
+                say_now(&format!("at seed {seed}, managers: {managers}"));
+            }
+            let test = match managers {
+                1 => "nothing",
+                _ => "several",
+            };
+            let replay =
+                format!("replay: SEED={seed} cargo test --workspace --test simulation {test}");
+            let report = with_watchdog(&replay, || simulate(flotilla_sim::run(seed, managers)));
+            crashes.fetch_add(report.crashes, Ordering::Relaxed);
+            refusals.fetch_add(u64::from(report.refused.is_some()), Ordering::Relaxed);
+            for effect in report.effects.keys() {
+                let mut effects = effects.lock().expect("not poisoned");
+                *effects.entry(*effect).or_default() += 1;
+            }
+            if !report.broken.is_empty() {
+                let failure = format!("{replay}\n    {}", report.broken.join("\n    "));
+                say_now(&failure);
+                failed.lock().expect("not poisoned").push(failure);
+            }
+        }
+    };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    println!("{seeds} seeds, {crashes:?} crashes, {refusals:?} logs refused");
+    let effects = effects.into_inner().expect("not poisoned");
+    println!("seeds in which each fault took effect: {effects:?}");
+    let failed = failed.into_inner().expect("not poisoned");
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    if seeds >= ALL_FAULTS_WITHIN {
+        let mut missing = flotilla_sim::Effect::expected(managers);
+        missing.retain(|effect| !effects.contains_key(effect));
+        assert!(missing.is_empty(), "no seed had these faults: {missing:?}");
+    }
+}
+
+#[test]
+fn a_seed_says_all() {
+    for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (3, 3)] {
+        let world = || simulate(flotilla_sim::run(seed, managers));
+        let (first, second) = (world(), world());
+        let differs = first
+            .trace
+            .lines()
+            .zip(second.trace.lines())
+            .find(|(one, other)| one != other);
+        assert_eq!(differs, None, "seed {seed}");
+        assert_eq!(first.steps, second.steps);
+    }
+}
+
+/// Holds `text` against what `file` expects, or writes it there. Says what is wrong.
+fn expect(file: &PathBuf, text: &str) -> Option<String> {
+    let name = file.display();
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(file, text).expect("the scenario is written");
+    } else if std::fs::read_to_string(file).unwrap_or_default() != text {
+        return Some(format!(
+            "{name} expects another course. UPDATE=1 rewrites it; this is what happens:\n{text}"
+        ));
+    }
+    let wrong = text.contains("WRONG");
+    wrong.then(|| format!("{name} ends badly:\n{text}"))
+}
+
+fn scenarios() -> PathBuf {
+    // Cargo runs a test in the directory of its package.
+    PathBuf::from("tests/scenarios")
+}
+
+/// Plays all scripts of a folder beside the scenarios.
+fn play_all(folder: &str) {
+    let mut files: Vec<_> = std::fs::read_dir(scenarios().with_file_name(folder))
+        .expect("scripts")
+        .map(|file| file.expect("a file").path())
+        .filter(|file| file.extension().is_some_and(|extension| extension == "txt"))
+        .collect();
+    files.sort();
+    assert!(files.len() > 4);
+    if let Ok(part) = std::env::var("SCRIPT") {
+        files.retain(|file| file.to_string_lossy().contains(&part));
+        assert!(!files.is_empty(), "no script has `{part}` in its name");
+    }
+    let wrong = files.iter().filter_map(|file| {
+        let script = std::fs::read_to_string(file).expect("a script");
+        match simulate(flotilla_sim::play(&script)) {
+            Ok(played) => expect(file, &played),
+            Err(why) => Some(format!("{}: {why}", file.display())),
+        }
+    });
+    let wrong: Vec<_> = wrong.collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn scenarios_take_the_course_they_took() {
+    play_all("scenarios");
+}
+
+#[test]
+fn handlers_answer_as_they_did() {
+    play_all("handlers");
+}
+
+#[test]
+fn a_create_is_cut_short_at_each_of_its_steps() {
+    for (crash, file) in [
+        (flotilla_sim::Crash::Kill, "create_killed.steps"),
+        (flotilla_sim::Crash::PowerLoss, "create_without_power.steps"),
+    ] {
+        let text = simulate(flotilla_sim::create_cut_short(crash));
+        assert_eq!(expect(&scenarios().join(file), &text), None);
+    }
+}

@@ -1,0 +1,111 @@
+//! The addresses on which a manager listens for clients. The default is a unix socket of the user.
+//!
+//! **Invariant**: clients on other machines need a certificate, unless the operator wants none (`--insecure`).
+
+use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use flotilla_cli::{Surroundings, default_socket};
+use flotilla_transport::certificates::is_name;
+
+use super::Error;
+use super::settings::Sources;
+use super::values::yes_or_no;
+
+/// The usual port for TLS.
+const TLS_PORT: u16 = 2376;
+
+/// An address on which a manager listens for clients.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Listen {
+    /// A unix socket at this path.
+    Unix(PathBuf),
+    /// Unencrypted TCP: on a loopback address, or on any with `--insecure`.
+    Tcp(SocketAddr),
+    /// TLS with client certificates.
+    Tls(SocketAddr),
+}
+
+impl fmt::Display for Listen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unix(path) => write!(f, "unix://{}", path.display()),
+            Self::Tcp(address) | Self::Tls(address) => write!(f, "tcp://{address}"),
+        }
+    }
+}
+
+pub(super) fn listeners(
+    sources: &Sources,
+    surroundings: &Surroundings,
+) -> Result<Vec<Listen>, Error> {
+    let (texts, origin) = sources.many("listen", |from| &from.listen);
+    let is_insecure = sources.one("insecure", |from| &from.insecure, yes_or_no)?;
+    let mut listeners = Vec::new();
+    for text in texts {
+        let address = sources.base(&origin).address(text);
+        let problem = match address.and_then(|it| listener(&it, is_insecure.unwrap_or_default())) {
+            Ok(listener) if listeners.contains(&listener) => {
+                format!("{listener} is given twice")
+            }
+            Ok(listener) => {
+                listeners.push(listener);
+                continue;
+            }
+            Err(problem) => problem,
+        };
+        return Err(Error::Setting { origin, problem });
+    }
+    if listeners.is_empty() {
+        listeners.push(Listen::Unix(default_socket(surroundings).ok_or(Error::Missing("XDG_RUNTIME_DIR does not say where to make a socket: give one with --listen unix:///PATH"))?));
+        // The other managers must reach one that joins them.
+        if sources
+            .one("join", |from| &from.join, |_| Ok(()))?
+            .is_some()
+        {
+            listeners.push(Listen::Tls((Ipv4Addr::UNSPECIFIED, TLS_PORT).into()));
+        }
+    }
+    Ok(listeners)
+}
+
+/// Reads the names that the manager's certificate has besides those of the machine.
+pub(super) fn tls_names(sources: &Sources) -> Result<Vec<String>, Error> {
+    let (names, origin) = sources.many("tls-name", |from| &from.tls_name);
+    match names.iter().find(|name| !is_name(name)) {
+        None => Ok(names.iter().copied().map(str::to_owned).collect()),
+        Some(wrong) => Err(Error::Setting {
+            origin,
+            problem: format!(
+                "`{wrong}` must be a host name or an IP address, without a port, as in docker.example.com"
+            ),
+        }),
+    }
+}
+
+fn listener(text: &str, is_insecure: bool) -> Result<Listen, String> {
+    if let Some(path) = text.strip_prefix("unix://") {
+        if path.starts_with('/') && !path.ends_with('/') {
+            return Ok(Listen::Unix(path.into()));
+        }
+        return Err(format!(
+            "{text} is no path of a socket: it must be absolute, as in unix:///run/flotilla.sock, or begin with ./"
+        ));
+    }
+    let Some(address) = text.strip_prefix("tcp://") else {
+        return Err(format!("{text} must begin with unix:// or tcp://"));
+    };
+    let address = match address.strip_prefix("localhost:") {
+        Some(port) => format!("{}:{port}", Ipv4Addr::LOCALHOST),
+        None => address.to_owned(),
+    };
+    let address: SocketAddr = address.parse().map_err(|_| {
+        format!("{text} must be an IP address and a port, as in tcp://127.0.0.1:2375")
+    })?;
+    Ok(if is_insecure || address.ip().is_loopback() {
+        Listen::Tcp(address)
+    } else {
+        Listen::Tls(address)
+    })
+}

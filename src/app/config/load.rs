@@ -1,0 +1,68 @@
+//! Reads the file with settings.
+
+use std::io;
+use std::path::PathBuf;
+
+use api_compat::lenient;
+use flotilla_cli::Surroundings;
+use flotilla_transport::certificates::{TlsFiles, check_files};
+
+use super::{Config, Error, Listen, Settings, engines};
+
+impl Config {
+    /// Reads the file, if one is given, and checks everything.
+    pub fn load(
+        flags: Settings,
+        file: Option<PathBuf>,
+        surroundings: &Surroundings,
+    ) -> Result<Self, Error> {
+        let named = surroundings.variables.get("FLOTILLA_CONFIG");
+        let named = named
+            .map(|name| lenient::trim(name))
+            .filter(|name| !name.is_empty());
+        let file = match file.or_else(|| named.map(PathBuf::from)) {
+            Some(path) => match std::fs::read(&path).and_then(decode) {
+                Ok(content) => Some((path, content)),
+                Err(source) => return Err(Error::File { path, source }),
+            },
+            None => None,
+        };
+        let config = Self::resolve(flags, file, surroundings)?;
+        config.check_joining()?;
+        engines::check_files(&config.engines)?;
+        config.read_switch_images()?;
+        if let Some(dir) = &config.tls {
+            check_files(&TlsFiles::within(dir)).map_err(Error::OwnTls)?;
+        }
+        Ok(config)
+    }
+
+    /// A manager that joins needs a token, and an address where the others reach it.
+    fn check_joining(&self) -> Result<(), Error> {
+        if self.join.is_none() {
+            return Ok(());
+        }
+        if self.token.is_none() {
+            return Err(Error::Missing(
+                "--join needs --token: `flotilla manager token`, run where a manager is, prints both",
+            ));
+        }
+        if !self.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {
+            return Err(Error::Missing(
+                "--join needs an address where other managers reach this one: add --listen tcp://0.0.0.0:2376",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell's `>` writes.
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let unit: fn([u8; 2]) -> u16 = match bytes.first_chunk::<2>() {
+        Some([0xff, 0xfe]) => u16::from_le_bytes,
+        Some([0xfe, 0xff]) => u16::from_be_bytes,
+        _ => return String::from_utf8(bytes).map_err(io::Error::other),
+    };
+    let units: Vec<_> = bytes.as_chunks::<2>().0.iter().copied().map(unit).collect();
+    String::from_utf16(&units).map_err(io::Error::other)
+}

@@ -1,0 +1,51 @@
+//! The settings by which the cluster decides, by their names in flags, in the file and in `flotilla settings`.
+
+use std::collections::BTreeMap;
+
+use flotilla_model::Policy;
+use flotilla_model::policy_settings::{self, set_policy};
+
+use super::settings::Sources;
+use super::{Error, Settings};
+
+/// A setting's name, and where flags have it.
+type Key = (&'static str, fn(&Settings) -> &Option<String>);
+
+const KEYS: [Key; policy_settings::KEYS.len()] = [
+    ("strategy", |from| &from.strategy),
+    ("slots", |from| &from.slots),
+    ("reserve-cpu", |from| &from.reserve_cpu),
+    ("reserve-memory", |from| &from.reserve_memory),
+    ("overcommit", |from| &from.overcommit),
+    ("default-cpu", |from| &from.default_cpu),
+    ("default-memory", |from| &from.default_memory),
+    ("survive-node-loss", |from| &from.survive_node_loss),
+    ("random-ports", |from| &from.random_ports),
+    ("on-node-loss", |from| &from.on_node_loss),
+    ("engine-grace", |from| &from.engine_grace),
+    ("outage-grace", |from| &from.outage_grace),
+    ("keep-replaced", |from| &from.keep_replaced),
+    ("node-timeout", |from| &from.node_timeout),
+    ("overlay-pool", |from| &from.overlay_pool),
+    ("default-network-driver", |from| {
+        &from.default_network_driver
+    }),
+    ("rebalance", |from| &from.rebalance),
+    ("missing-bind", |from| &from.missing_bind),
+    ("service-hostconfig", |from| &from.service_hostconfig),
+];
+
+/// Reads the settings that are given, by name. Others stay as the cluster has them.
+pub(super) fn given(sources: &Sources) -> Result<BTreeMap<String, String>, Error> {
+    let mut given = BTreeMap::new();
+    for (key, get) in KEYS {
+        let check = |text: &str| {
+            set_policy(&mut Policy::default(), key, text)?;
+            Ok(text.to_owned())
+        };
+        if let Some(text) = sources.one(key, get, check)? {
+            given.insert(key.to_owned(), text);
+        }
+    }
+    Ok(given)
+}

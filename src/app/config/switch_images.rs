@@ -1,0 +1,35 @@
+//! Reads the files with switches for nodes of other architectures.
+//!
+//! **Invariant**: a file that is no program of a known architecture is refused when the manager starts.
+
+use std::path::PathBuf;
+
+use flotilla_planner::overlay::SwitchImage;
+
+use super::settings::Sources;
+use super::{Config, Error};
+
+/// The paths of the files.
+pub(super) fn paths(sources: &Sources) -> Result<Vec<PathBuf>, Error> {
+    let (paths, origin) = sources.many("switch-image", |from| &from.switch_image);
+    let paths = paths.iter().map(|path| sources.base(&origin).path(path));
+    let paths = paths.collect::<Result<_, _>>();
+    paths.map_err(|problem| Error::Setting { origin, problem })
+}
+
+impl Config {
+    /// Reads the files.
+    pub fn read_switch_images(&self) -> Result<Vec<SwitchImage>, Error> {
+        let read = |path: &PathBuf| {
+            let program = std::fs::read(path).map_err(|error| error.to_string());
+            let image = program.and_then(|program| {
+                SwitchImage::new(program.into()).map_err(|error| error.to_string())
+            });
+            image.map_err(|problem| Error::SwitchImage {
+                path: path.clone(),
+                problem,
+            })
+        };
+        self.switch_images.iter().map(read).collect()
+    }
+}

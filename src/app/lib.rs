@@ -1,0 +1,87 @@
+//! The `flotilla` program: parses the command line and the settings, and wires a manager together.
+
+pub mod config;
+
+mod command_line;
+mod completions;
+mod manager;
+mod serve;
+mod switch_image;
+mod systemd;
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use flotilla_model::admin_api::{CONFIGS, SECRETS};
+use tracing_subscriber::EnvFilter;
+
+use crate::config::{Config, Log, LogFormat};
+use command_line::{Cli, Command, version};
+
+pub use switch_image::built_in_switch_image;
+
+/// Runs the command given on the command line.
+///
+/// It is neither generic nor `async`, so that none of the program is compiled again in the binary crate.
+pub fn main() -> ExitCode {
+    let done = match Cli::parse().command {
+        Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
+        Command::Dashboard(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Node(node) => node.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Settings(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Volume(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Network(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Secret(asked) => asked.run(SECRETS, &mut io::stdout()).map_err(Into::into),
+        Command::Config(asked) => asked.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
+        Command::ImportSwarm(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::ClientCert(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Rebalance(rebalance) => {
+            rebalance.run(&mut io::stdout().lock()).map_err(Into::into)
+        }
+        Command::Backup(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Restore(asked) => asked.run(&mut io::stdout().lock()),
+        Command::Recover(asked) => asked.run(&mut io::stdout().lock()),
+        Command::Completions(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Version => writeln!(io::stdout(), "{}", version()).map_err(Into::into),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // If standard error is closed, nobody can read the message anyway.
+            let _ = writeln!(io::stderr(), "flotilla: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn serve(config: Config) -> anyhow::Result<()> {
+    log_to_stderr(&config.log)?;
+    for warning in &config.warnings {
+        tracing::warn!(%warning, "a setting is ignored");
+    }
+    // Huge pages are never quite full, which counts with many engines. A kernel without them refuses, and that is fine.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| anyhow::anyhow!("cannot start the runtime: {error}"))?
+        .block_on(manager::run(config))
+        .map_err(Into::into)
+}
+
+fn log_to_stderr(log: &Log) -> anyhow::Result<()> {
+    let filter = EnvFilter::builder().parse(&log.filter)?;
+    let lines = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(io::stderr().is_terminal())
+        .with_writer(io::stderr);
+    match log.format {
+        LogFormat::Text => lines.try_init(),
+        LogFormat::Json => lines.json().try_init(),
+    }
+    .map_err(|error| anyhow::anyhow!("cannot start the log: {error}"))
+}

@@ -1,0 +1,400 @@
+//! Connects the parts of a manager, starts the tasks, and drains them at the end.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use flotilla_control::{FilesInState, Manager, Member};
+use flotilla_engine::Fleet;
+use flotilla_ingress::EntryPoint;
+use flotilla_model::encryption::Seal;
+use flotilla_model::policy_settings::set_policy;
+use flotilla_model::{Endpoint, Serial};
+use flotilla_peers::storage::data_dir::{self, Data, Folder};
+use flotilla_peers::{JoinError, Managers, ReadyError};
+use flotilla_planner::view;
+use flotilla_proxy::{Listener, Proxy, Team};
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::Tasks;
+use flotilla_transport::Transports;
+use flotilla_transport::certificates::{
+    BrowserServer, HostNames, Server, ServerError, TlsFiles, advertised,
+};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::config::{Config, Dashboard, Listen, Names};
+use crate::systemd;
+
+/// The reason why a manager could not start, or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// The data directory is unusable, or its contents are damaged.
+    #[error(transparent)]
+    Data(#[from] data_dir::Error),
+    /// The manager cannot listen on an address.
+    #[error("cannot listen on {address}: {source}")]
+    Listen {
+        /// The address as the configuration has it.
+        address: String,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The cluster could not be created.
+    #[error(transparent)]
+    Manager(#[from] flotilla_control::Error),
+    /// The manager does not become one of the cluster that it is to join.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The manager does not get the cluster's state.
+    #[error(transparent)]
+    Ready(#[from] ReadyError),
+    /// Clients cannot come in by TLS.
+    #[error(transparent)]
+    Tls(#[from] ServerError),
+    /// A setting cannot be taken over.
+    #[error("{0}")]
+    Setting(String),
+    /// The store has failed, so nothing can be committed any more.
+    #[error("the store has failed: {0}")]
+    Store(String),
+    /// The process cannot receive signals.
+    #[error("signals cannot be received: {0}")]
+    Signal(io::Error),
+}
+
+/// Runs a manager until a signal stops it or its store fails.
+pub(crate) async fn run(config: Config) -> Result<(), Error> {
+    flotilla_runtime::fd_budget::raise_limit();
+    let folder = Folder::lock(&config.data)?;
+    let mut listeners = Vec::new();
+    for listen in &config.listen {
+        listeners.push(bind(listen).await?);
+    }
+    let for_browsers = bind_dashboard(&config).await?;
+    // A name for clients may lead to any manager.
+    let own_address = tls_address(&[], &listeners);
+    let tls_address = tls_address(&config.tls_names, &listeners);
+    let address = config.advertise.clone().or(own_address);
+    let invitation = config.invitation();
+    if let (Some(invitation), Some(address)) = (&invitation, &address) {
+        flotilla_peers::prepare(&folder, invitation, address).await?;
+    }
+    let data = open(folder).await?;
+    systemd::started();
+    let reachable = listeners.iter().any(|it| matches!(it, Listener::Tls(_)));
+    let address = address.filter(|_| reachable);
+    let managers = Managers::start(data.links, data.store.clone(), address);
+    let tls_listeners = listeners.iter().filter_map(Listener::tls);
+    let tls_listeners: Vec<_> = tls_listeners.collect();
+    managers.ready(&tls_listeners, invitation.as_ref()).await?;
+    let founded = data.store.view().settings().map(|it| it.name.clone());
+    let cluster_name = config.cluster_name.clone().or(founded);
+    let cluster_name = cluster_name.unwrap_or_else(|| "flotilla".to_owned());
+    let tasks = Tasks::new();
+    let transports = Transports::with_shared(Arc::new(FilesInState {
+        store: data.store.clone(),
+        seal: Arc::clone(&data.seal),
+    }));
+    let fleet = Fleet::new(Arc::new(transports), tasks.clone());
+    let mut switch_images = config
+        .read_switch_images()
+        .map_err(|error| Error::Setting(error.to_string()))?;
+    switch_images.push(crate::built_in_switch_image());
+    let settings = view::Settings {
+        cluster: data.cluster,
+        cluster_name: cluster_name.clone(),
+        prefix_names: config.names == Names::Node,
+        given_names: config.given_names(),
+        switch_images,
+    };
+    let log = flotilla_control::Log {
+        store: data.store,
+        member: data.member,
+        seal: Arc::clone(&data.seal),
+        managers: Arc::clone(&managers) as _,
+    };
+    let manager = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone()).await?;
+    tasks.spawn(
+        tracing::info_span!("history"),
+        Arc::clone(&manager).keep_history(),
+    );
+    take_over(&config, &manager).await?;
+    take_services(&config, &manager).await;
+    let entry = EntryPoint::new(
+        config.entry_point,
+        config.entry_point_address,
+        Arc::clone(&manager),
+        Arc::clone(&fleet),
+        tasks.clone(),
+    );
+    tasks.spawn(
+        tracing::info_span!("entry point"),
+        Arc::clone(&entry).run(tasks.stopping()),
+    );
+    tasks.spawn(
+        tracing::info_span!("taken ports"),
+        Arc::clone(&entry).follow_taken_ports(tasks.stopping()),
+    );
+    let socket = config.listen.iter().find_map(|listen| match listen {
+        Listen::Unix(path) => Some(path.clone()),
+        Listen::Tcp(_) | Listen::Tls(_) => None,
+    });
+    let tls = tls(&config, &manager).await?;
+    let team = match &for_browsers {
+        Some((dashboard, _)) => {
+            Some(team(dashboard, &config.tls_names, &manager, data.seal).await?)
+        }
+        None => None,
+    };
+    let proxy = Arc::new(Proxy::new(
+        Arc::clone(&manager),
+        fleet,
+        entry,
+        flotilla_proxy::Settings {
+            max_body: config.max_body,
+            cluster_name,
+            advertise: config.api_advertise,
+            pull_to: config.pull_to,
+            tls,
+            tls_address,
+            team: team.clone(),
+            managers: Some(Arc::clone(&managers)),
+            socket: socket.clone(),
+            keeps_services: config.services,
+        },
+    ));
+    tasks.spawn(
+        tracing::info_span!("certificates"),
+        flotilla_proxy::end_revoked(Arc::clone(&proxy), tasks.stopping()),
+    );
+    tasks.spawn(
+        tracing::info_span!("service events"),
+        flotilla_proxy::follow_services(Arc::clone(&proxy), tasks.stopping()),
+    );
+    if let Some((team, (dashboard, listener))) = team.zip(for_browsers) {
+        tracing::info!(address = %dashboard.address, "serving the dashboard");
+        tasks.spawn(
+            tracing::info_span!("dashboard"),
+            team.serve(listener, Arc::clone(&proxy), tasks.stopping()),
+        );
+    }
+    for (listener, address) in listeners.into_iter().zip(&config.listen) {
+        tracing::info!(%address, "listening");
+        tasks.spawn(
+            tracing::info_span!("listen", %address),
+            flotilla_proxy::serve(listener, Arc::clone(&proxy), tasks.stopping()),
+        );
+    }
+    tasks.spawn(
+        tracing::info_span!("own node"),
+        flotilla_proxy::serve_own_node(socket.clone(), Arc::clone(&proxy), tasks.stopping()),
+    );
+    if let Some(socket) = socket {
+        tasks.spawn(
+            tracing::info_span!("node sockets"),
+            flotilla_proxy::serve_nodes(socket, Arc::clone(&proxy), tasks.stopping()),
+        );
+    }
+    let outcome = until_told(&managers).await;
+    tracing::info!(
+        open = proxy.open().count(),
+        "stopping: what is under way may finish"
+    );
+    if !manager.is_alone()
+        && managers.leads()
+        && let Err(error) = managers.step_down().await
+    {
+        tracing::warn!(%error, "this manager leads until it has stopped");
+    }
+    let left = tasks.stop_and_wait(proxy.open().none(), config.drain).await;
+    if left > 0 {
+        tracing::warn!(
+            tasks = left,
+            connections = proxy.open().count(),
+            "stopped with work under way"
+        );
+    }
+    manager.shut_down().await;
+    outcome
+}
+
+/// Has a cluster with one manager take over the settings and engines of the configuration. With several, the configurations
+/// may differ, so the state counts.
+async fn take_over(config: &Config, manager: &Arc<Manager>) -> Result<(), Error> {
+    let before = manager.cluster().policy();
+    let mut policy = before;
+    for (key, text) in &config.policy {
+        set_policy(&mut policy, key, text).map_err(Error::Setting)?;
+    }
+    if manager.is_alone() {
+        manager.raise_feature_level().await;
+        let me = manager.as_caller();
+        manager.set_policy(before, policy, me).await?;
+        let is_new = manager.cluster().nodes().next().is_none();
+        manager.pool(members(config, is_new)).await;
+        return Ok(());
+    }
+    if policy != before {
+        tracing::warn!(
+            "the cluster has several managers, so its settings stay as they are: `flotilla settings` changes them"
+        );
+    }
+    let cluster = manager.cluster();
+    let nodes = cluster
+        .nodes()
+        .filter_map(|node| node.endpoint.parse::<Endpoint>().ok());
+    let nodes: BTreeSet<_> = nodes.map(|endpoint| endpoint.shown()).collect();
+    let given = members(config, false).into_iter();
+    let (known, new): (Vec<_>, Vec<_>) =
+        given.partition(|member| nodes.contains(&member.endpoint.shown()));
+    for member in new {
+        let engine = member.endpoint.shown();
+        tracing::warn!(
+            engine,
+            "the cluster has several managers, so this engine is not added: `flotilla node add` adds it"
+        );
+    }
+    // The settings say where this machine has the TLS files for these engines.
+    manager.pool(known).await;
+    Ok(())
+}
+
+/// Has the cluster take services from the start, if the configuration says so.
+async fn take_services(config: &Config, manager: &Manager) {
+    if !config.services || manager.cluster().swarm().is_some() {
+        return;
+    }
+    let me = manager.as_caller();
+    if let Err(error) = manager.init_swarm(String::new(), &me).await {
+        tracing::warn!(%error, "the cluster does not take services yet: `docker swarm init` tries again");
+    }
+}
+
+/// Opens the data directory on a blocking thread, since reading a long log takes time.
+async fn open(folder: Folder) -> Result<Data, Error> {
+    let opening = tokio::task::spawn_blocking(move || Data::open_in(folder));
+    let opened = opening
+        .await
+        .map_err(|panic| Error::Store(panic.to_string()))?;
+    Ok(opened?)
+}
+
+async fn until_told(managers: &Managers) -> Result<(), Error> {
+    let mut terminate = signal(SignalKind::terminate()).map_err(Error::Signal)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::Signal)?;
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        reason = managers.ended() => Err(reason.into()),
+    }
+}
+
+/// The engines in the configuration.
+fn members(config: &Config, is_new: bool) -> Vec<Member> {
+    config
+        .engines
+        .iter()
+        .filter(|engine| is_new || !engine.assumed)
+        .map(|engine| Member {
+            endpoint: engine.endpoint.clone(),
+            name: engine.name.clone(),
+            address: engine.address.clone(),
+            assumed: engine.assumed,
+        })
+        .collect()
+}
+
+async fn bind(listen: &Listen) -> Result<Listener, Error> {
+    let failed = |source| Error::Listen {
+        address: listen.to_string(),
+        source,
+    };
+    match listen {
+        Listen::Unix(path) => Listener::unix(path).await.map_err(failed),
+        Listen::Tcp(address) => {
+            if !address.ip().is_loopback() {
+                tracing::warn!(%address, "whoever reaches this address is root on every node");
+            }
+            TcpListener::bind(address)
+                .await
+                .map(Listener::Tcp)
+                .map_err(failed)
+        }
+        Listen::Tls(address) => TcpListener::bind(address)
+            .await
+            .map(Listener::Tls)
+            .map_err(failed),
+    }
+}
+
+/// Listens for browsers, if the configuration says so. The settings that come back have the port that it got.
+async fn bind_dashboard(config: &Config) -> Result<Option<(Dashboard, TcpListener)>, Error> {
+    let Some(dashboard) = config.dashboard.clone() else {
+        return Ok(None);
+    };
+    let failed = |source| Error::Listen {
+        address: dashboard.address.to_string(),
+        source,
+    };
+    let listener = TcpListener::bind(dashboard.address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok(Some((
+        Dashboard {
+            address,
+            ..dashboard
+        },
+        listener,
+    )))
+}
+
+/// The way in for a team's browsers.
+async fn team(
+    dashboard: &Dashboard,
+    names: &[String],
+    manager: &Manager,
+    seal: Arc<Seal>,
+) -> Result<Arc<Team>, Error> {
+    let address = dashboard.address;
+    let tls = match &dashboard.tls {
+        Some(dir) => BrowserServer::of_files(dir)?,
+        None => {
+            let authority = manager.authority().await?;
+            let serial = Serial::from_random(clock::random_bytes());
+            BrowserServer::of_cluster(&authority, names, address.ip(), serial, clock::now())?
+        }
+    };
+    let told = advertised(&[address], names, &HostNames::of_this_machine());
+    Ok(Arc::new(match &dashboard.proxy {
+        Some(file) => Team::by_proxy(tls, file)?,
+        None => Team::by_links(tls, seal, told.unwrap_or_else(|| address.to_string())),
+    }))
+}
+
+/// The manager's side of TLS. Opens the cluster's certificate authority in any case, so that it exists from the first
+/// start on.
+async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Server>>, Error> {
+    let authority = manager.authority().await?;
+    if !config.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {
+        return Ok(None);
+    }
+    let server = match &config.tls {
+        Some(dir) => Server::of_files(TlsFiles::within(dir)),
+        None => {
+            let manager = Arc::clone(manager);
+            let admits = Arc::new(move |serial| manager.cluster().admits(serial));
+            Server::of_cluster(authority, config.tls_names.clone(), admits)?
+        }
+    };
+    Ok(Some(Arc::new(server)))
+}
+
+/// The address that clients on other machines are told: the first of these names, or that of this machine.
+fn tls_address(names: &[String], listeners: &[Listener]) -> Option<String> {
+    let addresses = listeners.iter().filter_map(|listener| match listener {
+        Listener::Tls(listener) => listener.local_addr().ok(),
+        Listener::Unix(..) | Listener::Tcp(_) => None,
+    });
+    let addresses: Vec<_> = addresses.collect();
+    advertised(&addresses, names, &HostNames::of_this_machine())
+}

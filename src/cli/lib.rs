@@ -1,0 +1,59 @@
+//! The command line of `flotilla`.
+//!
+//! **Invariant**: one file per command defines its arguments. `flotilla-app` runs `serve`, and `restore` and `recover` are for
+//! managers that do not run; all other commands are clients of a running manager.
+
+mod address;
+mod asking;
+mod backup;
+mod client;
+mod client_cert;
+mod client_cert_text;
+mod dashboard;
+mod dashboard_port;
+mod decision_text;
+mod docker_contexts;
+mod drain;
+mod environment;
+mod explain;
+mod import_swarm;
+mod keywords;
+mod manager;
+mod network;
+mod network_text;
+mod node;
+mod node_table;
+mod paths;
+mod plan;
+mod plan_text;
+mod rebalance;
+mod rebalance_text;
+mod recover;
+mod restore;
+mod rotate;
+mod settings;
+mod superseded;
+mod volume;
+mod volume_text;
+
+pub use address::{Address, Error as AddressError, Origin, Target};
+pub use asking::Error;
+pub use backup::Backup;
+pub use client::Error as ClientError;
+pub use client_cert::ClientCert;
+pub use dashboard::Dashboard;
+pub use explain::Explain;
+pub use import_swarm::ImportSwarm;
+pub use manager::Manager;
+pub use network::Network;
+pub use node::Node;
+pub use plan::Plan;
+pub use rebalance::Rebalance;
+pub use recover::Recover;
+pub use restore::Restore;
+pub use rotate::Files;
+pub use settings::Settings;
+pub use volume::Volume;
+
+pub use environment::{Surroundings, default_socket, directory};
+pub use paths::Base;

@@ -1,0 +1,60 @@
+//! Makes the paths in settings absolute.
+//!
+//! A relative path in a flag or variable starts at the working directory, and one in the settings file starts at the
+//! file's directory. `~` is expanded, because shells do not do that in `--data=~/x` or in a file.
+
+use std::path::{Path, PathBuf};
+
+/// The directories at which relative paths start.
+#[derive(Debug, Clone, Copy)]
+pub struct Base<'a> {
+    /// Empty for the working directory.
+    directory: &'a Path,
+    home: Option<&'a Path>,
+}
+
+impl<'a> Base<'a> {
+    /// The base for a flag or variable.
+    pub fn working_directory(home: Option<&'a Path>) -> Self {
+        let directory = Path::new("");
+        Self { directory, home }
+    }
+
+    /// The base for a setting in `file`.
+    pub fn beside(file: &'a Path, home: Option<&'a Path>) -> Self {
+        let directory = file.parent().unwrap_or(Path::new(""));
+        Self { directory, home }
+    }
+
+    /// The absolute form of a path.
+    pub fn path(self, text: &str) -> Result<PathBuf, String> {
+        let given = Path::new(text);
+        let joined = match (given.strip_prefix("~"), self.home) {
+            _ if text.is_empty() => return Err("the path is empty".to_owned()),
+            _ if given.is_absolute() => return Ok(given.to_owned()),
+            (Ok(rest), Some(home)) => home.join(rest),
+            (Ok(_), None) => return Err(format!("cannot expand {text}: HOME is not set")),
+            (Err(_), _) => self.directory.join(given),
+        };
+        std::path::absolute(joined).map_err(|error| format!("cannot resolve {text}: {error}"))
+    }
+
+    /// An address with its scheme in lower case, and with the paths in `unix://./x.sock` and `tcp://h:1?tls=certs` made
+    /// absolute.
+    ///
+    /// `unix://run/x.sock` stays as it is, and is then rejected: more often than not it lacks its third slash.
+    pub fn address(self, text: &str) -> Result<String, String> {
+        let Some((scheme, rest)) = text.split_once("://") else {
+            return Ok(text.to_owned());
+        };
+        let scheme = scheme.to_ascii_lowercase();
+        let is_relative = ["./", "../", "~/"]
+            .iter()
+            .any(|start| rest.starts_with(start));
+        Ok(match (&*scheme, rest.split_once("?tls=")) {
+            ("unix", _) if is_relative => format!("unix://{}", self.path(rest)?.display()),
+            ("tcp", Some((host, tls))) => format!("tcp://{host}?tls={}", self.path(tls)?.display()),
+            _ => format!("{scheme}://{rest}"),
+        })
+    }
+}

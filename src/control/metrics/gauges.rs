@@ -1,0 +1,165 @@
+//! The cluster as it is now, in figures.
+//!
+//! **Invariant**: the gauges are made anew for each scrape, so a node or service that is gone leaves no series behind.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+
+use api_compat::swarm::service_spec::Mode;
+use flotilla_engine::Used;
+use flotilla_model::admin_api::ScaleDecision;
+use flotilla_model::{Node, NodeId, Service};
+use flotilla_planner::view::View;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// The name of a gauge, and its description.
+type Name = (&'static str, &'static str);
+type Series = Family<Vec<(&'static str, String)>, Gauge<f64, AtomicU64>>;
+
+const BUILD: Name = ("build_info", "The version of this manager");
+const LEADER: Name = ("leader", "1 if this manager leads");
+const READY: Name = ("node_ready", "1 if the node is ready");
+const ACTIVE: Name = ("node_active", "1 unless the node is paused or drained");
+const CONTAINERS: Name = ("node_containers", "The containers of the node");
+const CPU: Name = ("node_cpu_cores", "The CPUs of the node");
+const MEMORY: Name = ("node_memory_bytes", "The memory of the node");
+const TASKS: Name = ("service_tasks", "The tasks of the service");
+const SCALE: Name = (
+    "service_scale_replicas",
+    "The range, need and wish of the autoscaled service",
+);
+const OPEN: Name = (
+    "service_open_requests",
+    "Requests and connections under way",
+);
+const REQUESTS: Name = (
+    "service_requests",
+    "HTTP requests and other TCP connections",
+);
+
+/// The gauges of one scrape.
+#[derive(Debug)]
+pub struct Gauges {
+    series: BTreeMap<Name, Series>,
+    requests: Option<Family<[(&'static str, String); 1], Counter>>,
+}
+
+impl Gauges {
+    /// Describes the cluster. `used` has the usage of nodes, where it is known.
+    pub fn of(view: &View<'_>, leads: bool, used: impl Fn(NodeId) -> Option<Used>) -> Self {
+        let mut gauges = Self {
+            series: BTreeMap::new(),
+            requests: None,
+        };
+        gauges.set(BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+        gauges.set(LEADER, &[], leads.into());
+        for node in view.cluster.nodes() {
+            gauges.node(view, node);
+            gauges.resources(view, node, used(node.id));
+        }
+        for service in view.cluster.services() {
+            gauges.service(view, service);
+        }
+        gauges
+    }
+
+    /// Adds what the entry point has counted for a service.
+    pub fn traffic(&mut self, service: &str, requests: u64, open: u64) {
+        self.set(OPEN, &[("service", service)], open as f64);
+        let all = self.requests.get_or_insert_default();
+        all.get_or_create(&[("service", service.to_owned())])
+            .inc_by(requests);
+    }
+
+    /// Adds the latest decision about an autoscaled service.
+    pub fn scaling(&mut self, decision: &ScaleDecision) {
+        for (kind, replicas) in [
+            ("min", decision.min as f64),
+            ("max", decision.max as f64),
+            ("needed", decision.needed),
+            ("wanted", decision.wanted as f64),
+        ] {
+            self.set(
+                SCALE,
+                &[("service", &decision.service), ("kind", kind)],
+                replicas,
+            );
+        }
+    }
+
+    pub(super) fn into_registry(self) -> Registry {
+        let mut registry = Registry::with_prefix(super::PREFIX);
+        for ((name, help), series) in self.series {
+            registry.register(name, help, series);
+        }
+        if let Some(requests) = self.requests {
+            registry.register(REQUESTS.0, REQUESTS.1, requests);
+        }
+        registry
+    }
+
+    fn node(&mut self, view: &View<'_>, node: &Node) {
+        let name = ("node", node.name.as_str());
+        self.set(READY, &[name], node.is_ready().into());
+        self.set(ACTIVE, &[name], node.takes_new_work().into());
+        let counts = view.inventory.counts(&node.id);
+        let running = if node.is_down() { 0 } else { counts.running };
+        let others = counts.containers.saturating_sub(running);
+        for (state, count) in [("running", running), ("other", others)] {
+            self.set(CONTAINERS, &[name, ("state", state)], count as f64);
+        }
+    }
+
+    fn resources(&mut self, view: &View<'_>, node: &Node, used: Option<Used>) {
+        let unmanaged = view.inventory.counts(&node.id).unmanaged_claims;
+        let reserved = view
+            .cluster
+            .totals(node.id)
+            .claimed
+            .saturating_add(unmanaged);
+        for (kind, amount) in [("capacity", node.capacity()), ("reserved", reserved)] {
+            self.amount(node, kind, Some(amount.cpu_nanos), amount.memory_bytes);
+        }
+        if let Some(used) = used {
+            self.amount(node, "used", used.cpu_nanos, used.memory_bytes);
+        }
+    }
+
+    fn amount(&mut self, node: &Node, kind: &str, cpu_nanos: Option<u64>, memory_bytes: u64) {
+        let labels = [("node", node.name.as_str()), ("kind", kind)];
+        self.set(MEMORY, &labels, memory_bytes as f64);
+        if let Some(nanos) = cpu_nanos {
+            self.set(CPU, &labels, nanos as f64 / 1e9);
+        }
+    }
+
+    fn service(&mut self, view: &View<'_>, service: &Service) {
+        let replicas = match service.spec.read().map(|spec| spec.mode) {
+            Ok(Mode::Replicated { replicas }) => Some(replicas),
+            _ => None,
+        };
+        let status = view.service_status(service, replicas);
+        let tasks = view.cluster.tasks_of(service.id);
+        let waiting = tasks.filter(|task| task.is_waiting()).count() as u64;
+        for (kind, count) in [
+            ("desired", status.desired),
+            ("running", status.running),
+            ("waiting", waiting),
+        ] {
+            self.set(
+                TASKS,
+                &[("service", &service.name), ("kind", kind)],
+                count as f64,
+            );
+        }
+    }
+
+    fn set(&mut self, name: Name, labels: &[(&'static str, &str)], value: f64) {
+        let labels = labels.iter().map(|(key, text)| (*key, (*text).to_owned()));
+        let series = self.series.entry(name).or_default();
+        series.get_or_create(&labels.collect()).set(value);
+    }
+}

@@ -1,0 +1,388 @@
+//! Each screen of a made-up cluster, held against its file in `tests/screens`. `UPDATE=1` rewrites those.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use api_compat::query::Query;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::admin_api::{Decision, Loss, Plan};
+use flotilla_model::inventory::Container;
+use flotilla_model::resources::Kind;
+use flotilla_model::{
+    ApiRange, Attempts, ContainerId, EngineFacts, NodeId, Platform, Resources, ServiceId,
+    Shortfall, Slot,
+};
+use flotilla_planner::scheduler::{Incompatible, Obstacle, Reason};
+use flotilla_planner::view::testing::{World, node as id, reservation};
+use flotilla_state::{Command, FEATURE_LEVEL, ServiceChange, TaskStep, WantedService};
+use serde_json::json;
+
+use super::*;
+use crate::project::Project;
+use crate::waiting::Trouble;
+
+const GIB: u64 = 1 << 30;
+
+/// Holds the parts of a page against the file of this name.
+pub(super) fn check(name: &str, page: &Page) {
+    let parts = page
+        .parts
+        .iter()
+        .map(|part| format!("<!-- {} -->\n{}\n", part.id, part.html));
+    check_text(name, &parts.collect::<String>());
+}
+
+fn check_text(name: &str, html: &str) {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/screens/{name}.html"));
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&file, html).unwrap();
+    }
+    assert!(
+        !html.contains("style=") && !html.contains("<script>"),
+        "{html}"
+    );
+    assert_eq!(
+        html,
+        std::fs::read_to_string(file).unwrap(),
+        "UPDATE=1 rewrites {name}"
+    );
+}
+
+fn reports(world: &mut World, node: NodeId) {
+    let engine = EngineFacts {
+        engine_id: node.to_string(),
+        capacity: Resources::new(4_000_000_000, 8 * GIB),
+        allocatable: None,
+        generic: Default::default(),
+        platform: Platform::asked("linux/amd64").unwrap(),
+        engine_version: "28.5.2".to_owned(),
+        api: ApiRange {
+            min: ApiVersion::MAX,
+            max: ApiVersion::MAX,
+        },
+    };
+    world.apply(Command::ReportNode { node, engine });
+}
+
+/// Two nodes with a project, of which one container has failed.
+fn shop() -> World {
+    let mut world = World::new(2);
+    let mut item = json!({"Image": "shop", "ImageID": "sha256:1", "Status": "Up 2 hours", "Labels": {"com.docker.compose.project": "shop"}});
+    for (number, name) in [(1, "shop-web-1"), (2, "shop-db-1")] {
+        reports(&mut world, id(number));
+        let mut reserved = reservation(number, number, name, &[], &[]);
+        reserved.claim = Resources::new(1_000_000_000, 4 * GIB);
+        world.starts(reserved, item.clone());
+    }
+    (item["Id"], item["Names"]) = (
+        json!(ContainerId::from_bytes([3; 32])),
+        json!(["/shop-mail-1"]),
+    );
+    (item["State"], item["Status"]) = (json!("exited"), json!("Exited (3) 5 minutes ago"));
+    world.lists_container(1, &item);
+    world
+}
+
+/// The same with a service of three replicas: one has failed, two wait.
+fn with_service() -> World {
+    let (mut world, service) = (shop(), ServiceId::from_number(1));
+    world.apply(Command::RaiseFeatureLevel {
+        level: FEATURE_LEVEL,
+    });
+    world.apply(Command::SetSwarm {
+        spec: String::new(),
+        version: None,
+    });
+    world.apply(Command::AddService {
+        service,
+        name: "api".to_owned(),
+        wanted: replicas(2),
+    });
+    let version = world.cluster.service(service).unwrap().version;
+    world.apply(Command::UpdateService {
+        service,
+        version,
+        change: ServiceChange::Settings(replicas(3)),
+    });
+    let add = |slot| TaskStep::Add {
+        slot: Slot::Replica(slot),
+        desired: TaskState::Running,
+        not_before: None,
+        attempts: Attempts::default(),
+        moved: None,
+    };
+    world.apply(Command::StepTasks {
+        service,
+        made: 0,
+        steps: (1..=3).map(add).collect(),
+    });
+    let task = world
+        .cluster
+        .tasks_of(service)
+        .find(|task| task.number == 1)
+        .unwrap()
+        .id;
+    let error = Some("task: non-zero exit (2)".to_owned());
+    let steps = vec![TaskStep::Ended {
+        task,
+        state: TaskState::Failed,
+        error,
+        exit_code: Some(2),
+        fails_update: false,
+        still_runs: false,
+        is_observed: false,
+    }];
+    world.apply(Command::StepTasks {
+        service,
+        made: 3,
+        steps,
+    });
+    world
+}
+
+fn replicas(count: u32) -> WantedService {
+    let spec = NewWorkload::read(
+        &Query::parse_lossy(&format!("name=api&image=api&replicas={count}")),
+        true,
+    );
+    serde_json::from_value(json!({"spec": spec.unwrap().service().to_string(), "ports": []}))
+        .unwrap()
+}
+
+fn obstacle() -> Obstacle {
+    let short = Shortfall {
+        kind: Kind::Memory,
+        need: 6 * GIB,
+        free: 4 * GIB,
+        of: 8 * GIB,
+    };
+    let nodes = [("host1", Reason::Lacks(short)), ("host2", Reason::Drained)];
+    let nodes = nodes.map(|(node, reason)| Incompatible {
+        node: node.parse().unwrap(),
+        reason,
+    });
+    Obstacle {
+        why: "no node fits".to_owned(),
+        nodes: nodes.into(),
+    }
+}
+
+fn decision() -> Decision {
+    let amount = |cpus: u64| json!({"NanoCPUs": cpus * 1_000_000_000, "MemoryBytes": cpus * GIB});
+    let best = json!({"Node": "host1", "Suspect": false, "SoftUnmet": 0, "LeftPerMille": 500, "Free": amount(3), "Containers": 2, "HasImage": false});
+    let decision = json!({
+        "Container": "web", "At": "2026-01-02T03:04:05Z", "Node": "host1", "Strategy": "spread", "Claim": amount(1),
+        "Constraints": ["zone==a"], "Affinities": [], "Nodes": 2, "Fit": 1, "Best": [best],
+        "Unfit": ["host2 excluded by constraint zone==a"],
+    });
+    serde_json::from_value(decision).unwrap()
+}
+
+fn loss() -> Loss {
+    let (moved, stranded) = (
+        json!({"Container": "web", "Node": "host1"}),
+        json!({"Container": "db", "Why": "volume data is there"}),
+    );
+    serde_json::from_value(json!({"Node": "host2", "Movable": [moved], "Stranded": [stranded]}))
+        .unwrap()
+}
+
+#[test]
+fn the_pool_has_a_card_for_each_node() {
+    let used = |node| (node == id(1)).then_some(Resources::new(500_000_000, GIB));
+    let page =
+        shop().view(|view| pool::page(view, &Search::default(), &[], Some(&[loss()]), &used));
+    check_text("pool", &page.html("test", Role::All, "live?page="));
+}
+
+#[test]
+fn the_sentence_on_top_promises_only_what_was_planned() {
+    let check = |troubles: usize, losses: Option<&[Loss]>, expected: &str| {
+        let troubles = vec![Trouble::new("what", "advice"); troubles];
+        let page =
+            shop().view(|view| pool::page(view, &Search::default(), &troubles, losses, &|_| None));
+        assert!(
+            page.parts[0].html.contains(expected),
+            "{}",
+            page.parts[0].html
+        );
+    };
+    check(0, Some(&[Loss::default()]), "any one node can be lost");
+    check(0, Some(&[Loss::default(), loss()]), "Nothing needs you now");
+    check(0, None, "Nothing needs you now");
+    check(1, None, "1 thing needs you");
+    check(2, Some(&[]), "2 things need you");
+}
+
+#[test]
+fn what_waits_says_why_and_what_would_help() {
+    let mut world = with_service();
+    world.apply(
+        serde_json::from_value(
+            json!({"command": "mark_node_down", "node": id(2), "reason": "no answer"}),
+        )
+        .unwrap(),
+    );
+    world.view(|view| {
+        let held = BTreeMap::from([("shop-db-1".to_owned(), "volume data is there".to_owned())]);
+        let mut troubles = vec![Trouble::of_node(
+            view.cluster.node(id(2)).unwrap(),
+            None,
+            &held,
+        )];
+        let service = view.cluster.service_named("api").unwrap();
+        troubles.extend(Trouble::of_service(view, service, Some(&obstacle())));
+        troubles.extend(Trouble::of_service(view, service, None));
+        check("waiting", &waiting::page(&troubles, &Search::default()));
+    });
+}
+
+#[test]
+fn a_down_node_shows_why_nothing_is_rescheduled() {
+    shop().view(|view| {
+        let node = view.cluster.node(id(2)).unwrap();
+        let trouble = Trouble::of_node(node, Some("rescheduling is paused"), &BTreeMap::new());
+        let page = pool::page(view, &Search::default(), &[trouble], None, &|_| None);
+        let html = page.html("test", Role::Look, "");
+        assert!(html.contains("; rescheduling is paused"), "{html}");
+    });
+}
+
+#[test]
+fn a_service_shows_how_far_it_is() {
+    with_service().view(|view| {
+        let api = view.cluster.service_named("api").unwrap();
+        let page = |role| {
+            service::page(
+                view,
+                api,
+                Some(&obstacle()),
+                "<script>boom".to_owned(),
+                role,
+            )
+        };
+        check("service", &page(Role::All));
+        let forms = |role| page(role).html("test", role, "").matches("<form").count();
+        assert_eq!([Role::Look, Role::Operate, Role::All].map(forms), [0, 3, 4]);
+        check("services", &lists::services(view, &Search::default()));
+    });
+}
+
+#[test]
+fn containers_and_their_project_are_shown() {
+    shop().view(|view| {
+        let web = &view.inventory.named("shop-web-1")[0];
+        check(
+            "container",
+            &container::page(view, web, &Ok(decision()), String::new(), Role::All),
+        );
+        let shop = Project::find(view, "shop").unwrap();
+        check(
+            "project",
+            &shop.page(
+                view,
+                "shop",
+                &[],
+                "no mail server".to_owned(),
+                Role::Operate,
+            ),
+        );
+        check("projects", &lists::projects(view, &Search::default()));
+        check(
+            "containers",
+            &lists::containers(view, &Search::of(&Query::parse_lossy("q=HOST1"))),
+        );
+    });
+}
+
+#[test]
+fn a_node_says_what_its_loss_would_do() {
+    shop().view(|view| {
+        let host = view.cluster.node(id(2)).unwrap();
+        check("node", &node::page(view, host, None, Role::All));
+        check("what-if", &node::what_if(host, &loss(), &loss(), Role::All));
+    });
+}
+
+#[test]
+fn the_form_says_where_it_would_go() {
+    let fields = &Query::parse_lossy("name=web&image=nginx&cpus=1");
+    let plan = Plan {
+        placed: vec!["host1".to_owned()],
+        decision: Some(decision()),
+        ..Plan::default()
+    };
+    let form = create::Form {
+        fields,
+        is_service: false,
+        refusal: Some("the name is in use"),
+    };
+    check(
+        "create",
+        &form.page(&NewWorkload::read(fields, false).map(|new| (new, plan))),
+    );
+}
+
+#[test]
+fn answers_of_the_api_are_lists() {
+    let search = &Search::default();
+    let items = json!([{"Id": "0123456789abcdef", "Name": "data", "RepoTags": ["nginx:1"], "Size": GIB, "Driver": "local", "Scope": "local"}]);
+    check("images", &lists::images(&items, search, Role::All));
+    check("networks", &lists::networks(&items, search, Role::Look));
+    check(
+        "volumes",
+        &lists::volumes(&json!({"Volumes": items}), search, Role::All),
+    );
+    check("inspect", &lists::inspect("data", &items[0]));
+}
+
+#[test]
+fn an_open_page_gets_only_what_has_changed() {
+    let page =
+        |used| shop().view(|view| pool::page(view, &Search::default(), &[], None, &|_| used));
+    let (before, now) = (page(None), page(Some(Resources::ZERO)));
+    let ids = |before| Vec::from_iter(now.changed_since(before).map(|part| part.id));
+    assert_eq!(ids(None), ["headline", "nodes", "pager"]);
+    assert_eq!(ids(Some(&before)), ["nodes"]);
+}
+
+#[test]
+fn pages_of_a_thousand_nodes_are_small() {
+    let mut world = World::new(0);
+    (0..1000).for_each(|number| adds_full_node(&mut world, number));
+    let assets: usize = assets::ALL.iter().map(|asset| asset.2.len()).sum();
+    world.view(|view| {
+        let search = &Search::default();
+        let pool = pool::page(view, search, &[], None, &|_| Some(Resources::ZERO));
+        assert!(
+            pool.parts[0]
+                .html
+                .contains("100000 containers running on 1000 nodes")
+        );
+        for page in [pool, lists::containers(view, search)] {
+            let bytes = page.html("test", Role::All, "").len() + assets;
+            assert!(bytes <= 60_000, "{}: {bytes} bytes", page.title);
+        }
+    });
+}
+
+fn adds_full_node(world: &mut World, number: u16) {
+    let node = NodeId::from_bytes(u128::from(number).to_le_bytes());
+    world.adds_node(
+        node,
+        &format!("worker-{number}.example.org"),
+        format!("tcp://worker-{number}:2375"),
+    );
+    reports(world, node);
+    let info = Arc::clone(&world.inventory.node(node).unwrap().info);
+    for index in 0..100 {
+        let item = format!(
+            r#"{{"Id":"{number:06}{index:058}","Names":["/project{number}-service-{index}"],"State":"running"}}"#
+        );
+        world
+            .inventory
+            .put(Arc::new(Container::read(item.as_bytes(), &info).unwrap()));
+    }
+}

@@ -1,0 +1,439 @@
+//! The images that one engine last listed, found by id, tag and digest.
+
+use std::collections::{BTreeSet, HashMap};
+
+use api_compat::image_ref::{ImageRef, Named};
+use api_compat::internal_objects::{is_placeholder_image, is_switch_image};
+use api_compat::json_view::View;
+use api_compat::{image_list, labels};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::Error as _;
+use serde_json::value::RawValue;
+
+/// One image of one engine.
+#[derive(Debug)]
+pub struct Image {
+    /// The id: `sha256:` and 64 hexadecimal digits.
+    pub id: String,
+    /// The tags, as in `busybox:latest`.
+    pub tags: Vec<String>,
+    /// The digests, as in `busybox@sha256:…`.
+    pub digests: Vec<String>,
+    /// The build time, in seconds since 1970.
+    pub created: i64,
+    /// The engine's bytes of its list item.
+    pub raw: Box<RawValue>,
+}
+
+impl Image {
+    /// Its list item, if that may have labels that mean something to a cluster. Few images do, and this spares a create
+    /// from parsing the others.
+    pub fn with_cluster_labels(&self) -> Option<&[u8]> {
+        let item = self.raw.get();
+        (item.contains(labels::PREFIX) || item.contains(labels::SERVICE_ID))
+            .then_some(item.as_bytes())
+    }
+
+    /// Returns its list item without these tags. With `digests_follow`, a repository's digest goes with its last name.
+    fn without_tags(
+        &self,
+        taken: &BTreeSet<String>,
+        digests_follow: bool,
+    ) -> serde_json::Result<Box<RawValue>> {
+        let is_taken = |tag: &String| taken.contains(tag);
+        if !self.tags.iter().any(is_taken) {
+            return Ok(self.raw.clone());
+        }
+        let mut item: serde_json::Value = serde_json::from_str(self.raw.get())?;
+        let names = item["RepoTags"].as_array().into_iter().flatten();
+        let names = names.filter_map(|name| name.as_str());
+        let left: Vec<_> = names
+            .filter(|name| !taken.contains(*name))
+            .map(str::to_owned)
+            .collect();
+        if digests_follow {
+            let stays = |digest: &&String| {
+                let repository = digest.split('@').next().unwrap_or_default();
+                let mut names = left.iter().filter_map(|name| name.strip_prefix(repository));
+                names.any(|rest| rest.starts_with([':', '@']) && !rest.contains('/'))
+            };
+            item["RepoDigests"] = self.digests.iter().filter(stays).cloned().collect();
+        }
+        item["RepoTags"] = left.into();
+        RawValue::from_string(item.to_string())
+    }
+}
+
+/// All images of one engine, except empty ones that only hold a tag.
+#[derive(Debug, Default)]
+pub struct Images {
+    images: Vec<Image>,
+    /// The number of listed images at the start of `images`. The others are known only by id.
+    listed: usize,
+    names: HashMap<String, usize>,
+    /// Only a new list unsets this: the image itself is not kept.
+    has_switch_image: bool,
+}
+
+/// The result of inspecting images.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// The ids of the images that the engine has.
+    pub there: BTreeSet<String>,
+    /// The ids of other images that have lost their last name to these. They may be gone: a build may delete the image
+    /// that it replaces, and sends no event for it.
+    pub nameless: BTreeSet<String>,
+}
+
+/// One inspect of an image.
+#[derive(Debug)]
+pub struct Look {
+    /// The name or id that was looked up.
+    pub reference: String,
+    /// The engine's answer. `None` if it has no such image.
+    pub inspected: Option<Bytes>,
+}
+
+/// The tag that a reference names, as clients see it: `busybox` is `busybox:latest`. `None` for a digest or an id.
+pub fn tag_name(reference: &str) -> Option<String> {
+    let Ok(Named::Reference(name)) = Named::parse(reference) else {
+        return None;
+    };
+    name.digest.is_none().then(|| name.looked_up())
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Item {
+    id: String,
+    #[serde(default)]
+    parent_id: Option<String>,
+    #[serde(default)]
+    repo_tags: Option<Vec<String>>,
+    #[serde(default)]
+    repo_digests: Option<Vec<String>>,
+    #[serde(default)]
+    created: i64,
+    #[serde(default)]
+    labels: Option<HashMap<String, String>>,
+}
+
+impl Images {
+    /// Reads the engine's answer to `GET /images/json`.
+    pub fn read(body: &[u8]) -> serde_json::Result<Self> {
+        let raw: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
+        let items = raw.iter().map(|raw| serde_json::from_str(raw.get()));
+        let items = items.collect::<serde_json::Result<Vec<Item>>>()?;
+        let parents: BTreeSet<_> = items
+            .iter()
+            .filter_map(|item| item.parent_id.clone())
+            .collect();
+        let mut has_switch_image = false;
+        let (mut images, mut hidden) = (Vec::new(), Vec::new());
+        for (raw, item) in raw.into_iter().zip(items) {
+            let is_marked = |labels: &HashMap<_, _>| {
+                labels.contains_key(labels::NOTHING) || labels.contains_key(labels::SWITCH)
+            };
+            if item.labels.as_ref().is_some_and(is_marked)
+                && let Ok(image) = View::parse(raw.get().as_bytes())
+                && (is_switch_image(image) || is_placeholder_image(image))
+            {
+                has_switch_image |= is_switch_image(image);
+                continue;
+            }
+            let named = |names: Option<Vec<String>>| {
+                let names = names.unwrap_or_default().into_iter();
+                names.filter(|name| !name.starts_with("<none>"))
+            };
+            // Containerd's image store also lists references by digest among the tags.
+            let (by_digest, tags): (Vec<_>, Vec<_>) =
+                named(item.repo_tags).partition(|name| name.contains('@'));
+            let digests = named(item.repo_digests).chain(by_digest);
+            let digests: Vec<_> = digests.collect::<BTreeSet<_>>().into_iter().collect();
+            // Engines do not list an unnamed image that others are based on.
+            let is_nameless = tags.is_empty() && digests.is_empty();
+            let kept = match is_nameless && parents.contains(&item.id) {
+                true => &mut hidden,
+                false => &mut images,
+            };
+            kept.push(Image {
+                id: item.id,
+                tags,
+                digests,
+                created: item.created,
+                raw,
+            });
+        }
+        let listed = images.len();
+        images.append(&mut hidden);
+        let mut names = HashMap::new();
+        for (at, image) in images.iter().enumerate() {
+            for name in image.tags.iter().chain(&image.digests).chain([&image.id]) {
+                names.insert(name.clone(), at);
+            }
+        }
+        Ok(Self {
+            images,
+            listed,
+            names,
+            has_switch_image,
+        })
+    }
+
+    /// Returns true if the engine may have the image of which switches are made. Clients do not see it.
+    pub fn has_switch_image(&self) -> bool {
+        self.has_switch_image
+    }
+
+    /// Returns these items in place of the present ones.
+    fn replaced(&self, items: &[Box<RawValue>]) -> serde_json::Result<Self> {
+        let mut images = Self::read(&serde_json::to_vec(items)?)?;
+        images.has_switch_image |= self.has_switch_image;
+        Ok(images)
+    }
+
+    /// Returns the images without this image, or without this tag. An image without its last tag is gone.
+    pub fn without(&self, name: &str) -> serde_json::Result<Self> {
+        let taken = BTreeSet::from([name.to_owned()]);
+        let mut left = Vec::new();
+        for image in self.items().filter(|image| image.id != name) {
+            if image.tags.len() != 1 || image.tags[0] != name {
+                left.push(image.without_tags(&taken, false)?);
+            }
+        }
+        self.replaced(&left)
+    }
+
+    /// Returns the images after some were inspected again.
+    pub fn with(&self, looks: &[Look]) -> serde_json::Result<(Self, Found)> {
+        let malformed = serde_json::Error::custom::<api_compat::json_view::Malformed>;
+        let (mut found, mut left) = (Found::default(), Vec::new());
+        // The names and ids that the inspects have shown to belong to no other image.
+        let mut taken = BTreeSet::new();
+        for look in looks {
+            let Some(inspected) = &look.inspected else {
+                taken.insert(look.reference.clone());
+                continue;
+            };
+            let image = View::parse(inspected).map_err(malformed)?;
+            let id = image.text_of("Id").into_owned();
+            let tags = image.get("RepoTags");
+            let tags = tags.into_iter().flat_map(|tags| tags.elements());
+            taken.extend(tags.filter_map(|tag| Some(tag.str()?.into_owned())));
+            let before = self.items().find(|image| image.id == id);
+            let before = before.map(|image| image.raw.get().as_bytes());
+            if found.there.insert(id) {
+                let item = image_list::item(inspected, before).map_err(malformed)?;
+                left.push(RawValue::from_string(item)?);
+            }
+        }
+        for image in self.items() {
+            if found.there.contains(&image.id) || taken.contains(&image.id) {
+                continue;
+            }
+            left.push(image.without_tags(&taken, true)?);
+            if !image.tags.is_empty() && image.tags.iter().all(|tag| taken.contains(tag)) {
+                found.nameless.insert(image.id.clone());
+            }
+        }
+        self.replaced(&left).map(|images| (images, found))
+    }
+
+    /// Adds an image that the engine has but does not list: an intermediate one of the classic builder.
+    pub fn beside(mut self, id: &str, created: i64) -> Self {
+        if !self.names.contains_key(id) {
+            self.names.insert(id.to_owned(), self.images.len());
+            self.images.push(Image {
+                id: id.to_owned(),
+                tags: Vec::new(),
+                digests: Vec::new(),
+                created,
+                raw: RawValue::NULL.to_owned(),
+            });
+        }
+        self
+    }
+
+    /// The images of which more than the id is known.
+    fn items(&self) -> impl Iterator<Item = &Image> {
+        let all = self.images.iter();
+        all.filter(|image| image.raw.get() != RawValue::NULL.get())
+    }
+
+    /// All listed images, in the engine's order.
+    pub fn all(&self) -> &[Image] {
+        self.images.get(..self.listed).unwrap_or_default()
+    }
+
+    /// The image with exactly this name: `busybox:latest` or `busybox@sha256:…`.
+    pub fn named(&self, name: &str) -> Option<&Image> {
+        self.names.get(name).and_then(|&at| self.images.get(at))
+    }
+
+    /// The image with this full id.
+    pub fn with_id(&self, id: &str) -> Option<&Image> {
+        self.named(id)
+    }
+
+    /// The image that the engine would use for `reference`: a name, a digest, an id or an id prefix. `None` also if
+    /// several ids match.
+    pub fn find(&self, reference: &str) -> Option<&Image> {
+        if let Ok(name) = ImageRef::parse(reference)
+            && let Some(&at) = self.names.get(&name.looked_up())
+        {
+            return self.images.get(at);
+        }
+        let digits = reference.strip_prefix("sha256:").unwrap_or(reference);
+        if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+            return None;
+        }
+        let mut hits = self.images.iter().filter(|i| {
+            i.id.strip_prefix("sha256:")
+                .is_some_and(|id| id.starts_with(digits))
+        });
+        match (hits.next(), hits.next()) {
+            (Some(one), None) => Some(one),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_is_found_as_an_engine_finds_it() {
+        let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
+        let (one, other, unknown) = (digest("a"), digest("b"), digest("c"));
+        let images = serde_json::json!([
+            {"Id": "sha256:11", "RepoTags": ["reg:5000/it:1"], "RepoDigests": [format!("reg:5000/it@{one}")]},
+            {"Id": "sha256:12", "RepoTags": ["it:latest"], "RepoDigests": [format!("reg:5000/it@{other}")]},
+        ]);
+        let images = Images::read(images.to_string().as_bytes()).expect("reads");
+        let check = |reference: &str, id: &str| {
+            let found = images.find(reference).map(|image| image.id.as_str());
+            assert_eq!(found.unwrap_or_default(), id, "{reference}");
+        };
+        check("reg:5000/it:1", "sha256:11");
+        check("docker.io/library/it", "sha256:12");
+        check(&format!("reg:5000/it@{one}"), "sha256:11");
+        // Beside a digest the tag is ignored, even if it belongs to another image.
+        check(&format!("reg:5000/it:1@{one}"), "sha256:11");
+        check(&format!("reg:5000/it:1@{other}"), "sha256:12");
+        check(&format!("reg:5000/it:1@{unknown}"), "");
+        check("11", "sha256:11");
+        check("sha256:12", "sha256:12");
+        check("1", "");
+    }
+
+    #[test]
+    fn what_is_not_listed_is_found_by_id() {
+        let images = r#"[{"Id":"sha256:aa11","RepoTags":["a:1"]}]"#;
+        let images = Images::read(images.as_bytes()).expect("reads");
+        let images = images.beside("sha256:bb22", 7).beside("sha256:aa11", 7);
+        let found = |reference: &str| images.find(reference).map(|image| image.id.as_str());
+        assert_eq!(found("bb2"), Some("sha256:bb22"));
+        assert_eq!(found("sha256:bb22"), Some("sha256:bb22"));
+        assert_eq!(found("aa"), Some("sha256:aa11"));
+        assert_eq!(images.all().len(), 1);
+        assert!(
+            images
+                .with_id("sha256:bb22")
+                .is_some_and(|image| image.created == 7)
+        );
+    }
+
+    #[test]
+    fn what_was_looked_at_again_takes_its_names_along() {
+        // Each word is `id=names`, with commas between names. `reference!` was not found.
+        let check = |before: &str, looks: &str, wanted: &str| {
+            let item = |word: &str| {
+                let (id, names) = word.split_once('=').expect("id=names");
+                let names: Vec<_> = names.split(',').filter(|name| !name.is_empty()).collect();
+                serde_json::json!({"Id": format!("sha256:{id}"), "RepoTags": names, "RepoDigests": []})
+            };
+            let before: Vec<_> = before.split_whitespace().map(item).collect();
+            let before = Images::read(&serde_json::to_vec(&before).expect("JSON")).expect("reads");
+            let looks = looks
+                .split_whitespace()
+                .map(|word| match word.strip_suffix('!') {
+                    Some(reference) => Look {
+                        reference: reference.to_owned(),
+                        inspected: None,
+                    },
+                    None => Look {
+                        reference: String::new(),
+                        inspected: Some(item(word).to_string().into()),
+                    },
+                });
+            let (now, found) = before.with(&looks.collect::<Vec<_>>()).expect("reads");
+            let mut shown: Vec<_> = now
+                .all()
+                .iter()
+                .map(|image| format!("{}={}", &image.id["sha256:".len()..], image.tags.join(",")))
+                .collect();
+            shown.sort_unstable();
+            assert_eq!(shown.join(" "), wanted, "{looks:?}", looks = before.all());
+            // An image that lost its last name may be gone.
+            let nameless = shown.iter().filter(|word| word.ends_with('='));
+            let nameless = nameless.map(|word| format!("sha256:{}", word.trim_end_matches('=')));
+            let others = nameless.filter(|id| !found.there.contains(id));
+            assert_eq!(others.collect::<BTreeSet<_>>(), found.nameless);
+        };
+        // A tag was moved. The image that had it is dangling.
+        check("aa=a:1 bb=b:1,b:2", "aa=a:1,b:1", "aa=a:1,b:1 bb=b:2");
+        check("aa=a:1 bb=b:1", "cc=b:1", "aa=a:1 bb= cc=b:1");
+        // The image was removed, or only its tag.
+        check("aa=a:1 bb=b:1", "sha256:bb!", "aa=a:1");
+        check("aa=a:1,a:2 bb=b:1", "a:1!", "aa=a:2 bb=b:1");
+        check("aa=a:1", "aa=", "aa=");
+        // Two names of one image were looked up.
+        check("aa=a:1", "bb=a:1,b:1 bb=a:1,b:1", "aa= bb=a:1,b:1");
+        check("aa=a:1", "cc!", "aa=a:1");
+    }
+
+    #[test]
+    fn what_has_no_name_and_descendants_is_not_listed() {
+        let images = r#"[{"Id":"sha256:aa","RepoTags":["a:1"],"ParentId":"sha256:bb"},{"Id":"sha256:bb","ParentId":"sha256:cc"},
+            {"Id":"sha256:cc","RepoTags":["c:1"],"ParentId":""},{"Id":"sha256:dd"}]"#;
+        let images = Images::read(images.as_bytes()).expect("reads");
+        let listed = |images: &Images| {
+            let ids = images.all().iter().map(|image| image.id.clone());
+            ids.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(listed(&images), "sha256:aa sha256:cc sha256:dd");
+        assert!(images.with_id("sha256:bb").is_some());
+        // The image that it is based on is hidden while it exists.
+        let images = images.without("c:1").expect("reads");
+        assert_eq!(listed(&images), "sha256:aa sha256:dd");
+        let gone = |id: &str| Look {
+            reference: id.to_owned(),
+            inspected: None,
+        };
+        let (images, _) = images.with(&[gone("sha256:aa")]).expect("reads");
+        assert_eq!(listed(&images), "sha256:dd sha256:bb");
+    }
+
+    #[test]
+    fn what_was_removed_is_gone_from_the_picture() {
+        let images = r#"[{"Id":"sha256:aa","RepoTags":["a:1","b:1"],"Size":7},{"Id":"sha256:bb","RepoTags":["c:1"]}]"#;
+        let images = Images::read(images.as_bytes()).expect("reads");
+        let check = |name: &str, expected: &str| {
+            let left = images.without(name).expect("reads");
+            let shown: Vec<_> = left
+                .all()
+                .iter()
+                .map(|image| format!("{}={}", image.id, image.tags.join("+")))
+                .collect();
+            assert_eq!(shown.join(" "), expected, "{name}");
+        };
+        check("a:1", "sha256:aa=b:1 sha256:bb=c:1");
+        check("c:1", "sha256:aa=a:1+b:1");
+        check("sha256:aa", "sha256:bb=c:1");
+        check("d:1", "sha256:aa=a:1+b:1 sha256:bb=c:1");
+        let left = images.without("a:1").expect("reads");
+        assert!(left.all()[0].raw.get().contains("\"Size\":7"));
+    }
+}

@@ -1,0 +1,187 @@
+//! The networks and volumes that one engine last listed: its own bytes, and indexes over them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use api_compat::json_view::View;
+use api_compat::labels;
+use api_compat::network_list::is_builtin;
+use api_compat::swarm::task_files;
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::OwnNetwork;
+use crate::{ClusterId, TaskId, VolumeSpec};
+
+/// Digits in Docker's short form of an id.
+const SHORT_ID: usize = 12;
+
+/// The networks of one engine.
+#[derive(Debug, Default)]
+pub struct Networks {
+    /// The engine's bytes, one item per network.
+    pub items: Arc<Vec<Box<RawValue>>>,
+    /// Names and ids of the unmanaged networks.
+    unmanaged: BTreeSet<String>,
+    /// The compose projects of the unmanaged networks.
+    groups: BTreeSet<String>,
+    /// The names of the builtin networks, by id.
+    builtin: BTreeMap<String, String>,
+    /// The time at which the engine started, in nanoseconds since 1970 by its own clock. An engine recreates its default
+    /// bridge at each start, unless `live-restore` has kept containers running. `None` if it has no default bridge.
+    pub engine_started: Option<i64>,
+}
+
+impl Networks {
+    /// Reads the engine's answer to `GET /networks`. The second value has the cluster's networks on this engine.
+    pub fn read(body: &[u8], cluster: ClusterId) -> serde_json::Result<(Self, Vec<OwnNetwork>)> {
+        let items: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
+        let mut networks = Self::default();
+        let mut own = Vec::new();
+        for network in views(&items) {
+            let [name, id] = ["Name", "Id"].map(|of| network.text_of(of).into_owned());
+            if is_builtin(&name) {
+                networks.builtin.insert(id.clone(), name.clone());
+            }
+            if name == "bridge" {
+                let created = network.text_of("Created").parse::<Timestamp>().ok();
+                networks.engine_started = created.and_then(|at| at.as_nanosecond().try_into().ok());
+            }
+            if let Some(ours) = OwnNetwork::read(network, cluster) {
+                own.push(ours);
+                continue;
+            }
+            networks.unmanaged.extend([name, id]);
+            networks.groups.extend(group(network));
+        }
+        networks.items = Arc::new(items);
+        Ok((networks, own))
+    }
+
+    /// Returns true if there is an unmanaged network with this name or id.
+    pub fn has_unmanaged(&self, reference: &str) -> bool {
+        self.unmanaged.contains(reference)
+    }
+
+    /// Returns true if there is an unmanaged network of this compose project.
+    pub fn has_group(&self, group: &str) -> bool {
+        self.groups.contains(group)
+    }
+
+    /// The name of the builtin network with this id. The first `SHORT_ID` digits, as lists show them, suffice.
+    pub fn builtin(&self, id: &str) -> Option<&str> {
+        if id.len() < SHORT_ID || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return None;
+        }
+        let from = (Bound::Included(id), Bound::Unbounded);
+        let (found, name) = self.builtin.range::<str, _>(from).next()?;
+        found.starts_with(id).then_some(name)
+    }
+}
+
+/// The volumes of one engine.
+#[derive(Debug, Default)]
+pub struct Volumes {
+    /// The engine's bytes, one item per volume.
+    pub items: Arc<Vec<Box<RawValue>>>,
+    /// The volumes' names.
+    pub names: BTreeSet<String>,
+    /// The names of the volumes of each compose project.
+    groups: BTreeMap<String, BTreeSet<String>>,
+    /// The tasks whose secrets and configs have volumes there, with the clusters that have made those. They are in no other list.
+    pub with_files: BTreeSet<(TaskId, ClusterId)>,
+}
+
+/// A volume as engines list it.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    name: String,
+    driver: String,
+    options: Option<BTreeMap<String, String>>,
+    labels: Option<BTreeMap<String, String>>,
+}
+
+impl Volumes {
+    /// Reads the engine's answer to `GET /volumes`.
+    pub fn read(body: &[u8]) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Answer {
+            #[serde(rename = "Volumes")]
+            volumes: Option<Vec<Box<RawValue>>>,
+        }
+        let answer: Answer = serde_json::from_slice(body)?;
+        let mut items = answer.volumes.unwrap_or_default();
+        let mut volumes = Self::default();
+        items.retain(|item| {
+            let of_task = View::parse(item.get().as_bytes()).ok().and_then(files_of);
+            volumes.with_files.extend(of_task);
+            of_task.is_none()
+        });
+        for volume in views(&items) {
+            let name = volume.text_of("Name").into_owned();
+            if let Some(group) = group(volume) {
+                let names = volumes.groups.entry(group).or_default();
+                names.insert(name.clone());
+            }
+            volumes.names.insert(name);
+        }
+        volumes.items = Arc::new(items);
+        Ok(volumes)
+    }
+
+    /// Returns true if there is a volume of this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    /// The names of a compose project's volumes.
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = &str> {
+        let names = self.groups.get(group);
+        names.into_iter().flatten().map(String::as_str)
+    }
+
+    /// The compose project of a volume.
+    pub fn group_of(&self, name: &str) -> Option<&str> {
+        let mut groups = self.groups.iter();
+        let found = groups.find(|(_, volumes)| volumes.contains(name));
+        found.map(|(group, _)| group.as_str())
+    }
+
+    /// The spec from which a volume was created.
+    pub fn spec(&self, name: &str) -> Option<VolumeSpec> {
+        let mut items = self.items.iter().map(|item| item.get());
+        let is_it = |item: &&str| {
+            View::parse(item.as_bytes()).is_ok_and(|view| view.text_of("Name") == name)
+        };
+        let item = items.find(is_it).filter(|_| self.has(name))?;
+        let listed: Listed = serde_json::from_str(item).ok()?;
+        Some(VolumeSpec {
+            name: listed.name,
+            driver: listed.driver,
+            options: listed.options,
+            labels: listed.labels,
+        })
+    }
+}
+
+/// The task whose secrets and configs are in a volume, and the cluster that has made it.
+fn files_of(volume: View<'_>) -> Option<(TaskId, ClusterId)> {
+    let name = volume.text_of("Name");
+    let task = task_files::task_of(&name)?.parse().ok()?;
+    let cluster = volume.at(&["Labels", labels::CLUSTER])?.str()?;
+    Some((task, cluster.parse().ok()?))
+}
+
+fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = View<'_>> {
+    let items = items.iter();
+    items.filter_map(|item| View::parse(item.get().as_bytes()).ok())
+}
+
+/// The compose project in an item's labels.
+fn group(item: View<'_>) -> Option<String> {
+    let group = item.at(&["Labels", labels::GROUP])?.str()?;
+    Some(group.into_owned())
+}

@@ -1,0 +1,20 @@
+//! The keys of the reconciler's work queue.
+
+use crate::{ContainerId, NetworkId, NodeId, RequestId, ServiceId};
+
+/// An object to check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Key {
+    /// A node, with its networks, volumes, tags and deferred jobs.
+    Node(NodeId),
+    /// All placements on a node.
+    ContainersOf(NodeId),
+    /// A container that has a placement or that a node reports.
+    Container(ContainerId),
+    /// A network that crosses hosts, with its parts on all nodes.
+    Network(NetworkId),
+    /// A create: its reservation, or a container that appeared after it was given up.
+    Request(RequestId),
+    /// A service with its tasks.
+    Service(ServiceId),
+}

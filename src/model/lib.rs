@@ -1,0 +1,75 @@
+//! The nouns of the cluster: plain values that all other modules use.
+//!
+//! **Invariant**: nothing here awaits, reads a clock, or draws a random number.
+
+#![warn(clippy::wildcard_enum_match_arm)]
+
+pub mod admin_api;
+pub mod encryption;
+pub mod generic;
+pub mod inventory;
+pub mod parse;
+pub mod policy_settings;
+pub mod resources;
+
+mod caller;
+mod certificate;
+mod division;
+mod endpoint;
+mod host_options;
+mod ids;
+mod key;
+mod name;
+mod network;
+mod node;
+mod placement;
+mod policy;
+mod port;
+mod restarts;
+mod scale_spec;
+mod scaling;
+mod sealed;
+mod seen;
+mod service;
+mod service_file;
+mod tag;
+mod volume;
+mod volume_move;
+
+pub use caller::{Caller, Realm};
+pub use certificate::{BadClientName, ClientCertificate, ClientName};
+pub use division::{Division, Indivisible, SMALLEST_SUBNET};
+pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
+pub use host_options::HostOptions;
+pub use ids::{
+    BadId, BlobId, ClusterId, ContainerId, FileId, ManagerId, NetworkId, NodeId, NodeName,
+    RequestId, Serial, ServiceId, TaskId,
+};
+pub use key::Key;
+pub use name::{Name, NameHolder, NameKind};
+pub use network::{Network, Overlay, Realised};
+pub use node::{
+    ApiRange, Availability, EngineFacts, NO_NODES, Node, NodeStatus, OLDEST_ENGINE_API, Platform,
+};
+pub use placement::{IfLost, Original, Owner, Placement, Slot};
+pub use policy::{
+    MissingBind, NetworkDriver, NoStrategy, OnNodeLoss, Policy, RandomPorts, Rebalance, Strategy,
+    SurviveNodeLoss,
+};
+pub use port::{PortClaim, PortOrigin, Protocol, PublishedPort};
+pub use resources::{Resources, Shortfall};
+pub use restarts::Restarts;
+pub use scale_spec::{Measure, ScaleSpec};
+pub use scaling::{Scaling, with_replicas};
+pub use sealed::Sealed;
+pub use seen::{Seen, Touched};
+pub use service::{
+    Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, TaskMove, Traffic, Update,
+    UpdateState, VersionedSpec,
+};
+pub use service_file::ServiceFile;
+pub use tag::Tag;
+pub use volume::{
+    KIND_LABEL, LOCAL_DRIVER, Residence, Volume, VolumeKind, VolumeOrigin, VolumeSpec,
+};
+pub use volume_move::{VolumeMove, VolumeMovePhase};

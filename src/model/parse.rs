@@ -1,0 +1,83 @@
+//! Parsers for keywords, durations, sizes and CPU counts as users type them. Errors show a valid form.
+
+use std::time::Duration;
+
+use api_compat::lenient;
+
+/// Parses one of several keywords. The error lists them.
+pub fn keyword<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, String> {
+    lenient::keyword(text, choices).ok_or_else(|| {
+        let mut words: Vec<_> = choices
+            .iter()
+            .map(|(word, _)| format!("`{word}`"))
+            .collect();
+        let last = words.pop().unwrap_or_default();
+        format!("`{text}` must be {} or {last}", words.join(", "))
+    })
+}
+
+/// Like [`keyword`], for a setting that can be switched off. Any spelling of a boolean stands for `off` or `on`.
+pub fn switch<T: Copy>(text: &str, choices: &[(&str, T)], off: T, on: T) -> Result<T, String> {
+    match lenient::boolean(text) {
+        Some(true) => Ok(on),
+        Some(false) => Ok(off),
+        None => keyword(text, choices),
+    }
+}
+
+/// Parses a number of CPUs such as `0.5` into billionths.
+pub fn read_cpus(text: &str) -> Result<u64, String> {
+    decimal(text, 9).ok_or_else(|| format!("`{text}` is no number of CPUs such as 2 or 0.5"))
+}
+
+/// Parses a decimal number in units of its last allowed decimal place.
+pub fn decimal(text: &str, places: usize) -> Option<u64> {
+    let text = lenient::trim(text);
+    let (whole, part) = text.split_once('.').unwrap_or((text, ""));
+    let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    let given = !(whole.is_empty() && part.is_empty());
+    let good = given && digits(whole) && digits(part) && part.len() <= places;
+    good.then(|| format!("{whole}{part:0<places$}").parse().ok())?
+}
+
+/// Parses `10` (seconds), `1500ms`, `1 min` or `1m 30s`.
+pub fn read_duration(text: &str) -> Result<Duration, String> {
+    // humantime comes first: it knows months and years, and `6M` must keep meaning six months.
+    humantime::parse_duration(lenient::trim(text))
+        .ok()
+        .or_else(|| lenient::parse(text).map(Duration::from_secs))
+        .or_else(|| lenient::duration(text))
+        .ok_or_else(|| format!("`{text}` is no time such as 10, 500ms or 1m 30s"))
+}
+
+/// Parses a size in bytes: `16MiB`, `1.5g`, `4096`. Units are powers of 1024.
+///
+/// Source: docker/go-units `RAMInBytes`, which the docker CLI uses for `--memory`. Stricter: an empty text is not a
+/// size.
+pub fn read_size(text: &str) -> Result<usize, String> {
+    let wrong = || format!("`{text}` is no size such as 16MiB, 1.5g or 4096");
+    let text = lenient::trim(text);
+    let digits = text.trim_end_matches(|c: char| !(c.is_ascii_digit() || c == '.'));
+    let unit = text[digits.len()..].trim().to_ascii_lowercase();
+    let shift = match unit.as_str() {
+        "" | "b" => 0,
+        "k" | "kb" | "kib" => 10,
+        "m" | "mb" | "mib" => 20,
+        "g" | "gb" | "gib" => 30,
+        "t" | "tb" | "tib" => 40,
+        "p" | "pb" | "pib" => 50,
+        _ => return Err(wrong()),
+    };
+    let bytes = whole_part(digits, 1 << shift).and_then(|bytes| usize::try_from(bytes).ok());
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(wrong)
+}
+
+/// Multiplies a decimal number by `unit` and drops the fraction.
+fn whole_part(number: &str, unit: u128) -> Option<u128> {
+    let (whole, part) = number.split_once('.').unwrap_or((number, ""));
+    // More decimal places make no practical difference.
+    let part = part.get(..12).unwrap_or(part);
+    let scaled: u128 = format!("{whole}{part}").parse().ok()?;
+    let places = u32::try_from(part.len()).ok()?;
+    Some(scaled.checked_mul(unit)? / 10_u128.pow(places))
+}

@@ -1,0 +1,124 @@
+//! Checks that a new manager reaches the cluster's engines.
+//!
+//! **Invariant**: an engine that only another machine can reach never counts as reached, though this machine may have one at
+//! the same endpoint.
+
+use std::io;
+use std::time::Duration;
+
+use flotilla_model::{Endpoint, NodeName};
+use flotilla_transport::{Dial, Dials as _, Transports};
+use futures_util::StreamExt as _;
+
+/// Time limit for one attempt.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Attempts over ssh. The login to a slow host outlasts one attempt, and goes on for the next.
+const SSH_ATTEMPTS: u32 = 4;
+/// Most engines that are dialled at a time.
+const AT_ONCE: usize = 32;
+
+/// A sentence for each engine that cannot be reached from here.
+pub(super) async fn unreachable(engines: Vec<(NodeName, String)>) -> Vec<String> {
+    let checks = engines.into_iter().map(|(name, endpoint)| async move {
+        let why = why_not(&endpoint).await.err()?;
+        Some(format!("node {name} ({endpoint}): {why}"))
+    });
+    let checks = futures_util::stream::iter(checks).buffered(AT_ONCE);
+    checks.filter_map(|missed| async { missed }).collect().await
+}
+
+async fn why_not(endpoint: &str) -> Result<(), String> {
+    let endpoint: Endpoint = endpoint.parse().map_err(|error| format!("{error}"))?;
+    if let Some(why) = local_only(&endpoint) {
+        return Err(why);
+    }
+    let attempts = match endpoint {
+        Endpoint::Ssh { .. } => SSH_ATTEMPTS,
+        Endpoint::Unix(_) | Endpoint::Tcp { .. } => 1,
+    };
+    let dialler = Transports::default().dialler(&endpoint);
+    let connected = connect(&*dialler, attempts).await;
+    connected.map_err(|error| error.to_string())
+}
+
+/// Opens a connection. Only an attempt that times out is repeated.
+async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
+    let attempt = || async {
+        let silence = format!("no answer within {}s", PATIENCE.as_secs());
+        match tokio::time::timeout(PATIENCE, dialler.dial()).await {
+            Ok(dialled) => dialled.map(drop),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, silence)),
+        }
+    };
+    for _ in 1..attempts {
+        match attempt().await {
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+            outcome => return outcome,
+        }
+    }
+    attempt().await
+}
+
+/// What to do about an engine that only its own machine reaches at this endpoint.
+fn local_only(endpoint: &Endpoint) -> Option<String> {
+    let is_local = match endpoint {
+        Endpoint::Unix(_) => true,
+        Endpoint::Tcp { host, .. } => {
+            let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+            host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+        }
+        Endpoint::Ssh { .. } => false,
+    };
+    is_local.then(|| {
+        "only its own machine reaches it there. Give it an endpoint that all managers reach: `flotilla node update NODE \
+         --endpoint ssh://USER@HOST` or `tcp://HOST:PORT`; its containers keep running"
+            .to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use flotilla_transport::Dialling;
+
+    /// A host that times out so often, and then refuses.
+    #[derive(Debug)]
+    struct Slow(AtomicU32);
+
+    impl Dial for Slow {
+        fn dial(&self) -> Dialling {
+            let kind = match self.0.fetch_sub(1, Ordering::Relaxed) {
+                0 => io::ErrorKind::PermissionDenied,
+                _ => io::ErrorKind::TimedOut,
+            };
+            Box::pin(async move { Err(kind.into()) })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_login_is_awaited_until_the_host_answers() {
+        for (timeouts, expected) in [
+            (0, io::ErrorKind::PermissionDenied),
+            (SSH_ATTEMPTS - 1, io::ErrorKind::PermissionDenied),
+            (SSH_ATTEMPTS, io::ErrorKind::TimedOut),
+        ] {
+            let outcome = connect(&Slow(timeouts.into()), SSH_ATTEMPTS).await;
+            assert_eq!(outcome.map_err(|error| error.kind()), Err(expected));
+        }
+    }
+
+    #[test]
+    fn a_local_endpoint_is_another_machines() {
+        let check = |endpoint: &str, expected| {
+            let endpoint = endpoint.parse().expect("an endpoint");
+            assert_eq!(local_only(&endpoint).is_some(), expected, "{endpoint}");
+        };
+        check("unix:///var/run/docker.sock", true);
+        check("tcp://127.0.0.1:2375", true);
+        check("tcp://localhost:2375", true);
+        check("tcp://10.0.0.1:2375", false);
+        check("ssh://ci@10.0.0.1", false);
+    }
+}

@@ -1,0 +1,364 @@
+//! Data directories of clusters that begin anew with one manager: from a backup, or from the one manager that is left.
+//!
+//! What happened since the backup, or was only on the managers that are lost, is found on the engines: they label what is
+//! the cluster's.
+//!
+//! **Invariant**: nothing is overwritten, and nothing here talks to an engine.
+
+mod error;
+
+use std::collections::BTreeSet;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use flotilla_model::encryption::KEY_BYTES;
+use flotilla_model::{ClusterId, ManagerId};
+use flotilla_runtime::clock;
+use flotilla_state::Cluster;
+use jiff::Timestamp;
+use raft_store::{DurableDisk, Machine as _, Seeding, Survivor};
+
+use crate::address_in;
+use crate::storage::backup::{self, Part, Reader};
+use crate::storage::data_dir::{self, Folder};
+
+pub use error::Error;
+
+/// What a cluster knows, in numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Contents {
+    /// The time of its last decision.
+    pub until: Timestamp,
+    /// Its nodes.
+    pub nodes: usize,
+    /// Its containers.
+    pub containers: usize,
+    /// Its networks.
+    pub networks: usize,
+    /// Its volumes.
+    pub volumes: usize,
+}
+
+impl Contents {
+    fn of(cluster: &Cluster) -> Self {
+        Self {
+            until: cluster.now(),
+            nodes: cluster.nodes().count(),
+            containers: cluster.placements().count(),
+            networks: cluster.networks().count(),
+            volumes: cluster.volumes().count(),
+        }
+    }
+}
+
+/// Makes the data directory of a new manager from a backup.
+pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
+    let unusable = |cause| Error::Backup {
+        file: file.to_owned(),
+        cause,
+    };
+    if DurableDisk::exists(data) {
+        return Err(Error::HasLog(data.to_owned()));
+    }
+    // The first look finds whether all of it is intact. Only then anything is written.
+    let Backup {
+        id,
+        key,
+        mut cluster,
+    } = open(file).and_then(read_state).map_err(unusable)?;
+    let contents = Contents::of(&cluster);
+    cluster.begin_log_at(clock::now());
+    let needed: BTreeSet<_> = cluster.blobs().map(|id| *id.as_bytes()).collect();
+    let folder = Folder::lock(data)?;
+    folder.take_up(id, &key, |disk| {
+        let member = disk.identity().member;
+        let mut seeding = Seeding::new(disk, member);
+        let mut backup = open(file).map_err(io::Error::other)?;
+        while let Some(part) = backup.next_part().map_err(io::Error::other)? {
+            if let Part::Recipe(recipe) = part
+                && needed.contains(&recipe.id.0)
+            {
+                seeding.put(recipe)?;
+            }
+        }
+        seeding.finish(Cluster::snapshot(&cluster))
+    })?;
+    Ok(contents)
+}
+
+/// A backup without its recipes.
+struct Backup {
+    id: ClusterId,
+    key: [u8; KEY_BYTES],
+    cluster: Cluster,
+}
+
+fn open(file: &Path) -> Result<Reader<File>, backup::Error> {
+    Reader::new(File::open(file)?)
+}
+
+fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error> {
+    let (mut key, mut state) = (None, Vec::new());
+    while let Some(part) = backup.next_part()? {
+        match part {
+            Part::Key(found) => key = Some(found),
+            Part::State(piece) => state.extend_from_slice(&piece),
+            Part::Recipe(_) => {}
+        }
+    }
+    let mut cluster = Cluster::new();
+    let restored = cluster.restore(&state);
+    restored.map_err(|error| backup::Error::State(error.to_string()))?;
+    Ok(Backup {
+        id: backup.head.cluster,
+        key: key.ok_or(backup::Error::Damaged)?,
+        cluster,
+    })
+}
+
+/// A manager that is left, and what it gives up if it goes on alone.
+#[derive(Debug)]
+pub struct Left {
+    folder: Folder,
+    /// Its id.
+    pub manager: ManagerId,
+    /// The other managers, with their addresses.
+    pub others: Vec<(ManagerId, Option<String>)>,
+    /// The last entry of its log.
+    pub last: u64,
+    /// What it knows.
+    pub contents: Contents,
+}
+
+/// Looks at the data directory of a manager that is left. Changes nothing.
+pub fn look(data: &Path) -> Result<Left, Error> {
+    if !DurableDisk::exists(data) {
+        return Err(Error::NoLog(data.to_owned()));
+    }
+    let folder = Folder::lock(data)?;
+    let (_, survivor) = read_log(data)?;
+    let others = survivor.others().map(|(id, member)| {
+        let id = ManagerId::from_bytes(id.0);
+        (id, address_in(&member.context))
+    });
+    let others: Vec<_> = others.collect();
+    if others.is_empty() {
+        return Err(Error::Alone(data.to_owned()));
+    }
+    Ok(Left {
+        manager: ManagerId::from_bytes(survivor.member.0),
+        others,
+        last: survivor.last,
+        contents: Contents::of(&survivor.machine),
+        folder,
+    })
+}
+
+impl Left {
+    /// Makes this the only manager of the cluster. Returns the copy of the log of before.
+    pub fn go_on_alone(self) -> Result<PathBuf, Error> {
+        let data = self.folder.path();
+        let failed = |cause| Error::Log {
+            path: data.to_owned(),
+            cause,
+        };
+        let now = clock::now();
+        let copy = keep_copy(data, now).map_err(failed)?;
+        let (mut disk, mut survivor) = read_log(data)?;
+        survivor.machine.begin_log_at(now);
+        survivor.go_on_alone(&mut disk).map_err(failed)?;
+        Ok(copy)
+    }
+}
+
+fn read_log(data: &Path) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
+    let mut disk =
+        DurableDisk::open(data).map_err(|error| match data_dir::needs_migration(&error) {
+            // A log in format 1 has one member, which migrates it when it starts.
+            true => Error::Alone(data.to_owned()),
+            false => data_dir::Error::Log(error).into(),
+        })?;
+    let member = disk.identity().member;
+    let survivor = Survivor::read(&mut disk, member, Cluster::new());
+    let survivor = survivor.map_err(|cause| Error::Log {
+        path: data.to_owned(),
+        cause,
+    })?;
+    // A new member has a log, and no cluster in it until the state came.
+    match survivor.filter(|it| it.machine.id().is_some()) {
+        Some(survivor) => Ok((disk, survivor)),
+        None => Err(Error::NoState(data.to_owned())),
+    }
+}
+
+/// Copies the log, beside itself.
+fn keep_copy(data: &Path, now: Timestamp) -> io::Result<PathBuf> {
+    let log = DurableDisk::path(data);
+    let copy = log.with_extension(format!("redb.{}", now.strftime("%Y%m%d-%H%M%S")));
+    let mut options = OpenOptions::new();
+    let options = options.write(true).create_new(true).mode(0o600);
+    let mut file = options.open(&copy)?;
+    io::copy(&mut File::open(&log)?, &mut file)?;
+    file.sync_all()?;
+    File::open(data)?.sync_all()?;
+    Ok(copy)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use raft_store::{Blob, BlobId, Change, MemberId, Status};
+
+    use super::*;
+    use crate::storage::backup::Source;
+    use crate::storage::data_dir::Data;
+    use flotilla_model::generic::Counts;
+    use flotilla_model::{Caller, IfLost, NodeId, Owner, Policy, RequestId, Resources};
+    use flotilla_state::{Command, Envelope, Reservation, Settings};
+
+    const RECIPE: BlobId = BlobId([5; 32]);
+
+    async fn commit(data: &Data, command: Command, blobs: Vec<Blob>) {
+        let request = RequestId::from_bytes(clock::random_bytes());
+        let envelope = Envelope::new(request, Caller::local(), clock::now(), command);
+        let mut status = data.store.status();
+        status.wait_for(Status::is_leader).await.expect("leads");
+        let deadline = clock::deadline(std::time::Duration::from_secs(5));
+        let done = data
+            .store
+            .propose_with(*request.as_bytes(), envelope.encode(), blobs, deadline);
+        let done = done.await.expect("committed");
+        let outcome = flotilla_state::read_outcome(&done.outcome).expect("readable");
+        outcome.expect("accepted");
+    }
+
+    /// A cluster with a node and a container that may move.
+    async fn cluster_in(folder: &Path) -> Data {
+        let data = Data::open(folder).expect("opens");
+        let settings = Settings {
+            name: "test".to_owned(),
+            policy: Policy::default(),
+        };
+        let cluster = data.cluster;
+        commit(
+            &data,
+            Command::InitCluster { cluster, settings },
+            Vec::new(),
+        )
+        .await;
+        let node = NodeId::from_bytes([1; 16]);
+        let add = Command::AddNode {
+            node,
+            name: "alpha".parse().expect("a name"),
+            endpoint: "tcp://10.0.0.1:2375".to_owned(),
+            address: None,
+            labels: BTreeMap::new(),
+        };
+        commit(&data, add, Vec::new()).await;
+        let ready = Command::MarkNodeReady { node };
+        commit(&data, ready, Vec::new()).await;
+        let reserve = Command::Reserve(Reservation {
+            request: RequestId::from_bytes([2; 16]),
+            name: "web".to_owned(),
+            node,
+            owner: Owner::Plain,
+            claim: Resources::ZERO,
+            generic: Counts::default(),
+            ports: Vec::new(),
+            networks: Vec::new(),
+            volumes: Vec::new(),
+            new_volumes: Vec::new(),
+            replaces: None,
+            recipe: Some(flotilla_model::BlobId::from_bytes(RECIPE.0)),
+            if_lost: IfLost::default(),
+        });
+        let recipe = Blob {
+            id: RECIPE,
+            bytes: Bytes::from_static(b"sealed"),
+        };
+        commit(&data, reserve, vec![recipe]).await;
+        data
+    }
+
+    async fn check_holds_all(folder: &Path) -> Data {
+        let data = Data::open(folder).expect("opens");
+        let mut status = data.store.status();
+        status.wait_for(Status::is_leader).await.expect("leads");
+        assert_eq!(status.borrow().members.len(), 1);
+        let view = data.store.view();
+        assert!(
+            view.placement_named(flotilla_model::Realm::DEFAULT, "web")
+                .is_some()
+        );
+        let deadline = clock::deadline(std::time::Duration::from_secs(5));
+        let recipe = data.store.blob(RECIPE, deadline).await.expect("readable");
+        assert_eq!(recipe.as_deref(), Some(&b"sealed"[..]));
+        assert_eq!(flotilla_state::audit(&view), []);
+        data
+    }
+
+    #[tokio::test]
+    async fn a_new_manager_has_all_that_the_backup_has() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| folder.path().join(name);
+        let old = cluster_in(&at("old")).await;
+        let key = std::fs::read(at("old/seal-key")).expect("reads");
+        let sealed = key.clone().try_into().expect("a key");
+        let mut source = Source::new(old.store.clone(), old.cluster, sealed);
+        let mut bytes = Vec::new();
+        while let Some(more) = source.next().await.expect("goes on") {
+            bytes.extend_from_slice(&more);
+        }
+        std::fs::write(at("backup"), &bytes).expect("writes");
+        let contents = restore(&at("backup"), &at("new")).expect("restores");
+        assert_eq!((contents.nodes, contents.containers), (1, 1));
+        assert_eq!(std::fs::read(at("new/seal-key")).expect("reads"), key);
+        let new = check_holds_all(&at("new")).await;
+        assert_eq!(new.cluster, old.cluster);
+        assert_ne!(new.member, old.member);
+        let refused = restore(&at("backup"), &at("new")).expect_err("refused");
+        assert!(refused.to_string().contains("`mv "), "{refused}");
+        std::fs::write(at("cut"), &bytes[..bytes.len() - 1]).expect("writes");
+        let refused = restore(&at("cut"), &at("third")).expect_err("refused");
+        assert!(refused.to_string().contains("damaged"), "{refused}");
+        assert!(!at("third").exists(), "nothing was written");
+    }
+
+    #[tokio::test]
+    async fn the_manager_that_is_left_goes_on_alone() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path();
+        let refusal = |expected: &str| {
+            let said = look(path).expect_err("refused").to_string();
+            assert!(said.contains(expected), "{said}");
+        };
+        refusal("there is no log");
+        let data = cluster_in(path).await;
+        refusal("another manager uses");
+        let lost = MemberId([7; 16]);
+        let add = Change::Add {
+            member: lost,
+            context: Bytes::from_static(br#"{"version":1,"address":"m2:2376"}"#),
+        };
+        let deadline = clock::deadline(std::time::Duration::from_secs(5));
+        data.store.change(vec![add], deadline).await.expect("added");
+        data.store.shutdown().await;
+        let member = data.member;
+        drop(data);
+        let left = look(path).expect("readable");
+        let id = ManagerId::from_bytes(lost.0);
+        assert_eq!(left.others, [(id, Some("m2:2376".to_owned()))]);
+        assert_eq!((left.manager, left.contents.containers), (member, 1));
+        let before = std::fs::read(DurableDisk::path(path)).expect("reads");
+        let copy = left.go_on_alone().expect("goes on");
+        assert_eq!(std::fs::read(copy).expect("reads"), before);
+        let data = check_holds_all(path).await;
+        data.store.shutdown().await;
+        drop(data);
+        refusal("the only one");
+    }
+}

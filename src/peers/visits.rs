@@ -1,0 +1,81 @@
+//! Connections that other managers open, at the port where clients come in too.
+
+use std::io;
+use std::sync::Arc;
+
+use flotilla_model::ManagerId;
+use flotilla_runtime::clock;
+use flotilla_runtime::spawn::spawn_stream;
+use flotilla_transport::Connection;
+use flotilla_transport::certificates::Subject;
+use raft_store::MemberId;
+use tokio::net::TcpStream;
+use tokio_rustls::StartHandshake;
+
+use crate::Managers;
+use crate::purpose::Purpose;
+use crate::stream::watch_over;
+
+/// A connection that another manager, or a machine that wants to become one, has opened.
+pub enum Visit {
+    /// Messages of the log.
+    Log(Connection, ManagerId),
+    /// HTTP requests, for the proxy to answer.
+    Api(Connection, ManagerId),
+    /// The question of a machine that joins.
+    Join(Connection),
+}
+
+impl Managers {
+    /// Completes the handshake of a connection with this purpose.
+    pub async fn meet(
+        &self,
+        start: StartHandshake<TcpStream>,
+        purpose: Purpose,
+    ) -> io::Result<Visit> {
+        let config = self.trust().server(purpose, clock::now());
+        let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
+        watch_over(stream.get_ref().0, purpose)?;
+        if purpose == Purpose::Join {
+            return Ok(Visit::Join(Box::new(stream)));
+        }
+        let certificate = stream.get_ref().1.peer_certificates();
+        let subject = certificate.and_then(|all| Subject::of(all.first()?));
+        let member = subject.and_then(|subject| subject.name.parse::<ManagerId>().ok());
+        let member = member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
+        if purpose == Purpose::Log {
+            // One that was removed may come in: the store tells it so.
+            return Ok(Visit::Log(Box::new(stream), member));
+        }
+        let id = MemberId(*member.as_bytes());
+        match self.store.status().borrow().members.contains_key(&id) {
+            true => Ok(Visit::Api(Box::new(stream), member)),
+            false => Err(io::Error::other(
+                "it is no manager of this cluster any more",
+            )),
+        }
+    }
+
+    /// Serves a connection in the background. Returns it if it has HTTP requests, which are for the proxy.
+    pub fn receive(self: &Arc<Self>, visit: Visit) -> Option<(Connection, ManagerId)> {
+        match visit {
+            Visit::Api(stream, member) => return Some((stream, member)),
+            Visit::Log(stream, member) => {
+                let receiving = self
+                    .links
+                    .clone()
+                    .receive(stream, member, self.store.clone());
+                spawn_stream(tracing::info_span!("manager", %member), receiving);
+            }
+            Visit::Join(stream) => {
+                let managers = Arc::clone(self);
+                spawn_stream(tracing::info_span!("join"), async move {
+                    if let Err(error) = managers.admit(stream).await {
+                        tracing::info!(%error, "a machine that wanted to join has left");
+                    }
+                });
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,223 @@
+//! Says what has happened to nodes, containers and volumes between two states.
+//!
+//! **Invariant**: the work grows with the changes, not with the number of containers.
+
+use flotilla_model::{
+    Availability, Node, NodeId, NodeStatus, Owner, Placement, RequestId, VolumeMove,
+    VolumeMovePhase,
+};
+use flotilla_state::Cluster;
+
+use super::{Entry, Kind, Subject};
+
+/// The entries between two states, causes before their effects. `why_there` has the scheduler's reason for a placement.
+pub fn changes(
+    before: &Cluster,
+    now: &Cluster,
+    why_there: impl Fn(RequestId) -> Option<String>,
+) -> Vec<Entry> {
+    let step = Step { before, now };
+    let nodes = now.nodes_updated_since(before).into_iter();
+    let mut entries: Vec<_> = nodes.flat_map(|node| step.node(node)).collect();
+    entries.extend(step.services());
+    let volumes = now.volume_moves_changed_since(before);
+    entries.extend(volumes.filter_map(|one| step.volume_move(one)));
+    let mut placements: Vec<_> = now.placements_changed_since(before).collect();
+    placements.sort_by_key(|one| one.at);
+    entries.extend(
+        placements
+            .iter()
+            .filter_map(|one| step.placement(one, &why_there)),
+    );
+    entries
+}
+
+/// Two states of the cluster.
+pub(super) struct Step<'a> {
+    pub(super) before: &'a Cluster,
+    pub(super) now: &'a Cluster,
+}
+
+impl Step<'_> {
+    pub(super) fn entry(&self, kind: Kind, what: &str) -> Entry {
+        Entry::new(self.now.now(), kind, what)
+    }
+
+    pub(super) fn node_name(&self, id: NodeId) -> String {
+        let node = self.now.node(id).or_else(|| self.before.node(id));
+        node.map_or_else(|| id.to_string(), |node| node.name.to_string())
+    }
+
+    /// The reason why work has to leave a node, if it has to.
+    pub(super) fn why_left(&self, id: NodeId) -> Option<String> {
+        let name = self.node_name(id);
+        let Some(node) = self.now.node(id) else {
+            return Some(format!("{name} was removed"));
+        };
+        if let NodeStatus::Down { reason } = &node.status {
+            return Some(format!("{name} was lost: {reason}"));
+        }
+        (node.availability == Availability::Drain).then(|| format!("{name} is drained"))
+    }
+
+    fn node(&self, id: NodeId) -> Vec<Entry> {
+        let news = match (self.before.node(id), self.now.node(id)) {
+            (Some(old), Some(new)) => node_news(old, new),
+            (None, _) => vec![("was added", "")],
+            (_, None) => vec![("was removed", "")],
+        };
+        let name = self.node_name(id);
+        let entry = |(what, why)| {
+            let entry = self.entry(Kind::Node, &format!("{name} {what}"));
+            entry.because(why).about([Subject::Node(name.clone())])
+        };
+        news.into_iter().map(entry).collect()
+    }
+
+    fn placement(
+        &self,
+        one: &Placement,
+        why_there: impl Fn(RequestId) -> Option<String>,
+    ) -> Option<Entry> {
+        let entry = match (
+            self.before.placement(one.request),
+            self.now.placement(one.request),
+        ) {
+            (Some(old), Some(new)) => self.renamed(old, new)?,
+            (Some(_), None) => self.removed(one)?,
+            (None, _) => match self.before.placement_named(one.realm, &one.name) {
+                Some(old) if is_original_of(one, old) => self.restored(old, one),
+                Some(old) if old.generation < one.generation => self.moved(old, one),
+                Some(old) if continues(old, one) => return None,
+                _ => self
+                    .placed(one)
+                    .because(&why_there(one.request).unwrap_or_default()),
+            },
+        };
+        Some(entry.about([subject(one), Subject::Node(self.node_name(one.node))]))
+    }
+
+    fn placed(&self, new: &Placement) -> Entry {
+        let service = match new.owner {
+            Owner::Task { service, .. } => self.now.service(service),
+            Owner::Plain => None,
+        };
+        let what = format!(
+            "{} was placed on {}",
+            subject(new).name(),
+            self.node_name(new.node)
+        );
+        let service = service.map(|service| Subject::Service(service.name.clone()));
+        self.entry(Kind::Container, &what).about(service)
+    }
+
+    fn renamed(&self, old: &Placement, new: &Placement) -> Option<Entry> {
+        (old.name != new.name).then(|| {
+            let what = format!("{} was renamed to {}", old.name, new.name);
+            self.entry(Kind::Container, &what).about([subject(old)])
+        })
+    }
+
+    fn removed(&self, old: &Placement) -> Option<Entry> {
+        let next = self.now.placement_named(old.realm, &old.name);
+        if old.is_of_task()
+            || next.is_some_and(|next| continues(old, next) || is_original_of(next, old))
+        {
+            return None;
+        }
+        let what = format!("{} was removed from {}", old.name, self.node_name(old.node));
+        Some(self.entry(Kind::Container, &what))
+    }
+
+    fn moved(&self, old: &Placement, new: &Placement) -> Entry {
+        let (from, to) = (self.node_name(old.node), self.node_name(new.node));
+        let mut volumes = self.now.volume_moves_changed_since(self.before);
+        let planned = match volumes.any(|one| (one.from, one.to) == (old.node, new.node)) {
+            true => "volumes that it needs moved there",
+            false => "the cluster was rebalanced",
+        };
+        self.entry(
+            Kind::Move,
+            &format!("{} moved from {from} to {to}", new.name),
+        )
+        .because(self.why_left(old.node).as_deref().unwrap_or(planned))
+        .about([Subject::Node(from)])
+    }
+
+    fn restored(&self, replacement: &Placement, original: &Placement) -> Entry {
+        let (node, to) = (
+            self.node_name(original.node),
+            self.node_name(replacement.node),
+        );
+        self.entry(Kind::Move, &format!("{} stays on {node}", original.name))
+            .because(&format!(
+                "{node} returned before the replacement on {to} started"
+            ))
+            .about([Subject::Node(to)])
+    }
+
+    fn volume_move(&self, one: &VolumeMove) -> Option<Entry> {
+        let old = self.before.volume_move(one.id);
+        if old.is_some_and(|old| !old.is_copying() || one.is_copying()) {
+            return None;
+        }
+        let asked = self.why_left(one.from).filter(|_| one.is_drain);
+        let asked = asked.unwrap_or_else(|| format!("{} asked for it", one.by));
+        let (kind, verb, why) = match &one.phase {
+            VolumeMovePhase::Copying => (Kind::Move, "began to move", &asked),
+            VolumeMovePhase::Moved => (Kind::Move, "moved", &asked),
+            VolumeMovePhase::GivenUp { why } | VolumeMovePhase::Failed { why } => {
+                (Kind::Failure, "did not move", why)
+            }
+        };
+        let names = Vec::from_iter(one.volumes.iter().cloned()).join(", ");
+        let (from, to) = (self.node_name(one.from), self.node_name(one.to));
+        let entry = self.entry(kind, &format!("volume {names} {verb} from {from} to {to}"));
+        Some(entry.because(why).about([from, to].map(Subject::Node)))
+    }
+}
+
+/// Returns true if `new` is the same container under another request: it moved, or its engine is asked again.
+fn continues(old: &Placement, new: &Placement) -> bool {
+    old.generation < new.generation || (new.is_made_by_cluster() && old.at == new.at)
+}
+
+/// Returns true if `replacement` was to take the place of `original`, and that move could be cancelled.
+fn is_original_of(original: &Placement, replacement: &Placement) -> bool {
+    let known = replacement.original.as_ref();
+    known.is_some_and(|known| known.placement.request == original.request)
+}
+
+fn subject(placement: &Placement) -> Subject {
+    Subject::container(&placement.name, placement.is_of_task())
+}
+
+/// The changes of a node, each with its reason.
+fn node_news<'a>(old: &Node, new: &'a Node) -> Vec<(&'static str, &'a str)> {
+    let status = match &new.status {
+        NodeStatus::Down { reason } if !old.is_down() => Some(("was lost", reason.as_str())),
+        NodeStatus::Ready if old.is_down() => Some(("is back", "")),
+        NodeStatus::Down { .. } | NodeStatus::Ready | NodeStatus::Joining => None,
+    };
+    let availability = match new.availability {
+        Availability::Active => "takes new containers again",
+        Availability::Pause => "is paused",
+        Availability::Drain => "is drained",
+    };
+    let asked = [
+        (old.availability != new.availability, availability),
+        (old.endpoint != new.endpoint, "has a new endpoint"),
+        (
+            new.maintained_until > old.maintained_until,
+            "is in maintenance",
+        ),
+        (
+            new.confirmed_lost && !old.confirmed_lost,
+            "is confirmed to be off",
+        ),
+    ];
+    let asked = asked
+        .into_iter()
+        .filter_map(|(is_new, what)| is_new.then_some((what, "")));
+    status.into_iter().chain(asked).collect()
+}

@@ -1,0 +1,122 @@
+//! Says what has happened to services and their tasks between two states.
+//!
+//! **Invariant**: of a spec, only the image and the number of replicas are told. The rest may be secret.
+
+use api_compat::swarm::service_spec::Mode;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Service, ServiceId, Slot, Task, UpdateState};
+
+use super::changes::Step;
+use super::{Entry, Kind, Subject};
+
+/// An event without its subject, and its reason.
+type News = (String, String);
+
+impl Step<'_> {
+    /// The entries about services, then those about tasks.
+    pub(super) fn services(&self) -> impl Iterator<Item = Entry> {
+        let services = self.now.services_changed_since(self.before).into_iter();
+        let tasks = self.now.tasks_updated_since(self.before);
+        let tasks = tasks.filter_map(|(old, new)| self.task(old, new));
+        services.flat_map(|id| self.service(id)).chain(tasks)
+    }
+
+    fn service(&self, id: ServiceId) -> Vec<Entry> {
+        let plain = |what: &str| [Some((what.to_owned(), String::new())), None];
+        let (name, news) = match (self.before.service(id), self.now.service(id)) {
+            (Some(old), Some(new)) => (&new.name, [scaled(old, new), updated(old, new)]),
+            (None, Some(new)) => (&new.name, plain("was created")),
+            (Some(old), None) => (&old.name, plain("was removed")),
+            (None, None) => return Vec::new(),
+        };
+        let entry = |(what, why): News| {
+            let entry = self.entry(Kind::Service, &format!("service {name} {what}"));
+            entry.because(&why).about([Subject::Service(name.clone())])
+        };
+        news.into_iter().flatten().map(entry).collect()
+    }
+
+    /// Tells of a task that failed or had to leave its node.
+    fn task(&self, old: &Task, new: &Task) -> Option<Entry> {
+        if !old.is_live() || new.is_live() || new.state == TaskState::Complete {
+            return None;
+        }
+        let (kind, verb, why) = match matches!(new.state, TaskState::Failed | TaskState::Rejected) {
+            true => (
+                Kind::Failure,
+                "failed",
+                new.error.clone().unwrap_or_default(),
+            ),
+            false => {
+                let why = self.why_left(new.node?).or_else(|| new.error.clone())?;
+                (Kind::Move, "was given up", why)
+            }
+        };
+        let service = self.now.service(new.service)?.name.clone();
+        let slot = slot_name(&service, new.slot);
+        let node = new.node.map(|node| self.node_name(node));
+        let place = node
+            .as_ref()
+            .map_or_else(String::new, |node| format!(" on {node}"));
+        let entry = self
+            .entry(kind, &format!("{slot} {verb}{place}"))
+            .because(&why);
+        let entry = entry.about([Subject::Service(service), Subject::Container(slot)]);
+        Some(entry.about(node.map(Subject::Node)))
+    }
+}
+
+fn slot_name(service: &str, slot: Slot) -> String {
+    match slot {
+        Slot::Replica(number) => format!("{service}.{number}"),
+        Slot::OnNode(node) => format!("{service}.{node}"),
+    }
+}
+
+fn scaled(old: &Service, new: &Service) -> Option<News> {
+    if old.spec.text == new.spec.text {
+        return None;
+    }
+    let replicas = |service: &Service| match service.spec.read().ok()?.mode {
+        Mode::Replicated { replicas } => Some(replicas),
+        Mode::Global | Mode::GlobalJob | Mode::ReplicatedJob { .. } => None,
+    };
+    let (from, to) = (replicas(old)?, replicas(new)?);
+    let why = new.spec.autoscaled().map(|scaling| scaling.why.clone());
+    (from != to).then(|| {
+        (
+            format!("was scaled from {from} to {to}"),
+            why.unwrap_or_default(),
+        )
+    })
+}
+
+fn updated(old: &Service, new: &Service) -> Option<News> {
+    let state = |service: &Service| service.update.as_ref().map(|update| update.state);
+    let has_new_spec = old.spec.version != new.spec.version;
+    if has_new_spec && !state(new).is_some_and(UpdateState::is_rollback) {
+        return Some((
+            "got a new version".to_owned(),
+            new_image(old, new).unwrap_or_default(),
+        ));
+    }
+    let update = new
+        .update
+        .as_ref()
+        .filter(|_| has_new_spec || state(old) != state(new))?;
+    let (what, why) = match update.state {
+        UpdateState::Updating => return None,
+        UpdateState::Completed => ("finished its update", ""),
+        UpdateState::RollbackCompleted => ("finished its rollback", ""),
+        UpdateState::RollbackStarted => ("began to roll back", &*update.message),
+        UpdateState::Paused => ("paused its update", &*update.message),
+        UpdateState::RollbackPaused => ("paused its rollback", &*update.message),
+    };
+    Some((what.to_owned(), why.to_owned()))
+}
+
+fn new_image(old: &Service, new: &Service) -> Option<String> {
+    let image = |service: &Service| Some(service.spec.read().ok()?.task.container.image);
+    let (from, to) = (image(old)?, image(new)?);
+    (from != to).then(|| format!("its image changed from {from} to {to}"))
+}

@@ -1,0 +1,177 @@
+//! Commands, and what the history says of them.
+
+use flotilla_model::{BlobId, RequestId, ServiceId};
+use flotilla_state::{
+    Command, Move, MoveReason, SAFE_MOVES, SERVICES, ServiceChange, WantedService,
+};
+
+use super::*;
+use crate::view::testing::{World, node, reservation};
+
+fn world() -> World {
+    let mut world = World::new(2);
+    world.apply(Command::RaiseFeatureLevel { level: SERVICES });
+    world
+}
+
+#[track_caller]
+fn check(world: &mut World, command: Command, expected: &str) {
+    let before = world.cluster.clone();
+    world.apply(command);
+    let entries = changes(&before, &world.cluster, |_| Some("it fits".to_owned()));
+    let told = entries
+        .iter()
+        .map(|entry| format!("{} ({})", entry.what, entry.why));
+    assert_eq!(Vec::from_iter(told).join("; ").replace(" ()", ""), expected);
+}
+
+fn request(number: u8) -> RequestId {
+    RequestId::from_bytes([number; 16])
+}
+
+fn moves(because: MoveReason, replaced: u8, to: u8) -> Command {
+    let moves = vec![Move {
+        group: None,
+        replaced: request(replaced),
+        reservation: Some(reservation(to, replaced + 1, "web", &[], &[])),
+    }];
+    Command::Move {
+        because,
+        moves,
+        volumes: None,
+    }
+}
+
+#[test]
+fn a_cancelled_move_has_one_entry() {
+    let world = &mut world();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.starts(reservation(1, 1, "web", &[], &[]), serde_json::json!({}));
+    let (node, reason) = (node(1), "no answer".to_owned());
+    world.apply(Command::MarkNodeDown { node, reason });
+    world.apply(Command::Move {
+        because: MoveReason::Lost,
+        moves: vec![Move {
+            replaced: request(1),
+            reservation: Some(reservation(2, 2, "web", &[], &[])),
+            group: Some(request(1)),
+        }],
+        volumes: None,
+    });
+    check(
+        world,
+        Command::CancelMove {
+            request: request(1),
+        },
+        "web stays on host1 (host1 returned before the replacement on host2 started)",
+    );
+}
+
+#[test]
+fn a_container_that_moves_says_why() {
+    let world = &mut world();
+    check(
+        world,
+        Command::Reserve(reservation(1, 1, "web", &[], &[])),
+        "web was placed on host1 (it fits)",
+    );
+    let (node, reason) = (node(1), "no answer".to_owned());
+    check(
+        world,
+        Command::MarkNodeDown { node, reason },
+        "host1 was lost (no answer)",
+    );
+    check(
+        world,
+        moves(MoveReason::Lost, 1, 2),
+        "web moved from host1 to host2 (host1 was lost: no answer)",
+    );
+    check(world, Command::MarkNodeReady { node }, "host1 is back");
+    check(
+        world,
+        moves(MoveReason::Planned, 2, 1),
+        "web moved from host2 to host1 (the cluster was rebalanced)",
+    );
+    let again = Command::AskAgain {
+        request: request(3),
+        again: request(4),
+        recipe: BlobId::from_bytes([1; 32]),
+    };
+    check(world, again, "");
+    check(
+        world,
+        Command::Remove {
+            request: request(4),
+        },
+        "web was removed from host1",
+    );
+}
+
+fn wanted(image: &str, replicas: u8) -> WantedService {
+    let spec = serde_json::json!({
+        "Name": "web",
+        "TaskTemplate": {"ContainerSpec": {"Image": image}},
+        "Mode": {"Replicated": {"Replicas": replicas}},
+    });
+    serde_json::from_value(serde_json::json!({"spec": spec.to_string()})).unwrap()
+}
+
+#[test]
+fn the_changes_of_a_service_are_told() {
+    let (world, service) = (&mut world(), ServiceId::from_number(1));
+    world.apply(Command::SetSwarm {
+        spec: String::new(),
+        version: None,
+    });
+    check(
+        world,
+        Command::AddService {
+            service,
+            name: "web".to_owned(),
+            wanted: wanted("a", 1),
+        },
+        "service web was created",
+    );
+    let back = ServiceChange::Rollback {
+        why: "a task failed".to_owned(),
+        is_automatic: true,
+    };
+    for (change, expected) in [
+        (
+            ServiceChange::Settings(wanted("a", 3)),
+            "service web was scaled from 1 to 3",
+        ),
+        (
+            ServiceChange::Tasks(wanted("b", 3)),
+            "service web got a new version (its image changed from a to b)",
+        ),
+        (back, "service web began to roll back (a task failed)"),
+    ] {
+        let version = world.cluster.service(service).unwrap().version;
+        check(
+            world,
+            Command::UpdateService {
+                service,
+                version,
+                change,
+            },
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_flood_is_bounded_and_pushes_out_only_its_own_kind() {
+    let (mut history, at) = (History::default(), Timestamp::UNIX_EPOCH);
+    history.add(Entry::new(at, Kind::Node, "lost"));
+    for number in 0..3000 {
+        history
+            .add(Entry::new(at, Kind::Container, &number.to_string()).because(&"a€".repeat(999)));
+    }
+    let all = history.newest(|_| true);
+    assert_eq!(
+        (all.len(), &*all[0].what, &*all[KEPT].what),
+        (KEPT + 1, "2999", "lost")
+    );
+    assert!(all[0].why.len() <= TEXT_BYTES + "…".len());
+}

@@ -1,0 +1,9 @@
+//! The cluster's decisions, as pure functions of the committed state and the observed inventory.
+//!
+//! **Invariant**: nothing here awaits, reads a clock or draws a random number.
+
+pub mod history;
+pub mod overlay;
+pub mod reconcile;
+pub mod scheduler;
+pub mod view;

@@ -1,0 +1,306 @@
+//! What is wrong with a network that crosses hosts, in one sentence each, and what to do about it.
+//!
+//! | seen | means |
+//! | --- | --- |
+//! | No replies from a node, and it does not hear this one | the way there is closed |
+//! | No replies from a node, and it hears this one | the way back is closed: the other node's line says so |
+//! | Replies to small packets only | some link takes less than the network's packet size |
+//!
+//! **Invariant**: each fault is said once. Where a switch does not work, nothing is said about the ways to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::admin_api::{
+    NetworkCheck, NetworkNode, NetworkPath, NetworkProblem, SwitchState,
+};
+use flotilla_switch::configuration::Condition;
+
+use super::ways::{Way, phrases};
+
+/// Number of bytes that a packet grows by between hosts.
+const AROUND: u32 = 50;
+/// Limit for the containers that a sentence names.
+const NAMED: usize = 5;
+/// Limit for the sentences about one network in `docker info`.
+const WARNINGS: usize = 3;
+
+/// All that is wrong with a network.
+pub fn problems(check: &NetworkCheck) -> Vec<NetworkProblem> {
+    let mut problems: Vec<_> = check.nodes.iter().filter_map(of_node).collect();
+    problems.extend(of_ways(check));
+    problems.extend(of_names(check));
+    problems
+}
+
+/// The same for `docker info`, which is short, and says by itself which nodes are down.
+pub fn warnings(check: &NetworkCheck) -> Vec<String> {
+    let mut known = check.clone();
+    known.nodes.retain(|one| one.state != SwitchState::NodeDown);
+    let problems = problems(&known);
+    let name = &check.name;
+    let mut warnings: Vec<_> = problems
+        .iter()
+        .take(WARNINGS)
+        .map(|one| format!("network {name}: {}", one.problem))
+        .collect();
+    let more = problems.len().saturating_sub(WARNINGS);
+    if more > 0 {
+        warnings.push(format!("network {name}: {more} more problems"));
+    }
+    warnings
+}
+
+fn problem(problem: impl Into<String>, to_do: impl Into<String>) -> NetworkProblem {
+    NetworkProblem {
+        problem: problem.into(),
+        to_do: to_do.into(),
+    }
+}
+
+fn of_node(one: &NetworkNode) -> Option<NetworkProblem> {
+    let NetworkNode {
+        node,
+        switch,
+        message,
+        ..
+    } = one;
+    Some(match one.state {
+        SwitchState::Connected => return None,
+        SwitchState::NodeDown => problem(
+            format!("node {node} cannot be reached"),
+            "`flotilla node ls` says why",
+        ),
+        SwitchState::Stopped if switch.is_empty() => problem(
+            format!("node {node} has no switch"),
+            "the cluster makes it; if that takes longer than some seconds, the manager's log says why",
+        ),
+        SwitchState::Stopped => problem(
+            format!("the switch on {node} does not run"),
+            format!(
+                "the cluster starts it; if that takes longer than some seconds, `docker logs {switch}` on {node} says why"
+            ),
+        ),
+        SwitchState::Silent => problem(
+            format!("the switch on {node} does not answer"),
+            format!("`docker rm -f {switch}` on {node}: the cluster makes a new one"),
+        ),
+        SwitchState::NotConnected => problem(
+            format!("the switch on {node} is not connected: {message}"),
+            "it tries again each second, and needs nothing once the reason is gone",
+        ),
+    })
+}
+
+/// The ways between nodes whose switches work.
+fn of_ways(check: &NetworkCheck) -> Vec<NetworkProblem> {
+    let works = |one: &&NetworkNode| one.state == SwitchState::Connected;
+    let working = check.nodes.iter().filter(works);
+    let nodes: BTreeMap<&str, &str> = working.map(|one| (&*one.node, &*one.address)).collect();
+    let known =
+        |path: &&NetworkPath| nodes.contains_key(&*path.from) && nodes.contains_key(&*path.to);
+    let paths = check.paths.iter().filter(known);
+    let paths: BTreeMap<Way<'_>, &NetworkPath> =
+        paths.map(|path| ((&*path.from, &*path.to), path)).collect();
+    let all = |is_wanted: &dyn Fn(&Way<'_>, &NetworkPath) -> bool| -> BTreeSet<Way<'_>> {
+        let wanted = paths.iter().filter(|(way, path)| is_wanted(way, path));
+        wanted.map(|(way, _)| *way).collect()
+    };
+    let closed = all(&|(from, to), path| {
+        let is_heard = paths.get(&(*to, *from)).is_none_or(|back| back.hears);
+        path.condition == Condition::Silent && !is_heard
+    });
+    let small = all(&|_, path| path.condition == Condition::SmallOnly);
+    // Loss in either direction is seen by both. If only one sees it, the other one's switch was away for a moment.
+    let lossy = all(&|(from, to), path| {
+        let back = paths.get(&(*to, *from));
+        let is_seen_there = back.is_some_and(|back| back.condition == Condition::Lossy);
+        path.condition == Condition::Lossy && is_seen_there
+    });
+
+    let NetworkCheck { port, mtu, .. } = check;
+    let closed = phrases(closed, nodes.len()).into_iter().map(|phrase| {
+        let to_do = match phrase.one_way {
+            Some((from, to)) => {
+                let from: Vec<_> = from.iter().map(|name| nodes[name]).collect();
+                format!("let {} receive it from {}", to.join(", "), from.join(", "))
+            }
+            None => "open it between them, in both directions".to_owned(),
+        };
+        problem(
+            format!("no way {}: UDP port {port} is closed", phrase.text),
+            to_do,
+        )
+    });
+    let small = phrases(small, nodes.len()).into_iter().map(|phrase| {
+        let needed = mtu + AROUND;
+        problem(
+            format!("packets of {mtu} bytes are lost {}", phrase.text),
+            format!(
+                "the hosts' own network takes less than {needed} bytes: create this one again with `--opt \
+                 com.docker.network.driver.mtu=`, and {AROUND} less than that takes"
+            ),
+        )
+    });
+    let lossy = phrases(lossy, nodes.len()).into_iter().map(|phrase| {
+        problem(
+            format!("some packets are lost {}", phrase.text),
+            "look at the hosts' own network: `ping` from one to the other loses some too",
+        )
+    });
+    closed.chain(small).chain(lossy).collect()
+}
+
+/// Names of other hosts are missed only if there are other hosts.
+fn of_names(check: &NetworkCheck) -> Option<NetworkProblem> {
+    let without = &check.without_names;
+    let names = without.iter().take(NAMED).map(|one| &*one.container);
+    let names = names.collect::<Vec<_>>().join(", ");
+    let more = match without.len().saturating_sub(NAMED) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!without.is_empty() && check.nodes.len() > 1).then(|| {
+        problem(
+            format!("no names of other hosts for {names}{more}: their resolv.conf could not be updated"),
+            "the manager's log has the reason; recreate them in this network, for example with `docker compose up --force-recreate`",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_model::admin_api::MemberWithoutNames;
+
+    /// Nodes with their switches' states, and the ways that are not good: `a>b silent deaf` is one from `a` to `b`, whose own
+    /// packets do not arrive at `a`.
+    fn check(nodes: &str, ways: &str) -> NetworkCheck {
+        let node = |text: &str| {
+            let (name, state) = text.split_once('=').unwrap_or((text, "connected"));
+            NetworkNode {
+                node: name.to_owned(),
+                address: format!("address-of-{name}"),
+                switch: "flotilla-switch-1".to_owned(),
+                state: serde_json::from_value(state.into()).expect("a state"),
+                message: "port in use".to_owned(),
+            }
+        };
+        let nodes: Vec<_> = nodes.split(' ').map(node).collect();
+        let others: BTreeMap<&str, (&str, bool)> = ways
+            .split(", ")
+            .filter_map(|way| {
+                let mut words = way.split(' ');
+                let way = words.next().filter(|way| !way.is_empty())?;
+                Some((way, (words.next()?, words.next() != Some("deaf"))))
+            })
+            .collect();
+        let mut paths = Vec::new();
+        for from in &nodes {
+            for to in nodes.iter().filter(|to| to.node != from.node) {
+                let way = format!("{}>{}", from.node, to.node);
+                let (condition, hears) = others.get(&*way).copied().unwrap_or(("good", true));
+                paths.push(NetworkPath {
+                    from: from.node.clone(),
+                    to: to.node.clone(),
+                    condition: serde_json::from_value(condition.into()).expect("a condition"),
+                    loss_percent: 0,
+                    round_trip_micros: None,
+                    hears,
+                });
+            }
+        }
+        NetworkCheck {
+            id: "1".to_owned(),
+            name: "shop".to_owned(),
+            port: 4793,
+            mtu: 1450,
+            nodes,
+            paths,
+            without_names: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    fn said(check: &NetworkCheck) -> Vec<String> {
+        let problems = problems(check).into_iter();
+        problems
+            .map(|one| format!("{} | {}", one.problem, one.to_do))
+            .collect()
+    }
+
+    #[test]
+    fn each_fault_is_said_once_with_what_to_do() {
+        let table = |nodes: &str, ways: &str, expected: &[&str]| {
+            let said = said(&check(nodes, ways));
+            assert_eq!(said.len(), expected.len(), "{ways}: {said:#?}");
+            for (said, expected) in said.iter().zip(expected) {
+                assert!(said.starts_with(expected), "{ways}: {said}");
+            }
+        };
+        table("a b c", "", &[]);
+        table(
+            "a b c",
+            "a>b silent, b>a silent deaf",
+            &["no way from a to b: UDP port 4793 is closed | let b receive it from address-of-a"],
+        );
+        table(
+            "a b c",
+            "a>b silent deaf, b>a silent deaf",
+            &["no way between a and b: UDP port 4793 is closed | open it between them"],
+        );
+        table(
+            "a b c",
+            "a>b silent deaf, b>a silent deaf, c>b silent deaf, b>c silent deaf",
+            &["no way between b and all other nodes: UDP port 4793 is closed"],
+        );
+        // It has just begun: nobody knows yet which direction it is.
+        table("a b", "a>b silent, b>a silent", &[]);
+        table(
+            "a b c",
+            "a>b small_only",
+            &[
+                "packets of 1450 bytes are lost from a to b | the hosts' own network takes less than 1500 bytes",
+            ],
+        );
+        table(
+            "a b",
+            "a>b lossy, b>a lossy",
+            &["some packets are lost between a and b"],
+        );
+        // The switch on b has just started again.
+        table("a b", "a>b lossy", &[]);
+        table(
+            "a b=stopped c=silent d=not_connected e=node_down",
+            "a>b silent deaf, a>c silent deaf, a>d silent deaf, a>e silent deaf",
+            &[
+                "the switch on b does not run | the cluster starts it",
+                "the switch on c does not answer | `docker rm -f flotilla-switch-1` on c",
+                "the switch on d is not connected: port in use",
+                "node e cannot be reached | `flotilla node ls` says why",
+            ],
+        );
+    }
+
+    #[test]
+    fn containers_without_names_are_said_together() {
+        let mut check = check("a b", "");
+        let member = |number| MemberWithoutNames {
+            container: format!("c{number}"),
+            node: "a".to_owned(),
+        };
+        check.without_names = (1..=7).map(member).collect();
+        let said = said(&check);
+        let expected = "no names of other hosts for c1, c2, c3, c4, c5 and 2 more: their resolv.conf could not";
+        assert!(said[0].starts_with(expected), "{said:?}");
+        assert_eq!(said.len(), 1);
+    }
+
+    #[test]
+    fn warnings_are_few_and_leave_out_what_is_said_elsewhere() {
+        let said = warnings(&check("a b=node_down c=stopped", ""));
+        assert_eq!(said, ["network shop: the switch on c does not run"]);
+        let said = warnings(&check("a=silent b=silent c=silent d=silent e=silent", ""));
+        assert_eq!(said.len(), 4);
+        assert_eq!(said[3], "network shop: 2 more problems");
+    }
+}

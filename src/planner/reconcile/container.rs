@@ -1,0 +1,646 @@
+//! Decides what a container of the cluster needs now.
+
+use std::collections::BTreeMap;
+
+use api_compat::network_create::Create;
+use api_compat::{json_view, labels};
+use flotilla_model::inventory::{Container, OwnNetwork, RunState, Standing};
+use flotilla_model::{
+    ContainerId, Network, NetworkId, NodeId, OnNodeLoss, Overlay, Owner, Placement, PortOrigin,
+    Realm, RequestId, Resources,
+};
+use flotilla_state::{
+    Cause, Cluster, Command, Keep, MOVES, NewVolume, Reservation, Tombstone, is_number_free,
+};
+
+use super::{Action, FORMER_AGAIN, Job, Progress, restart};
+use crate::scheduler::exposed_claim;
+use crate::view::{View, is_anonymous};
+
+/// The actions for all placements on a node.
+pub(super) fn all_on(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -> Vec<Action> {
+    let promised = view.cluster.placements_on(node);
+    promised
+        .flat_map(|placement| request(view, progress, placement.request))
+        .collect()
+}
+
+/// The actions for a create: for its reservation, or for a container that appeared after the create was given up.
+pub(super) fn request(view: &View<'_>, progress: &Progress<'_>, request: RequestId) -> Vec<Action> {
+    if (progress.is_busy)(request) {
+        return Vec::new();
+    }
+    let placement = view.cluster.placement(request);
+    let name = match (placement, view.cluster.tombstone(request)) {
+        (Some(placement), _) if let Some(id) = placement.container => {
+            return container(view, progress, id);
+        }
+        (Some(placement), _) => &placement.name,
+        (None, Some(stone)) => &stone.name,
+        (None, None) => return Vec::new(),
+    };
+    let made = view.inventory.named(name);
+    let made = made.iter().find(|made| made.request == Some(request));
+    if let Some(made) = made {
+        return seen(view, progress, made);
+    }
+    match placement {
+        Some(placement) if view.is_in_sight(placement.node) => vec![unmade(view, placement)],
+        Some(_) => Vec::new(),
+        None => next_holder(view, progress, name),
+    }
+}
+
+/// The action for a reservation that no manager works on any more. If a container still appears, the tombstone identifies it.
+fn unmade(view: &View<'_>, placement: &Placement) -> Action {
+    let (node, request) = (placement.node, placement.request);
+    match placement.is_made_by_cluster() {
+        _ if has_to_wait(view, placement) => Action::LookAgain(FORMER_AGAIN),
+        true => Action::Run(node, Job::MakeAnew(request)),
+        false => Action::Commit(Command::Release { request }),
+    }
+}
+
+fn has_to_wait(view: &View<'_>, placement: &Placement) -> bool {
+    view.waits_for_former(placement) || view.cluster.volumes_leave(placement).is_some()
+}
+
+/// The actions for a container without a record, which could not be adopted as long as another one had its name.
+fn next_holder(view: &View<'_>, progress: &Progress<'_>, name: &str) -> Vec<Action> {
+    let named = view.inventory.named(name);
+    let is_unknown = |request| !has_record(view, request);
+    let next = named.iter().find(|it| it.request.is_some_and(is_unknown));
+    next.map_or_else(Vec::new, |next| seen(view, progress, next))
+}
+
+fn has_record(view: &View<'_>, request: RequestId) -> bool {
+    view.cluster.placement(request).is_some() || view.cluster.tombstone(request).is_some()
+}
+
+/// The actions for a container that has a placement or that a node reports.
+pub(super) fn container(view: &View<'_>, progress: &Progress<'_>, id: ContainerId) -> Vec<Action> {
+    if let Some(container) = view.inventory.get(&id) {
+        return seen(view, progress, container);
+    }
+    let Some(placement) = view.cluster.placement_of(id) else {
+        return Vec::new();
+    };
+    let request = placement.request;
+    if (progress.is_busy)(request) || !view.is_gone(placement) {
+        return Vec::new();
+    }
+    if view.inventory.was_destroyed(&id) {
+        return vec![Action::Commit(Command::Remove { request })];
+    }
+    vec![Action::Run(placement.node, Job::ConfirmContainer(id))]
+}
+
+fn seen(view: &View<'_>, progress: &Progress<'_>, container: &Container) -> Vec<Action> {
+    let id = container.id;
+    let Some(request) = container
+        .request
+        .filter(|request| !(progress.is_busy)(*request))
+    else {
+        return Vec::new();
+    };
+    let Some(placement) = view.cluster.placement(request) else {
+        return match view.cluster.tombstone(request) {
+            // The inventory may be outdated, and the engine cannot be asked.
+            Some(_) if !view.is_up(container.host.id) && view.is_removed(container) => Vec::new(),
+            Some(tombstone) => late(container, tombstone),
+            None => found(view, container, request),
+        };
+    };
+    match placement.container {
+        Some(its) if its == id => bound(view, progress, container, placement),
+        None if unchecked_replacement(view.cluster, container).is_some() => {
+            vec![Action::Run(placement.node, Job::CheckReplacement(id))]
+        }
+        None if is_made_for(container, placement) => vec![Action::Commit(Command::Bind {
+            request,
+            container: id,
+        })],
+        // The container comes from an image that was committed from one of the cluster's containers.
+        None | Some(_) => vec![Action::MarkUnmanaged(id)],
+    }
+}
+
+/// The actions for a container that is bound to its placement.
+fn bound(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Vec<Action> {
+    // The observation may be older than a start or stop that the state has recorded. Tasks run only once.
+    if !view.is_in_sight(placement.node) && !placement.is_of_task() {
+        return Vec::new();
+    }
+    // Precedes any commit: a container that is recorded as running could be rescheduled without the network.
+    if view.must_revert_start(container) {
+        return vec![Action::Run(placement.node, Job::RevertStart(container.id))];
+    }
+    if let Some(command) = failed_connect(view, progress, container, placement) {
+        return vec![Action::Commit(command)];
+    }
+    // It keeps what it needs to run again, here or with its volumes.
+    if has_ended(container) && view.cluster.waits_for_volumes(placement.request).is_some() {
+        return Vec::new();
+    }
+    if has_ended(container) && placement.holds_resources {
+        return ended(view, container, placement);
+    }
+    let action = runs_unreserved(view, progress, container, placement)
+        .or_else(|| restart::of_started(view, container, placement))
+        // Until a node has listed its containers, the inventory shows their placements.
+        .or_else(|| {
+            view.is_listed(placement.node)
+                .then(|| listed(view, container, placement))?
+        });
+    action.into_iter().collect()
+}
+
+/// Releases the network of a failed connect if the cluster keeps failing to start the container. Otherwise [`joined`] does that after
+/// the start: a delayed connect to a copy that was removed meanwhile would prevent it.
+fn failed_connect(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<Command> {
+    if container.state.is_up() || !view.is_in_sight(placement.node) {
+        return None;
+    }
+    let network = view.unconnected_network(container, placement)?;
+    let (request, container, run) = (placement.request, container.id, placement.run);
+    let starts = [Job::Start(container), Job::Restart { container, run }];
+    let keeps_failing = |job| (progress.was_tried)(placement.node, job);
+    let is_stuck = starts.iter().any(keeps_failing);
+    is_stuck.then_some(Command::LeaveNetwork { request, network })
+}
+
+/// Frees the resources of a container that has ended, unless the cluster starts it again.
+fn ended(view: &View<'_>, container: &Container, placement: &Placement) -> Vec<Action> {
+    let Some(mut actions) = restart::of_ended(view, container, placement) else {
+        let (request, run) = (placement.request, placement.run);
+        return vec![Action::Commit(Command::Exited { request, run })];
+    };
+    if !actions.is_empty() {
+        actions.extend(renamed(view, container, placement));
+    }
+    actions
+}
+
+/// Records the resources of a container that its engine has started by itself, or after the request had failed.
+fn runs_unreserved(
+    view: &View<'_>,
+    progress: &Progress<'_>,
+    container: &Container,
+    placement: &Placement,
+) -> Option<Action> {
+    let (request, running) = (placement.request, container.state.is_up());
+    if !running || placement.holds_resources {
+        return None;
+    }
+    Some(Action::Commit(
+        match idle_port_holder(view, progress, placement) {
+            // It could not be started anyway, and reserves its resources again when a client tries.
+            Some(holder) => Command::Exited {
+                request: holder.request,
+                run: holder.run,
+            },
+            None => Command::AcquireResources { request, running },
+        },
+    ))
+}
+
+/// A container that has reserved one of this placement's ports, has never run, and is not about to be started. Tasks do not count: one
+/// that waits for its restart delay would never start without its reservation.
+fn idle_port_holder<'a>(
+    view: &View<'a>,
+    progress: &Progress<'_>,
+    placement: &Placement,
+) -> Option<&'a Placement> {
+    let cluster = view.cluster;
+    let asked = placement
+        .ports
+        .iter()
+        .filter(|claim| claim.origin == PortOrigin::Asked);
+    let holds = asked.filter_map(|claim| cluster.ports().holder_on(placement.node, &claim.port));
+    let mut holders = holds.filter_map(|hold| cluster.placement(hold.request));
+    let idle = holders.find(|holder| {
+        let seen = holder.container.and_then(|id| view.inventory.get(&id));
+        seen.is_some_and(|seen| seen.state == RunState::Created)
+            && holder.holds_resources
+            && !holder.is_meant_to_run()
+            && !holder.is_of_task()
+            && !(progress.is_busy)(holder.request)
+    });
+    idle.map(AsRef::as_ref)
+}
+
+/// The next step for a container as its node has listed it.
+fn listed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
+    renamed(view, container, placement)
+        .or_else(|| first_start(view, container, placement))
+        .or_else(|| changed(view, container, placement).map(Action::Commit))
+        .or_else(|| recipe(view, placement))
+}
+
+/// Starts a container that the cluster has made.
+fn first_start(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
+    let is_due = container.state == RunState::Created && placement.is_meant_to_run();
+    is_due.then(|| match view.must_not_start(placement) {
+        true => Action::LookAgain(FORMER_AGAIN),
+        // From here on the replacement may run, so the move must not be cancelled.
+        false if placement.original.is_some() => Action::Commit(Command::ConfirmMove {
+            request: placement.request,
+        }),
+        false => Action::Run(placement.node, Job::Start(container.id)),
+    })
+}
+
+/// Records what has become of a container since its create.
+fn changed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
+    // A node that is down may still carry out its last requests. Its containers' networks are checked once it is back.
+    let is_up = view.is_up(placement.node);
+    started(container, placement)
+        .or_else(|| updated(container, placement))
+        .or_else(|| is_up.then(|| joined(view, container, placement))?)
+}
+
+/// Asks the engine how a container is made, so that it can move.
+fn recipe(view: &View<'_>, placement: &Placement) -> Option<Action> {
+    let can_move = view.cluster.feature_level() >= MOVES;
+    let is_due = can_move && view.is_up(placement.node) && placement.lacks_recipe();
+    is_due.then_some(Action::ReadRecipe(placement.request))
+}
+
+/// Returns true if a container of this node can be in the network.
+fn may_join(view: &View<'_>, id: NetworkId, node: NodeId) -> bool {
+    let network = view.cluster.network(id).filter(|it| !it.deleting);
+    network.is_some_and(|network| network.node().is_none_or(|bound| bound == node))
+}
+
+/// Removes a container whose create was given up, if it is certain to be that one. Labels alone prove nothing,
+/// because `docker commit` copies them into images. Any other container with these labels is unmanaged and stays.
+fn late(container: &Container, tombstone: &Tombstone) -> Vec<Action> {
+    match tombstone.cause {
+        // The deferred job removes the container.
+        Cause::RemovalDeferred if tombstone.container == Some(container.id) => Vec::new(),
+        _ if is_late_create(container, tombstone) => {
+            vec![Action::Run(
+                container.host.id,
+                Job::RemoveOrphan(container.id),
+            )]
+        }
+        _ if is_removed_unbound(container, tombstone) => Vec::new(),
+        Cause::RemovalDeferred | Cause::Released | Cause::Removed | Cause::Superseded => {
+            vec![Action::MarkUnmanaged(container.id)]
+        }
+    }
+}
+
+/// Returns true if the container belongs to the create that was given up and has never been started.
+pub fn is_late_create(container: &Container, tombstone: &Tombstone) -> bool {
+    // The create of a former leader may come after the task's end. No client takes such a name, which has the task's id in it.
+    let is_second_of_task = || {
+        tombstone.container != Some(container.id) && container.label(labels::SERVICE_ID).is_some()
+    };
+    // A reservation that ends on a node that is down has a deferred removal, whether or not it had a container.
+    (tombstone.container.is_none() || is_second_of_task())
+        && container.state == RunState::Created
+        && has_node_and_name(container, tombstone)
+}
+
+/// Returns true if the container was removed or rescheduled before its binding was committed, so that a deferred job has to remove
+/// it. It may be running, because a start does not wait for the binding.
+pub fn is_removed_unbound(container: &Container, tombstone: &Tombstone) -> bool {
+    tombstone.cause == Cause::RemovalDeferred
+        && tombstone.container.is_none()
+        && container.request == Some(tombstone.request)
+        && has_node_and_name(container, tombstone)
+}
+
+fn has_node_and_name(container: &Container, tombstone: &Tombstone) -> bool {
+    tombstone.node == container.host.id
+        && container.names.iter().any(|name| **name == *tombstone.name)
+}
+
+/// Returns true if the container has exited, so that its resources are free. A container that never started keeps
+/// them.
+fn has_ended(container: &Container) -> bool {
+    matches!(container.state, RunState::Exited | RunState::Dead)
+}
+
+/// Returns true if the container belongs to the reservation. Labels alone prove nothing.
+pub fn is_made_for(container: &Container, placement: &Placement) -> bool {
+    container.host.id == placement.node
+        && container.names.iter().any(|name| **name == *placement.name)
+}
+
+/// The placement of a replacement that is not bound yet. It may still be discarded: its image has to be compared with the
+/// original's, because the tag may have moved during the create.
+pub fn unchecked_replacement<'a>(
+    cluster: &'a Cluster,
+    container: &Container,
+) -> Option<&'a Placement> {
+    let placement: &Placement = cluster.placement(container.request?)?;
+    let is_unchecked = placement.container.is_none()
+        && placement.is_made_anew()
+        && !placement.is_of_task()
+        && container.state == RunState::Created
+        && is_made_for(container, placement);
+    is_unchecked.then_some(placement)
+}
+
+/// Records what must be known of a container that runs and may move, since a lost node cannot be asked.
+fn started(container: &Container, placement: &Placement) -> Option<Command> {
+    record_of_start(container, placement).filter(|_| container.state.is_up())
+}
+
+fn record_of_start(container: &Container, placement: &Placement) -> Option<Command> {
+    let known = placement.if_lost;
+    let may_move = known.restarts || known.asked == Some(OnNodeLoss::Move);
+    let anonymous_volumes = container.volumes.iter().any(|name| is_anonymous(name));
+    let is_known = known.was_started && known.has_anonymous_volumes == anonymous_volumes;
+    (may_move && !is_known).then_some(Command::Started {
+        request: placement.request,
+        anonymous_volumes,
+    })
+}
+
+/// The command to commit before a successful start is acknowledged, so that a replacement of the container would be started too.
+/// If the node is out of sight, the engine's response counts instead of the observation.
+pub fn after_start(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
+    let may_run = seen.state.is_up() || !view.is_in_sight(placement.node);
+    record_of_start(seen, placement).filter(|_| may_run && !placement.if_lost.was_started)
+}
+
+/// The command to commit before a successful stop is acknowledged, so that the cluster starts neither the container nor a
+/// replacement. If the node is out of sight, the engine's response counts instead of the observation.
+pub fn after_stop(view: &View<'_>, seen: &Container, placement: &Placement) -> Option<Command> {
+    let runs_again = seen.state.is_up() && view.is_in_sight(placement.node);
+    let is_due = placement.is_meant_to_run() && !placement.is_of_task() && !runs_again;
+    is_due.then_some(Command::Exited {
+        request: placement.request,
+        run: placement.run,
+    })
+}
+
+/// Takes over CPU and memory limits that were changed on the node itself. An amount that the container does not state
+/// stays as it was, since it may be a default.
+fn updated(container: &Container, placement: &Placement) -> Option<Command> {
+    if placement.is_of_task() {
+        // It holds what its service reserves. The container only shows its limits.
+        return None;
+    }
+    let details = container.details.as_ref();
+    let stated = details.filter(|details| !details.outdated)?.claim;
+    let or = |stated: u64, known| if stated > 0 { stated } else { known };
+    let known = placement.claim;
+    let claim = Resources::new(
+        or(stated.cpu_nanos, known.cpu_nanos),
+        or(stated.memory_bytes, known.memory_bytes),
+    );
+    (claim != known).then_some(Command::SetClaim {
+        request: placement.request,
+        claim,
+        observed: true,
+    })
+}
+
+/// Releases one of the two names of a container that is being renamed.
+pub fn end_of_rename(container: &Container, placement: &Placement) -> Option<Command> {
+    let new_name = placement.renaming.as_deref()?;
+    // During a rename, an engine lists both names, the new one first.
+    let name = container.names.first()?;
+    let keep = match *new_name == **name {
+        true => Keep::New,
+        false => Keep::Old,
+    };
+    let request = placement.request;
+    Some(Command::EndRename { request, keep })
+}
+
+/// Takes over a new name that was set on the node itself, or whose change was not committed. If another container has
+/// the name, the rename is reverted.
+fn renamed(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Action> {
+    let request = placement.request;
+    if let Some(end) = end_of_rename(container, placement) {
+        return Some(Action::Commit(end));
+    }
+    let name = container.names.first()?;
+    if *placement.name == **name {
+        return None;
+    }
+    let holder = view.cluster.placement_named(Realm::DEFAULT, name);
+    Some(match holder {
+        Some(_) => Action::Run(placement.node, Job::RevertRename(container.id)),
+        None => Action::Commit(Command::BeginRename {
+            request,
+            new_name: name.to_string(),
+        }),
+    })
+}
+
+/// Updates the placement's networks from those that the container was seen in. Disconnects the container from a former network
+/// that it cannot join again.
+fn joined(view: &View<'_>, container: &Container, placement: &Placement) -> Option<Command> {
+    let request = placement.request;
+    let is_known =
+        |id: &NetworkId| placement.networks.contains(id) || view.cluster.is_leaving(placement, *id);
+    let mut seen = container.networks.iter();
+    let joined = seen.find(|id| !is_known(id) && may_join(view, **id, placement.node));
+    if let Some(network) = joined.copied() {
+        return Some(Command::JoinNetwork {
+            request,
+            network,
+            aliases: Vec::new(),
+            observed: true,
+        });
+    }
+    // A delayed connect has taken effect after the network was removed or bound to another node.
+    let is_stale = |id: &&NetworkId| {
+        placement.former_networks.contains(id)
+            && !is_known(id)
+            && container.state.is_up()
+            && container.host.networks.of(**id).is_some()
+    };
+    if let Some(network) = container.networks.iter().find(is_stale).copied() {
+        return Some(Command::LeaveNetworkLater { request, network });
+    }
+    let mut promised = placement.networks.iter();
+    let left = promised.find(|id| !container.networks.contains(id));
+    left.map(|network| Command::LeaveNetwork {
+        request,
+        network: *network,
+    })
+}
+
+/// Handles a container that carries the cluster's labels but has no record. Either the log was lost, or the
+/// container's node was down. If its resources are not known yet, it waits for a later call.
+fn found(view: &View<'_>, container: &Container, request: RequestId) -> Vec<Action> {
+    let id = container.id;
+    let name = container.name();
+    // The container comes from an image that was committed from a task.
+    if container.is_task()
+        && container
+            .label(labels::TASK_NAME)
+            .is_some_and(|task| task != name)
+    {
+        return vec![Action::MarkUnmanaged(id)];
+    }
+    if let Some(command) = network_brought(view, container) {
+        return vec![Action::Commit(command)];
+    }
+    // Its node stops it before it takes work.
+    if view.is_leftover_task(container) {
+        return Vec::new();
+    }
+    let Some(holder) = view.cluster.placement_named(Realm::DEFAULT, &name) else {
+        let adopted = adoption(view, container, request);
+        return adopted.into_iter().map(Action::Commit).collect();
+    };
+    // The log was lost in part, and the name's next holder is here. Once the engine confirms that the container of before is
+    // gone, `request` looks at this one again.
+    if view.is_gone(holder) {
+        return Vec::new();
+    }
+    // The manager may see an old container before it sees its replacement on another node. The newer one wins.
+    if let Some(held) = holder.container
+        && !view.is_replaced(container)
+    {
+        let supersede = Command::Supersede {
+            request: holder.request,
+            container: held,
+            node: holder.node,
+            name,
+        };
+        return vec![Action::Commit(supersede), Action::ShowAgain(held)];
+    }
+    match view.standing(container) {
+        Standing::Superseded | Standing::Kept | Standing::Removed => vec![Action::ShowAgain(id)],
+        // The container comes from an image that was committed from one of the cluster's containers.
+        Standing::AsLabelled => vec![Action::MarkUnmanaged(id)],
+    }
+}
+
+/// Adopts a container by its labels.
+fn adoption(view: &View<'_>, container: &Container, request: RequestId) -> Option<Command> {
+    let details = container.details.as_ref()?;
+    let node = container.host.id;
+    let new_volumes = volumes_brought(view, container);
+    let networks = container.networks.iter().copied();
+    Some(Command::Adopt {
+        reservation: Reservation {
+            request,
+            name: container.name(),
+            node,
+            owner: Owner::Plain,
+            claim: view.policy().claim(details.claim),
+            generic: view.generic_claim(&details.generic, node),
+            ports: details.exposed.iter().copied().map(exposed_claim).collect(),
+            networks: networks.filter(|id| may_join(view, *id, node)).collect(),
+            volumes: new_volumes
+                .iter()
+                .map(|new| new.spec.name.clone())
+                .collect(),
+            new_volumes,
+            replaces: None,
+            recipe: None,
+            if_lost: Default::default(),
+        },
+        container: container.id,
+        holds_resources: !has_ended(container),
+    })
+}
+
+/// The named volumes of a container on a new node, except those that are on other nodes.
+fn volumes_brought(view: &View<'_>, container: &Container) -> Vec<NewVolume> {
+    let Some(node) = view.inventory.node(container.host.id) else {
+        return Vec::new();
+    };
+    let is_free = |name: &str| {
+        let record = view.cluster.volume(Realm::DEFAULT, name);
+        let bound = record.and_then(|record| record.residence.bound());
+        bound.is_none_or(|bound| bound == node.info.id)
+    };
+    let names = container.volumes.iter();
+    let named = names.filter(|name| !is_anonymous(name) && is_free(name));
+    let specs = named.filter_map(|name| node.volumes.spec(name));
+    specs.map(|spec| NewVolume { spec, made: true }).collect()
+}
+
+/// The addresses of a network that crosses hosts, with the numbers by which nodes have made their parts.
+fn with_all_numbers(view: &View<'_>, id: NetworkId, mut overlay: Overlay) -> Overlay {
+    // The node that wrote this may have had another id then.
+    overlay.numbers.clear();
+    overlay.former.clear();
+    for node in view.inventory.nodes() {
+        let number = node.info.networks.of(id).and_then(|own| own.number());
+        if let Some(number) =
+            number.filter(|number| is_number_free(&overlay, node.info.id, *number))
+        {
+            overlay.numbers.insert(node.info.id, number);
+        }
+    }
+    overlay
+}
+
+/// Gives a node that came back its earlier number in a network, so that what runs there keeps its addresses.
+fn number_brought(record: &Network, own: &OwnNetwork, node: NodeId) -> Option<Command> {
+    let (overlay, number) = (record.overlay.as_ref()?, own.number()?);
+    is_number_free(overlay, node, number).then(|| Command::AddNetwork {
+        network: record.id,
+        name: record.name.clone(),
+        spec: record.spec.clone(),
+        group: record.group.clone(),
+        node: None,
+        overlay: Some(Overlay {
+            numbers: BTreeMap::from([(node, number)]),
+            ..overlay.clone()
+        }),
+    })
+}
+
+/// Adopts a network that one of the cluster's containers joins but that has no record. Either the log was lost, or
+/// the network was removed while the node was down. If another network has its name, that one is removed if nothing
+/// joins it. Otherwise it stays. Of a network that has a record and crosses hosts, the container's node brings its number.
+pub(super) fn network_brought(view: &View<'_>, container: &Container) -> Option<Command> {
+    let listed = &view.inventory.node(container.host.id)?.networks.items;
+    let mut networks = listed
+        .iter()
+        .filter_map(|item| json_view::View::parse(item.get().as_bytes()).ok());
+    networks.find_map(|network| {
+        let own = OwnNetwork::read(network, container.host.cluster)?;
+        if !container.networks.contains(&own.id) {
+            return None;
+        }
+        if let Some(record) = view.cluster.network(own.id) {
+            return number_brought(record, &own, container.host.id);
+        }
+        if let Some(other) = view.cluster.network_named(Realm::DEFAULT, &own.name) {
+            let is_unused = other.node().is_none()
+                && view.cluster.network_users(other.id) == 0
+                && view.cluster.service_using_network(other.id).is_none();
+            return is_unused.then(|| Command::RemoveNetwork {
+                network: other.id,
+                at_rest: Default::default(),
+            });
+        }
+        let spec = network.at(&["Labels", labels::NETWORK_SPEC])?.str()?;
+        let group = Create::read(spec.as_bytes()).ok()?;
+        let group = group.label(labels::GROUP).map(str::to_owned);
+        Some(Command::AddNetwork {
+            network: own.id,
+            name: own.name,
+            spec: spec.into_owned(),
+            group,
+            node: None,
+            overlay: own
+                .overlay
+                .map(|overlay| with_all_numbers(view, own.id, *overlay)),
+        })
+    })
+}

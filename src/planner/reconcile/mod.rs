@@ -1,0 +1,267 @@
+//! Decides what has to be done now. One pure function per kind of object compares the reservations with the
+//! observations.
+//!
+//! A [`Key`] names an object to check, and an [`Action`] is the result. Keys come from changes of the state, changes
+//! of the inventory and timers. At the start of a leader's term, all objects are checked. So nothing is lost if an
+//! event is missed: the next check finds the same. [`control`](flotilla_control) carries out the actions.
+//!
+//! **Invariant**: nothing here awaits, reads a clock or changes anything. An object whose actions are all done has no
+//! further ones.
+
+#![warn(clippy::wildcard_enum_match_arm)]
+
+mod container;
+mod drained_node;
+mod image;
+mod lost_node;
+mod network;
+mod node;
+mod replaced;
+mod restart;
+pub mod scale;
+mod service;
+mod stray_volume;
+mod superseded;
+mod task_files;
+#[cfg(test)]
+mod tests;
+mod volume;
+mod volume_move;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flotilla_model::{
+    ContainerId, Key, NetworkId, NodeId, Owner, Placement, RequestId, ServiceId, TaskId,
+};
+use flotilla_state::{Cluster, Command, DeferredJob, MoveReason};
+
+use crate::view::View;
+
+pub use container::{
+    after_start, after_stop, end_of_rename, is_late_create, is_made_for, is_removed_unbound,
+    unchecked_replacement,
+};
+pub use image::StaleTag;
+pub use network::{is_orphaned, is_switch_image_unused};
+pub use node::engine_facts;
+pub use service::failed_task;
+pub use stray_volume::{StrayVerdict, has_lasting_user, replaced_stray, stray_verdict};
+pub use volume::{is_volume_recorded_on, missing_volumes};
+
+/// The time after which a container is looked at again that waits for the one that it replaces.
+const FORMER_AGAIN: Duration = Duration::from_millis(200);
+
+/// The next step for an object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "most are commands")]
+pub enum Action {
+    /// Commit a command.
+    Commit(Command),
+    /// Run a job on the node's engine.
+    Run(NodeId, Job),
+    /// Treat the container as unmanaged. It carries the cluster's labels but is not the cluster's.
+    MarkUnmanaged(ContainerId),
+    /// Update what the inventory shows of the container.
+    ShowAgain(ContainerId),
+    /// Ask the container's engine how it is made.
+    ReadRecipe(RequestId),
+    /// Move containers off a node.
+    MoveAway(NodeId, MoveReason),
+    /// Find nodes for tasks of a service.
+    PlaceTasks(ServiceId, Vec<TaskId>),
+    /// Check the object again after this time.
+    LookAgain(Duration),
+}
+
+impl Action {
+    /// Returns true if the action would be wrong for a container whose observation is outdated.
+    pub const fn trusts_observation(&self) -> bool {
+        matches!(
+            self,
+            Self::Commit(_) | Self::Run(..) | Self::MarkUnmanaged(_)
+        )
+    }
+}
+
+/// Work for an engine that no client waits for. Every job is safe to repeat.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Job {
+    /// Runs a job that was deferred until the node is back.
+    Deferred(DeferredJob),
+    /// Checks whether a container is gone that has a placement and is not listed.
+    ConfirmContainer(ContainerId),
+    /// Makes a container anew whose node was lost.
+    MakeAnew(RequestId),
+    /// Binds a replacement whose create was interrupted, or discards it if it has the wrong image.
+    CheckReplacement(ContainerId),
+    /// Starts a container that was made anew.
+    Start(ContainerId),
+    /// Starts a container again that has ended, and that its engine must not restart. Stops it again if a client has stopped it
+    /// meanwhile.
+    Restart {
+        /// The container.
+        container: ContainerId,
+        /// The run that has ended.
+        run: u32,
+    },
+    /// Removes an orphaned container, whose create was given up or whose task is over, unless someone has started it.
+    RemoveOrphan(ContainerId),
+    /// Gives a container its former name back, because another container has the new one.
+    RevertRename(ContainerId),
+    /// Stops a container that its engine has started in a network that was removed or is on another node, or with the port of a replacement.
+    RevertStart(ContainerId),
+    /// Renames a superseded container to a name that says so.
+    NameSuperseded(ContainerId),
+    /// Stops a superseded container.
+    StopSuperseded(ContainerId),
+    /// Removes a container that is kept after its replacement if it has expired, and forgets it once it is gone.
+    CheckReplaced(RequestId),
+    /// Removes the node's copy of a cluster network that the node does not need.
+    RemoveNetwork(NetworkId),
+    /// Makes what is missing of the node's part of a network that crosses hosts.
+    CompletePart(NetworkId),
+    /// Replaces this switch of an overlay network by one with this manager's program.
+    ReplaceSwitch(NetworkId, ContainerId),
+    /// Removes the image of switches from a node that has no network across hosts.
+    RemoveSwitchImage,
+    /// Checks which volumes were removed on the engine itself.
+    ConfirmVolumes,
+    /// Removes a volume that the engine created for an abandoned create, unless it may hold data.
+    RemoveStrayVolume(String),
+    /// Keeps such a volume for good, if the engine still has it.
+    KeepStrayVolume(String),
+    /// Removes a tag from its former image.
+    Untag(StaleTag),
+    /// Stops the container of a task that is to run no longer.
+    StopTask(ContainerId),
+    /// Removes the container of a task whose record goes.
+    RemoveTask(ContainerId),
+    /// Removes what is left of the secrets and configs of a task.
+    RemoveFiles(TaskId),
+    /// Copies the volumes of a move to their new node, or has their containers run again where they were.
+    MoveVolumes(RequestId),
+}
+
+impl Job {
+    /// Returns true if the job removes or reverts what the state does not account for. To a leader that has been replaced without
+    /// knowing it, the work of the next one looks like that.
+    pub const fn may_undo_next_leader(&self) -> bool {
+        matches!(
+            self,
+            Self::RevertRename(_)
+                | Self::RevertStart(_)
+                | Self::StopSuperseded(_)
+                | Self::RemoveNetwork(_)
+                | Self::RemoveStrayVolume(_)
+                | Self::RemoveFiles(_)
+                | Self::Untag(_)
+        )
+    }
+}
+
+/// The leader's current work, which no view shows.
+pub struct Progress<'a> {
+    /// Returns true while the leader works on a create or its container. Other actions wait until it is done.
+    pub is_busy: &'a dyn Fn(RequestId) -> bool,
+    /// Returns true if a job has been tried since the node came back.
+    pub was_tried: &'a dyn Fn(NodeId, &Job) -> bool,
+    /// Returns true if no node had room for a task when it was last tried.
+    pub lacks_room: &'a dyn Fn(ServiceId, TaskId) -> bool,
+    /// Superseded containers that clients have started to look at their data.
+    pub in_use: &'a BTreeSet<ContainerId>,
+    /// Tags that may still point at their former images on some nodes.
+    pub stale_tags: &'a BTreeSet<StaleTag>,
+}
+
+/// Decides the actions for one object. Leaves out jobs for nodes that do not answer. Their objects are checked again
+/// once they do.
+pub fn reconcile(view: &View<'_>, progress: &Progress<'_>, key: Key) -> Vec<Action> {
+    let mut actions = match key {
+        Key::Node(node) => node::node(view, progress, node),
+        Key::ContainersOf(node) => container::all_on(view, progress, node),
+        Key::Network(network) => network::parts(view, network),
+        Key::Container(container) => container::container(view, progress, container),
+        Key::Request(request) => container::request(view, progress, request),
+        Key::Service(id) => service::service(view, progress, id),
+    };
+    actions.retain(|action| !matches!(action, Action::Run(node, _) if !view.is_up(*node)));
+    actions
+}
+
+/// All objects. They are checked at the start of a term and regularly after that.
+pub fn all_keys(view: &View<'_>) -> BTreeSet<Key> {
+    let nodes = view.cluster.nodes().map(|node| Key::Node(node.id));
+    let promised = view.cluster.placements().map(|placement| {
+        let container = placement.container.map(Key::Container);
+        container.unwrap_or(Key::Request(placement.request))
+    });
+    let ours = view
+        .inventory
+        .containers()
+        .filter(|one| one.request.is_some());
+    let seen = ours.map(|container| Key::Container(container.id));
+    let crossing = view.cluster.networks().filter(|one| one.crosses_hosts());
+    let crossing = crossing.map(|network| Key::Network(network.id));
+    let services = view.cluster.services().map(|service| service.id);
+    // Tasks of services that are gone may still have containers.
+    let services = services.chain(view.cluster.tasks().map(|task| task.service));
+    let services = services.map(Key::Service);
+    nodes
+        .chain(promised)
+        .chain(seen)
+        .chain(crossing)
+        .chain(services)
+        .collect()
+}
+
+/// The services whose tasks may have something to do after changes of these objects.
+pub fn services_of(cluster: &Cluster, keys: &BTreeSet<Key>) -> BTreeSet<Key> {
+    let owner = |request| service_of(cluster.placement(request)?);
+    let mut services = BTreeSet::new();
+    for key in keys {
+        match *key {
+            Key::Container(id) => {
+                let placement = cluster.placement_of(id);
+                services.extend(placement.and_then(|placement| service_of(placement)));
+            }
+            Key::Request(request) => services.extend(owner(request)),
+            Key::Node(node) => {
+                let placements = cluster.placements_on(node);
+                services.extend(placements.filter_map(|placement| service_of(placement)));
+            }
+            Key::ContainersOf(_) | Key::Network(_) | Key::Service(_) => {}
+        }
+    }
+    services.into_iter().map(Key::Service).collect()
+}
+
+fn service_of(placement: &Placement) -> Option<ServiceId> {
+    match &placement.owner {
+        Owner::Task { service, .. } => Some(*service),
+        Owner::Plain => None,
+    }
+}
+
+/// The objects whose records have changed. Takes time in proportion to the changes.
+pub fn changed_keys(before: &Cluster, now: &Cluster) -> BTreeSet<Key> {
+    let mut keys: BTreeSet<_> = now
+        .nodes_to_look_at(before)
+        .into_iter()
+        .map(Key::Node)
+        .collect();
+    keys.extend(
+        now.waiting_changed_since(before)
+            .into_iter()
+            .map(Key::Request),
+    );
+    for placement in now.placements_changed_since(before) {
+        keys.insert(Key::Request(placement.request));
+        keys.extend(placement.container.map(Key::Container));
+    }
+    let crossing = now.crossing_networks_changed_since(before);
+    keys.extend(crossing.into_iter().map(Key::Network));
+    let services = now.services_changed_since(before);
+    keys.extend(services.into_iter().map(Key::Service));
+    keys
+}

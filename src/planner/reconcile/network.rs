@@ -1,0 +1,127 @@
+//! Finds networks of the cluster that a node has and no longer needs, and parts of networks that it needs and lacks.
+
+use std::sync::Arc;
+
+use api_compat::{json_view, labels};
+use flotilla_model::inventory::{Container, OwnNetwork, RunState};
+use flotilla_model::{NetworkId, NodeId};
+use serde_json::value::RawValue;
+
+use super::{Action, Job};
+use crate::view::View;
+
+/// Removes such networks from a node.
+pub(super) fn orphans(view: &View<'_>, node: NodeId) -> Vec<Action> {
+    let Some(seen) = view.inventory.node(node) else {
+        return Vec::new();
+    };
+    let here = seen.info.networks.here().into_iter();
+    let orphans = here.filter(|own| is_orphaned(view, node, own, false));
+    let orphans = orphans.map(|own| own.id).chain(lone_switches(view, node));
+    let image = is_switch_image_unused(view, node).then_some(Job::RemoveSwitchImage);
+    let jobs = orphans.map(Job::RemoveNetwork).chain(image);
+    jobs.map(|job| Action::Run(node, job)).collect()
+}
+
+/// Returns true if the node has the image of switches, and no part of a network that crosses hosts, not even another cluster's.
+pub fn is_switch_image_unused(view: &View<'_>, node: NodeId) -> bool {
+    let is_bridge = |network: &RawValue| {
+        let network = json_view::View::parse(network.get().as_bytes());
+        network.is_ok_and(|it| it.at(&["Labels", labels::NETWORK_OVERLAY]).is_some())
+    };
+    view.inventory.node(node).is_some_and(|seen| {
+        seen.images.has_switch_image()
+            && !seen.networks.items.iter().any(|it| is_bridge(it))
+            && view.inventory.switches.on(node).next().is_none()
+    })
+}
+
+/// The networks that the node does not need and of which it has a switch without a bridge.
+fn lone_switches(view: &View<'_>, node: NodeId) -> impl Iterator<Item = NetworkId> {
+    let here = view.inventory.node(node).map(|seen| &seen.info.networks);
+    let switches = view.inventory.switches.on(node);
+    let of = switches.filter_map(|switch| switch.switch_of);
+    of.filter(move |id| {
+        let network = view.cluster.network(*id);
+        let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
+        !is_needed && here.is_some_and(|here| here.of(*id).is_none())
+    })
+}
+
+/// Completes the parts of an overlay network. Once all are complete, upgrades their switches.
+pub(super) fn parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
+    let mut actions = missing_parts(view, id);
+    actions.retain(|action| matches!(action, Action::Run(node, _) if view.is_up(*node)));
+    if actions.is_empty() {
+        actions.extend(next_switch_upgrade(view, id));
+    }
+    actions
+}
+
+/// Replaces the first switch that runs another program than this manager's. One node at a time loses the network for a moment, and a
+/// new switch that does not run holds up the rest.
+fn next_switch_upgrade(view: &View<'_>, id: NetworkId) -> Option<Action> {
+    let mut next = None;
+    let nodes = view.overlay_nodes(view.cluster.network(id)?).into_iter();
+    for node in nodes.filter(|node| view.is_up(*node)) {
+        let switch = view.inventory.switches.of(node, id)?;
+        let Ok(image) = view.switch_image(view.inventory.node(node)?) else {
+            continue;
+        };
+        if !switch.is_switch_from(&image.name()) {
+            next = next.or(Some(Action::Run(node, Job::ReplaceSwitch(id, switch.id))));
+        } else if switch.state != RunState::Running {
+            return None;
+        }
+    }
+    // The new switch starts with the names that this manager knows.
+    next.filter(|_| view.knows_members(id))
+}
+
+/// Completes the parts of a network that crosses hosts, on all nodes that have containers of it.
+fn missing_parts(view: &View<'_>, id: NetworkId) -> Vec<Action> {
+    let Some(network) = view.cluster.network(id) else {
+        return Vec::new();
+    };
+    let lacks_it = |node: &NodeId| {
+        view.is_listed(*node)
+            && network.crosses_hosts()
+            && view.network_part(network, *node).is_none()
+    };
+    let nodes = view.overlay_nodes(network).into_iter().filter(lacks_it);
+    nodes
+        .map(|node| Action::Run(node, Job::CompletePart(id)))
+        .collect()
+}
+
+/// Returns true if the node no longer needs its copy of the network. The network must be gone, unbound or bound to
+/// another node, and no container of the node may need it. Superseded containers keep their networks, so that a user
+/// can start them to look at their data. Only if another network needs the name do they lose them.
+pub fn is_orphaned(view: &View<'_>, node: NodeId, own: &OwnNetwork, name_is_needed: bool) -> bool {
+    let network = view.cluster.network(own.id);
+    let is_needed = network.is_some_and(|network| view.is_network_needed_on(network, node));
+    let joined = view.inventory.joined(&node, own.id);
+    let needs_it = |container: &Arc<Container>| {
+        let is_promised = |request| view.cluster.placement(request).is_some();
+        // A container that will be adopted brings the network with it.
+        let comes_back = container
+            .request
+            .is_some_and(|request| !is_promised(request));
+        let is_kept = container.superseded.is_some() && !name_is_needed;
+        // A container that was created before the network refers to it by name only. It cannot join it on another node.
+        let is_excluded = network.is_some_and(|it| it.node().is_some_and(|bound| bound != node))
+            && view
+                .cluster
+                .placement_of(container.id)
+                .is_some_and(|placement| !placement.networks.contains(&own.id));
+        // A stopped container may still join a network that is gone for ever.
+        (network.is_some() && !is_excluded) || container.state.is_up() || is_kept || comes_back
+    };
+    let is_joined = joined.iter().any(needs_it);
+    // Three cases must wait. Until the node has listed its containers, nobody knows which of them join. Containers of
+    // a new node may bring the network back. Containers with a deferred removal still join.
+    let is_listed = view.is_listed(node);
+    let was_ready = view.cluster.node(node).is_some_and(|node| node.was_ready);
+    let nothing_is_due = view.cluster.deferred_removals_on(node).next().is_none();
+    is_listed && was_ready && nothing_is_due && !is_needed && !is_joined
+}

@@ -1,0 +1,146 @@
+//! Decides what a node needs now: its status, its deferred jobs, and the removal of things that nothing needs.
+
+use flotilla_model::inventory::{Container, Facts, Liveness};
+use flotilla_model::{ApiRange, EngineFacts, Node, NodeId, Platform, Policy};
+use flotilla_state::{Command, DeferredJob};
+
+use super::{
+    Action, Job, Progress, drained_node, image, lost_node, network, replaced, stray_volume,
+    superseded, task_files, volume, volume_move,
+};
+use crate::view::View;
+
+pub(super) fn node(view: &View<'_>, progress: &Progress<'_>, id: NodeId) -> Vec<Action> {
+    let Some(known) = view.cluster.node(id) else {
+        return Vec::new();
+    };
+    let Some(seen) = view.inventory.node(id) else {
+        return Vec::new();
+    };
+    if !seen.is_up() {
+        if known.is_down() {
+            return lost_node::moving(view, id);
+        }
+        let reason = seen.health.reason.clone();
+        return vec![Action::Commit(Command::MarkNodeDown { node: id, reason })];
+    }
+    if known.confirmed_lost && seen.health.liveness == Liveness::Ready {
+        let (node, is_off) = (id, false);
+        return vec![Action::Commit(Command::ConfirmLost { node, is_off })];
+    }
+    if !seen.is_listed {
+        return Vec::new();
+    }
+    // These come first, because the deferred jobs would stop the originals.
+    let cancellations = replaced::cancellations(view, id);
+    if !cancellations.is_empty() {
+        return cancellations;
+    }
+    let mut actions = due(view, id);
+    if !known.is_ready() {
+        actions.extend(unconfirmed(view, id));
+    }
+    let leftovers = view.leftover_tasks(id);
+    actions.extend(leftovers.iter().map(|one| Action::Run(id, cleanup(one))));
+    // A node accepts work once its resource usage is known, no former task runs, and its deferred jobs have been tried.
+    let is_clear = !leftovers.iter().any(|one| one.state.is_up());
+    if seen.usage_known && is_clear && actions.iter().all(|action| was_tried(progress, action)) {
+        actions.extend(new_facts(view, known, &seen.facts));
+        if !known.is_ready() {
+            actions.push(Action::Commit(Command::MarkNodeReady { node: id }));
+        }
+    }
+    if known.is_ready() {
+        if known.losses > 0 && known.is_there_for_long(view.now) {
+            actions.push(Action::Commit(Command::TrustNode { node: id }));
+        }
+        actions.extend(volume_move::leaving(view, id));
+        actions.extend(drained_node::moving(view, id));
+        actions.extend(superseded::stopping(view, progress, id));
+        actions.extend(replaced::retention(view, id));
+        actions.extend(network::orphans(view, id));
+        actions.extend(volume::confirmation(view, id));
+        actions.extend(stray_volume::actions(view, known));
+        actions.extend(task_files::left(view, id));
+        actions.extend(image::untagging(view, progress, id));
+    }
+    actions
+}
+
+/// The jobs that must run before the node gets new work.
+fn due(view: &View<'_>, id: NodeId) -> Vec<Action> {
+    let mut actions = superseded::naming(view, id);
+    // An engine refuses to remove a volume or an image that a container uses, and is not asked again.
+    let mut jobs = view.cluster.deferred_on(id);
+    let has_containers = view.cluster.deferred_removals_on(id).next().is_some()
+        || jobs.any(|job| *job == DeferredJob::RemoveHelpers);
+    let must_wait = |job: &DeferredJob| match job {
+        DeferredJob::RemoveVolume { .. } | DeferredJob::RemoveImage { .. } => {
+            has_containers || volume_move::is_kept(view, id, job)
+        }
+        DeferredJob::RemoveContainer { .. }
+        | DeferredJob::Disconnect { .. }
+        | DeferredJob::RemoveHelpers => false,
+    };
+    let jobs = view.cluster.deferred_on(id);
+    let jobs = jobs.filter(|job| !must_wait(job) && !drained_node::must_run_on(view, id, job));
+    for job in jobs {
+        actions.push(
+            if image::is_obsolete(view, id, job) || volume::is_obsolete(view, id, job) {
+                let job = job.clone();
+                Action::Commit(Command::JobDone { node: id, job })
+            } else {
+                Action::Run(id, Job::Deferred(job.clone()))
+            },
+        );
+    }
+    actions
+}
+
+/// The next job for the container of a former task.
+fn cleanup(leftover: &Container) -> Job {
+    match (leftover.superseded.is_some(), leftover.state.is_up()) {
+        (true, _) => Job::StopSuperseded(leftover.id),
+        (false, true) => Job::StopTask(leftover.id),
+        (false, false) => Job::RemoveOrphan(leftover.id),
+    }
+}
+
+/// Asks about the containers that the node should have and does not list.
+fn unconfirmed(view: &View<'_>, id: NodeId) -> impl Iterator<Item = Action> {
+    let placements = view.cluster.placements_on(id);
+    let gone = placements.filter(|one| view.is_gone(one));
+    let gone = gone.filter_map(|placement| placement.container);
+    gone.map(move |container| Action::Run(id, Job::ConfirmContainer(container)))
+}
+
+fn was_tried(progress: &Progress<'_>, action: &Action) -> bool {
+    matches!(action, Action::Run(node, job) if (progress.was_tried)(*node, job))
+}
+
+/// Records the engine's facts if they have changed.
+fn new_facts(view: &View<'_>, known: &Node, facts: &Facts) -> Option<Action> {
+    let (node, engine) = (known.id, engine_facts(facts, &view.policy()));
+    let is_new = known.engine.as_ref() != Some(&engine);
+    is_new.then_some(Action::Commit(Command::ReportNode { node, engine }))
+}
+
+/// The part of an engine's report that the state keeps.
+pub fn engine_facts(facts: &Facts, policy: &Policy) -> EngineFacts {
+    let allocatable = policy.allocatable(facts.capacity);
+    EngineFacts {
+        engine_id: facts.engine_id.clone(),
+        capacity: facts.capacity,
+        allocatable: (allocatable != facts.capacity).then_some(allocatable),
+        generic: facts.generic.clone(),
+        platform: Platform {
+            os: facts.os.clone(),
+            arch: facts.arch.clone(),
+        },
+        engine_version: facts.version.clone(),
+        api: ApiRange {
+            min: facts.window.min,
+            max: facts.window.max,
+        },
+    }
+}

@@ -1,0 +1,57 @@
+//! Decides what becomes of containers that were rescheduled and still exist on their former node.
+//!
+//! **Invariant**: a move is cancelled for all containers that moved together, or for none.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flotilla_model::NodeId;
+use flotilla_state::Command;
+
+use super::{Action, Job};
+use crate::view::View;
+
+/// Limit for the time until the next check of a node that keeps containers.
+const LONGEST_WAIT: Duration = Duration::from_mins(1);
+
+/// Cancels the moves off a node that has returned, if no replacement may have started and the originals are intact.
+pub(super) fn cancellations(view: &View<'_>, node: NodeId) -> Vec<Action> {
+    let cluster = view.cluster;
+    if cluster.is_ready(node) || cluster.is_drained(node) {
+        return Vec::new();
+    }
+    let mut groups = BTreeSet::new();
+    let mut actions = Vec::new();
+    for request in cluster.deferred_removals_on(node).map(|it| it.request) {
+        let Some(replacement) = cluster.unconfirmed_replacement(request) else {
+            continue;
+        };
+        let group = replacement.original.as_ref().map(|original| original.group);
+        let mut members = cluster.moved_together(replacement);
+        if groups.insert(group)
+            && members.all(|member| view.is_original_intact(member))
+            && cluster.can_cancel_move(request)
+        {
+            actions.push(Action::Commit(Command::CancelMove { request }));
+        }
+    }
+    actions
+}
+
+/// Checks the kept containers that have expired, are no longer listed, or are in a network of the cluster.
+pub(super) fn retention(view: &View<'_>, node: NodeId) -> Vec<Action> {
+    let mut actions = Vec::new();
+    let mut waits = Vec::new();
+    for record in view.cluster.replaced_on(node) {
+        let Some(rest) = view.expires_in(record) else {
+            continue;
+        };
+        let seen = view.inventory.get(&record.container);
+        match rest.is_zero() || seen.is_none_or(|seen| !seen.networks.is_empty()) {
+            true => actions.push(Action::Run(node, Job::CheckReplaced(record.request))),
+            false => waits.push(rest.min(LONGEST_WAIT)),
+        }
+    }
+    actions.extend(waits.into_iter().min().map(Action::LookAgain));
+    actions
+}

@@ -1,0 +1,222 @@
+//! Moves tasks that a node loss displaced back to their node, once it is stable and if that spreads the service better.
+//!
+//! This stage only adds the new task. It then replaces the displaced one like any other, in the service's update order.
+//!
+//! **Invariant**: only a displaced task moves, only to the node that its slot lost, and at most once for each loss.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api_compat::swarm::service_spec::Mode;
+use api_compat::swarm::task_state::TaskState;
+use flotilla_model::{Attempts, NodeId, Residence, Resources, Strategy, Task, TaskMove};
+use flotilla_state::TaskStep;
+
+use super::{Next, Scene, Seen, after};
+use crate::scheduler::Distribution;
+use crate::view::Sight;
+
+/// How long a node must be ready before tasks return to it. Doubles with each further loss in a row.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// Upper limit of that time.
+const STABLE_AFTER_MAX: Duration = Duration::from_secs(600);
+/// A move is abandoned if the scheduler does not accept its task within this time.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Cancels moves whose new task has not started and cannot run on its node. The displaced task keeps running.
+pub(super) fn cancel_failed(scene: &Scene<'_>, next: &mut Next) {
+    for tasks in scene.slots.values() {
+        let Some((new, former)) = tasks.split_last() else {
+            continue;
+        };
+        let task = new.task;
+        let target = task.respread_target();
+        let Some(target) = target.filter(|_| task.desired == TaskState::Ready) else {
+            continue;
+        };
+        let displaced = former.iter().rfind(|seen| seen.is_live());
+        let is_needed_elsewhere =
+            task.is_waiting() && displaced.is_none_or(|seen| seen.sight == Sight::Lost);
+        let deadline = after(task.created_at, PLACEMENT_TIMEOUT);
+        if is_needed_elsewhere || (displaced.is_some() && !accepts_tasks(scene, target)) {
+            next.step(TaskStep::Cancel { task: task.id });
+        } else if let Some(displaced) = displaced
+            && (task.has_ended() || (task.is_waiting() && next.is_due(scene.view, deadline)))
+        {
+            next.step(TaskStep::Settle {
+                task: displaced.task.id,
+            });
+            next.step(TaskStep::Cancel { task: task.id });
+        }
+    }
+}
+
+/// Begins as many moves as the service's update policy allows.
+pub(super) fn begin(scene: &Scene<'_>, next: &mut Next) {
+    let update = scene.service.update.as_ref();
+    let is_updating = update.is_some_and(|it| it.state.is_under_way() || it.state.is_paused());
+    if is_updating || !matches!(scene.spec.mode, Mode::Replicated { .. }) {
+        return;
+    }
+    let mut displaced = displaced_tasks(scene, next);
+    if displaced.is_empty() {
+        return;
+    }
+    let slots = scene.slots.values();
+    let busy = slots.filter(|tasks| is_busy(scene, tasks, next)).count();
+    let mut permits = match scene.spec.update.parallelism {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
+    .saturating_sub(busy);
+    let (mut spread, mut incoming) = distribution(scene);
+    displaced.sort_by_key(|one| Reverse(spread.count_on(one.node)));
+    let is_binpack = scene.view.policy().strategy == Strategy::Binpack;
+    let mut settled = Vec::new();
+    for Displaced { seen, node, home } in displaced {
+        let task = seen.task;
+        let pending = incoming.entry(home).or_default();
+        if is_binpack || !can_move(scene, task) || !spread.is_improved_by(node, home) {
+            let is_final = task.home() == Some(home);
+            settled.extend(is_final.then_some(TaskStep::Settle { task: task.id }));
+        } else if permits > 0 && has_capacity(scene, home, spread.count_on(home), *pending) {
+            permits -= 1;
+            *pending += 1;
+            spread.shift(node, home);
+            next.step(TaskStep::Add {
+                slot: task.slot,
+                desired: TaskState::Ready,
+                not_before: None,
+                attempts: Attempts::default(),
+                moved: Some(TaskMove::Respread { to: home }),
+            });
+        }
+    }
+    // Once the service is at rest, the other tasks stay for good: a later imbalance has nothing to do with the loss.
+    if busy == 0 && next.steps.is_empty() {
+        next.steps = settled;
+    }
+}
+
+/// A running task whose slot lost the node `home`.
+struct Displaced<'a> {
+    seen: Seen<'a>,
+    node: NodeId,
+    home: NodeId,
+}
+
+/// The displaced tasks whose former node is stable again, and that nothing replaces yet.
+fn displaced_tasks<'a>(scene: &Scene<'a>, next: &mut Next) -> Vec<Displaced<'a>> {
+    let slots = scene.slots.values();
+    let displaced = slots.filter_map(|tasks| {
+        let seen = *tasks.iter().rfind(|seen| seen.is_live())?;
+        let (node, TaskMove::Displaced { from, home }) = (seen.task.node?, seen.task.moved?) else {
+            return None;
+        };
+        // A slot that has lost two nodes may return to the later one while the first is away.
+        let home = if accepts_tasks(scene, home) {
+            home
+        } else {
+            from
+        };
+        let is_due = accepts_tasks(scene, home) && is_stable(scene, home, next) && is_steady(tasks);
+        (is_due && scene.is_current(seen.task)).then_some(Displaced { seen, node, home })
+    });
+    displaced.collect()
+}
+
+fn accepts_tasks(scene: &Scene<'_>, id: NodeId) -> bool {
+    let node = scene.view.cluster.node(id);
+    node.is_some_and(|node| node.is_ready() && node.takes_new_work() && scene.fits(node))
+}
+
+fn is_stable(scene: &Scene<'_>, id: NodeId, next: &mut Next) -> bool {
+    scene.view.cluster.node(id).is_some_and(|node| {
+        let stable_at = after(node.since, stable_after(node.losses));
+        next.is_due(scene.view, stable_at) && scene.view.is_in_sight(id)
+    })
+}
+
+fn stable_after(losses: u32) -> Duration {
+    let factor = 1 << losses.saturating_sub(1).min(8);
+    STABLE_AFTER.saturating_mul(factor).min(STABLE_AFTER_MAX)
+}
+
+/// Returns true if one task of the slot runs, and no other one is starting or stopping.
+fn is_steady(tasks: &[Seen<'_>]) -> bool {
+    let mut active = tasks
+        .iter()
+        .filter(|seen| !seen.task.has_ended() || seen.sight.is_up());
+    let runs = |seen: &Seen<'_>| seen.is_live() && seen.sight == Sight::Running;
+    active.next().is_some_and(runs) && active.next().is_none()
+}
+
+/// Returns true if the slot counts against the parallelism: it is not in service, or its move ended less than the delay ago.
+fn is_busy(scene: &Scene<'_>, tasks: &[Seen<'_>], next: &mut Next) -> bool {
+    let Some(newest) = tasks.iter().rfind(|seen| seen.is_live()) else {
+        return false;
+    };
+    let task = newest.task;
+    let moved_at = task.respread_target().and(task.ran_at);
+    let delay = scene.spec.update.delay;
+    // A task that waits for its own node says nothing about the moves of the others.
+    let is_held = task
+        .node
+        .is_some_and(|node| scene.view.cluster.is_down(node));
+    (!is_steady(tasks) && !is_held)
+        || moved_at.is_some_and(|at| !next.is_due(scene.view, after(at, delay)))
+}
+
+/// Returns false if the task would leave data behind, or if an attempt to move it has failed.
+fn can_move(scene: &Scene<'_>, task: &Task) -> bool {
+    let view = scene.view;
+    let is_last = scene.tasks_in(task.slot).last().map(|seen| seen.task.id) == Some(task.id);
+    let has_no_local_data = view.placement_of_task(task).is_some_and(|placement| {
+        placement.volumes.iter().all(|name| {
+            let volume = view.cluster.volume(placement.realm, name);
+            volume.is_some_and(|volume| matches!(volume.residence, Residence::Shared { .. }))
+        })
+    });
+    is_last && has_no_local_data
+}
+
+/// Where the slots will be once all moves are done, and how many tasks of those moves each node has yet to reserve.
+fn distribution<'a>(scene: &'a Scene<'a>) -> (Distribution<'a>, BTreeMap<NodeId, u64>) {
+    let mut spread = Distribution::new(scene.view, &scene.spec.task.placement);
+    let mut incoming = BTreeMap::new();
+    let slots = scene.slots.values();
+    for seen in slots.filter_map(|tasks| tasks.iter().rfind(|seen| seen.is_live())) {
+        match (seen.task.node, seen.task.respread_target()) {
+            (Some(node), _) if !scene.view.cluster.is_down(node) => spread.add(node),
+            (None, Some(target)) => {
+                spread.add(target);
+                *incoming.entry(target).or_default() += 1;
+            }
+            (Some(_), _) | (None, None) => {}
+        }
+    }
+    (spread, incoming)
+}
+
+/// Returns true if the node fits one more task. It has `count` of them, of which `pending` hold no reservation yet.
+fn has_capacity(scene: &Scene<'_>, node: NodeId, count: u64, pending: u64) -> bool {
+    let (spec, tasks) = (&scene.spec.task, pending + 1);
+    let claim = Resources::new(
+        spec.resources.reserved_cpu_nanos.saturating_mul(tasks),
+        spec.resources.reserved_memory_bytes.saturating_mul(tasks),
+    );
+    let limit = spec.placement.max_replicas_per_node;
+    (limit == 0 || count < limit) && claim.fits_in(scene.view.cluster.free(node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flapping_node_must_be_stable_for_longer() {
+        let seconds = [0, 1, 2, 3, 4, 5, u32::MAX].map(|losses| stable_after(losses).as_secs());
+        assert_eq!(seconds, [60, 60, 120, 240, 480, 600, 600]);
+    }
+}

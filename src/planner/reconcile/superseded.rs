@@ -1,0 +1,90 @@
+//! Handles superseded containers and volumes. The cluster replaced or removed them while their node was down, and the
+//! node brought them back. Nobody must take them for the current ones.
+//!
+//! The engine renames such a container to `NAME.superseded`, so every later manager recognises it. The container is
+//! stopped and shows none of the cluster's labels. If a user renames it, it belongs to the cluster again.
+//!
+//! **Invariant**: nothing here removes or starts a container.
+
+use std::collections::BTreeSet;
+
+use flotilla_model::inventory::RunState;
+use flotilla_model::{NodeId, Realm};
+use flotilla_state::{Cause, Command};
+
+use super::{Action, Job, Progress};
+use crate::view::{View, is_anonymous};
+
+/// Records superseded containers in the state, then has the engine rename them. After that, the name alone identifies
+/// them.
+pub(super) fn naming(view: &View<'_>, node: NodeId) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for container in view.inventory.superseded_on(&node) {
+        let Some(superseded) = &container.superseded else {
+            continue;
+        };
+        let request = superseded.request;
+        let stone = view.cluster.tombstone(request);
+        let is_noted = stone.is_some_and(|stone| stone.cause == Cause::Superseded);
+        match (superseded.is_renamed, is_noted) {
+            (false, false) => actions.push(Action::Commit(Command::Supersede {
+                request,
+                container: container.id,
+                node,
+                name: superseded.name.to_string(),
+            })),
+            (false, true) => actions.push(Action::Run(node, Job::NameSuperseded(container.id))),
+            (true, true) if view.is_newly_kept(&container) => {}
+            (true, true) => actions.push(Action::Commit(Command::ForgetTombstone { request })),
+            (true, false) => {}
+        }
+    }
+    let names = left_behind(view, node);
+    if !names.is_empty() {
+        let names = names.into_iter().collect();
+        actions.push(Action::Commit(Command::SupersedeVolumes { node, names }));
+    }
+    actions
+}
+
+/// Stops superseded containers, except those that a user has started since.
+pub(super) fn stopping(view: &View<'_>, progress: &Progress<'_>, node: NodeId) -> Vec<Action> {
+    let mut running = view.inventory.superseded_on(&node);
+    running.retain(|container| {
+        matches!(container.state, RunState::Running | RunState::Restarting)
+            && !progress.in_use.contains(&container.id)
+    });
+    let running = running.iter();
+    running
+        .map(|container| Action::Run(node, Job::StopSuperseded(container.id)))
+        .collect()
+}
+
+/// The node's volumes that share a name with the cluster's volumes and are not the same. The node brought them
+/// although their records name another node, or only superseded containers mount them.
+fn left_behind(view: &View<'_>, node: NodeId) -> BTreeSet<String> {
+    let (cluster, inventory) = (view.cluster, view.inventory);
+    let record = |name: &str| cluster.volume(Realm::DEFAULT, name);
+    let is_new = cluster.node(node).is_some_and(|node| !node.was_ready);
+    let listed = inventory.node(node).filter(|_| is_new);
+    let brought = listed.into_iter().flat_map(|node| &node.volumes.names);
+    let brought = brought.filter(|name| {
+        let bound = record(name).and_then(|record| record.residence.bound());
+        bound.is_some_and(|bound| bound != node)
+    });
+    let mut superseded = inventory.superseded_on(&node);
+    // The move of a kept container has already superseded what it left behind.
+    superseded.retain(|one| view.kept(one).is_none());
+    let mounted = superseded.iter().flat_map(|one| one.volumes.iter());
+    let mounted = mounted.filter(|name| {
+        let is_here = record(name).is_some_and(|it| it.residence.nodes().any(|at| at == node));
+        let users = inventory.mounting(&node, name);
+        !is_here && users.iter().all(|user| user.superseded.is_some())
+    });
+    let all = brought
+        .map(String::as_str)
+        .chain(mounted.map(AsRef::as_ref));
+    all.filter(|name| !is_anonymous(name) && !cluster.is_superseded_volume(node, name))
+        .map(str::to_owned)
+        .collect()
+}

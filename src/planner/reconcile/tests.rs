@@ -1,0 +1,850 @@
+//! Tables of the actions that follow from reservations and observations, object by object.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::restart_policy::RestartPolicy;
+use flotilla_model::generic::Counts;
+use flotilla_model::inventory::{
+    Container, Details, Facts, Health, Inventory, Liveness, Networks, Node, NodeInfo, OwnNetwork,
+    Volumes,
+};
+use flotilla_model::{BlobId, Caller, ClusterId, Owner, Policy, Realm, Resources};
+use flotilla_state::{
+    Envelope, MOVES, Move, NewRecipe, NewVolume, OVERLAYS, Reservation, RestartStep, SAFE_MOVES,
+};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::*;
+use crate::overlay::SwitchImage;
+use crate::view;
+
+const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
+
+fn node(number: u8) -> NodeId {
+    NodeId::from_bytes([number; 16])
+}
+
+fn request(number: u8) -> RequestId {
+    RequestId::from_bytes([number; 16])
+}
+
+fn container(number: u8) -> ContainerId {
+    ContainerId::from_bytes([number; 32])
+}
+
+fn network(number: u8) -> NetworkId {
+    NetworkId::from_bytes([number; 32])
+}
+
+/// Two ready nodes, and the leader's current work.
+struct World {
+    cluster: Cluster,
+    inventory: Inventory,
+    settings: view::Settings,
+    busy: BTreeSet<RequestId>,
+    tried: Vec<Job>,
+    in_use: BTreeSet<ContainerId>,
+    stale_tags: BTreeSet<StaleTag>,
+    now: Timestamp,
+}
+
+impl World {
+    fn new() -> Self {
+        let settings = view::Settings {
+            cluster: CLUSTER,
+            cluster_name: "test".to_owned(),
+            prefix_names: false,
+            given_names: BTreeMap::new(),
+            switch_images: vec![SwitchImage::header_only()],
+        };
+        let mut world = Self {
+            cluster: Cluster::new(),
+            inventory: Inventory::default(),
+            settings,
+            busy: BTreeSet::new(),
+            tried: Vec::new(),
+            in_use: BTreeSet::new(),
+            stale_tags: BTreeSet::new(),
+            now: Timestamp::UNIX_EPOCH,
+        };
+        world.apply(Command::InitCluster {
+            cluster: CLUSTER,
+            settings: flotilla_state::Settings {
+                name: "test".to_owned(),
+                policy: Policy::default(),
+            },
+        });
+        for number in [1, 2] {
+            world.apply(Command::AddNode {
+                node: node(number),
+                name: format!("host{number}").parse().expect("a name"),
+                endpoint: format!("tcp://10.0.0.{number}:2375"),
+                address: None,
+                labels: BTreeMap::new(),
+            });
+            world.sees(number, |_| {});
+            world.settle(Key::Node(node(number)));
+        }
+        world
+    }
+
+    fn apply(&mut self, command: Command) {
+        let at = Timestamp::from_second(100).expect("a time");
+        let envelope = Envelope::new(request(0), Caller::local(), at, command);
+        self.cluster.apply(envelope).expect("accepted");
+    }
+
+    /// Changes the observation of node `number`.
+    fn sees(&mut self, number: u8, change: impl FnOnce(&mut Node)) {
+        let known = self
+            .inventory
+            .node(node(number))
+            .map(|node| Node::clone(node));
+        let mut seen = known.unwrap_or_else(|| {
+            let info = NodeInfo::new(
+                node(number),
+                format!("host{number}").parse().expect("a name"),
+                None,
+                format!("tcp://10.0.0.{number}:2375")
+                    .parse()
+                    .expect("an endpoint"),
+                CLUSTER,
+                false,
+            );
+            let health = Health {
+                liveness: Liveness::Ready,
+                last_seen: Timestamp::UNIX_EPOCH,
+                reason: String::new(),
+                may_still_run: false,
+            };
+            let facts = Facts::remembered(None, Timestamp::UNIX_EPOCH);
+            let mut node = Node::new(Arc::new(info), facts, health);
+            (node.is_listed, node.usage_known) = (true, true);
+            node
+        });
+        change(&mut seen);
+        self.inventory.put_node(Arc::new(seen));
+    }
+
+    /// Adds container `number` of the cluster: its placement on node 1, and the container itself.
+    fn has(&mut self, number: u8, name: &str, networks: &[u8]) {
+        self.reserve(number, name, networks);
+        self.apply(Command::Bind {
+            request: request(number),
+            container: container(number),
+        });
+        self.lists(number, name, "running", networks);
+    }
+
+    fn reserve(&mut self, number: u8, name: &str, networks: &[u8]) {
+        self.apply(Command::Reserve(Reservation {
+            request: request(number),
+            name: name.to_owned(),
+            node: node(1),
+            owner: Owner::Plain,
+            claim: Resources::ZERO,
+            generic: Counts::default(),
+            ports: Vec::new(),
+            networks: networks.iter().copied().map(network).collect(),
+            volumes: Vec::new(),
+            new_volumes: Vec::<NewVolume>::new(),
+            replaces: None,
+            recipe: Some(BlobId::from_bytes([number; 32])),
+            if_lost: Default::default(),
+        }));
+    }
+
+    /// Lists container `number` on node 1 with this name, state and networks.
+    fn lists(&mut self, number: u8, name: &str, state: &str, networks: &[u8]) {
+        let info = &self.inventory.node(node(1)).expect("there").info;
+        let mut joined = serde_json::Map::new();
+        for number in networks {
+            info.networks.made(OwnNetwork {
+                id: network(*number),
+                engine_id: network(number + 0x80),
+                name: format!("n{number}"),
+                overlay: None,
+            });
+            let endpoint = json!({"NetworkID": network(number + 0x80)});
+            joined.insert(format!("n{number}"), endpoint);
+        }
+        let item = json!({
+            "Id": container(number),
+            "Names": [format!("/{name}")],
+            "Created": 100 + i64::from(number),
+            "Labels": {"com.flotilla.id": request(number), "com.flotilla.cluster": CLUSTER},
+            "State": state,
+            "Status": "",
+            "NetworkSettings": {"Networks": joined},
+        });
+        let mut seen = Container::read(item.to_string().as_bytes(), info).expect("reads");
+        seen.details = Some(Details::default());
+        self.inventory.put(Arc::new(seen));
+    }
+
+    /// Lists network `number` of the cluster on node 1.
+    fn lists_network(&mut self, number: u8, spec: &str) {
+        let body = json!([{
+            "Name": format!("n{number}"),
+            "Id": network(number + 0x80),
+            "Labels": {
+                "com.flotilla.cluster": CLUSTER,
+                "com.flotilla.network": network(number),
+                "com.flotilla.network.spec": spec,
+            },
+        }]);
+        let listed = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("reads");
+        self.sees(1, |node| node.networks = Arc::new(listed.0));
+    }
+
+    fn actions(&self, key: Key) -> Vec<Action> {
+        let progress = Progress {
+            is_busy: &|request| self.busy.contains(&request),
+            was_tried: &|_, job| self.tried.contains(job),
+            lacks_room: &|_, _| false,
+            in_use: &self.in_use,
+            stale_tags: &self.stale_tags,
+        };
+        let view = View {
+            cluster: &Arc::new(self.cluster.clone()),
+            inventory: &self.inventory,
+            settings: &self.settings,
+            now: self.now,
+        };
+        reconcile(&view, &progress, key)
+    }
+
+    /// The commands and jobs that follow, by name.
+    fn follows(&self, key: Key) -> String {
+        let actions = self.actions(key);
+        let actions = actions.iter().map(|action| match action {
+            Action::Commit(command) => format!("{command:?}"),
+            Action::Run(_, job) => format!("{job:?}"),
+            Action::MarkUnmanaged(_)
+            | Action::ShowAgain(_)
+            | Action::ReadRecipe(_)
+            | Action::MoveAway(..)
+            | Action::PlaceTasks(..)
+            | Action::LookAgain(_) => format!("{action:?}"),
+        });
+        let name = |said: String| {
+            let end = said.find(|c: char| !c.is_alphanumeric());
+            said[..end.unwrap_or(said.len())].to_owned()
+        };
+        actions.map(name).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Commits the commands that follow until there are none left.
+    fn settle(&mut self, key: Key) {
+        for _ in 0..9 {
+            let mut commits = self.actions(key);
+            commits.retain(|action| matches!(action, Action::Commit(_)));
+            if commits.is_empty() {
+                return;
+            }
+            for action in commits {
+                if let Action::Commit(command) = action {
+                    self.apply(command);
+                }
+            }
+        }
+        panic!("{key:?} does not come to rest: {}", self.follows(key));
+    }
+}
+
+#[test]
+fn a_container_is_promised_what_it_is_seen_to_be() {
+    let mut world = World::new();
+    let key = Key::Container(container(1));
+    world.reserve(1, "web", &[]);
+    // No manager works on the create any more, and no container appeared.
+    assert_eq!(world.follows(Key::Request(request(1))), "Release");
+    world.busy.insert(request(1));
+    assert_eq!(world.follows(Key::Request(request(1))), "");
+    world.lists(1, "web", "created", &[]);
+    assert_eq!(world.follows(key), "");
+    world.busy.clear();
+    let check = |world: &mut World, name: &str, state: &str, expected: &str| {
+        world.lists(1, name, state, &[]);
+        assert_eq!(world.follows(key), expected, "{name} {state}");
+        world.settle(key);
+        assert_eq!(world.follows(Key::Request(request(1))), "");
+    };
+    check(&mut world, "web", "created", "Bind");
+    check(&mut world, "web", "running", "");
+    check(&mut world, "web", "exited", "Exited");
+    check(&mut world, "web", "exited", "");
+    check(&mut world, "web", "restarting", "AcquireResources");
+    check(&mut world, "new", "running", "BeginRename");
+    world.inventory.remove(&container(1));
+    assert_eq!(world.follows(key), "ConfirmContainer");
+    world.inventory.note_destroyed(container(1));
+    assert_eq!(world.follows(key), "Remove");
+}
+
+#[test]
+fn the_engine_is_asked_how_a_container_is_made_if_its_recipe_does_not_say() {
+    let mut world = World::new();
+    let key = Key::Container(container(1));
+    world.apply(Command::RaiseFeatureLevel { level: MOVES });
+    world.has(1, "web", &[]);
+    assert_eq!(world.follows(key), "");
+    world.apply(Command::SetClaim {
+        request: request(1),
+        claim: Resources::ZERO,
+        observed: false,
+    });
+    assert_eq!(world.follows(key), "ReadRecipe");
+    world.busy.insert(request(1));
+    assert_eq!(world.follows(key), "");
+    world.busy.clear();
+    world.apply(Command::SetRecipe(NewRecipe {
+        request: request(1),
+        recipe: BlobId::from_bytes([2; 32]),
+        outdated: world
+            .cluster
+            .placement(request(1))
+            .expect("there")
+            .recipe_outdated,
+        restarts: true,
+        asked: None,
+        exclusive: None,
+    }));
+    assert_eq!(world.follows(key), "Started");
+    world.settle(key);
+    assert_eq!(world.follows(key), "");
+    // What is found without a record has no recipe.
+    world.lists(2, "db", "running", &[]);
+    world.settle(Key::Container(container(2)));
+    assert_eq!(world.follows(Key::Container(container(2))), "ReadRecipe");
+    world.sees(1, |node| node.health.liveness = Liveness::Down);
+    assert_eq!(world.follows(Key::Container(container(2))), "");
+}
+
+#[test]
+fn what_must_not_run_twice_is_restarted_by_the_cluster() {
+    let mut world = World::new();
+    let key = Key::Container(container(1));
+    world.apply(Command::RaiseFeatureLevel { level: MOVES });
+    world.has(1, "web", &[]);
+    let step = |world: &mut World, step| {
+        let run = world.cluster.placement(request(1)).expect("there").run;
+        let request = request(1);
+        world.apply(Command::Restart { request, run, step });
+    };
+    step(&mut world, RestartStep::Policy(RestartPolicy::Always));
+    world.lists(1, "web", "exited", &[]);
+    assert_eq!(world.follows(key), "Restart");
+    step(&mut world, RestartStep::Ended);
+    // The state is 100 s ahead of the clock.
+    assert_eq!(world.follows(key), "LookAgain");
+    world.now = Timestamp::from_second(101).expect("a time");
+    assert_eq!(world.follows(key), "Restart");
+    assert!(matches!(world.actions(key)[..], [Action::Run(..)]));
+    world.lists(1, "web", "running", &[]);
+    assert!(matches!(world.actions(key)[..], [Action::Commit(_)]));
+    step(&mut world, RestartStep::RunsAgain);
+    step(&mut world, RestartStep::Stopped);
+    world.lists(1, "web", "exited", &[]);
+    assert_eq!(world.follows(key), "Exited");
+}
+
+#[test]
+fn a_name_that_another_container_has_is_given_back() {
+    let mut world = World::new();
+    world.has(1, "web", &[]);
+    world.has(2, "db", &[]);
+    world.lists(1, "db", "running", &[]);
+    assert_eq!(world.follows(Key::Container(container(1))), "RevertRename");
+}
+
+#[test]
+fn what_comes_of_a_create_that_was_given_up_is_removed() {
+    let mut world = World::new();
+    let release = Command::Release {
+        request: request(1),
+    };
+    world.reserve(1, "web", &[]);
+    world.apply(release);
+    let check = |world: &mut World, name: &str, state: &str, expected: &str| {
+        world.lists(1, name, state, &[]);
+        let follows = world.follows(Key::Container(container(1)));
+        assert_eq!(follows, expected, "{name} {state}");
+    };
+    check(&mut world, "web", "created", "RemoveOrphan");
+    // A user has started it, or it comes from an image that was committed from it.
+    check(&mut world, "web", "running", "MarkUnmanaged");
+    check(&mut world, "copy", "created", "MarkUnmanaged");
+}
+
+#[test]
+fn a_late_create_is_removed_while_its_removal_is_deferred() {
+    let mut world = World::new();
+    world.reserve(1, "web", &[]);
+    world.apply(Command::MarkNodeDown {
+        node: node(1),
+        reason: String::new(),
+    });
+    world.apply(Command::Remove {
+        request: request(1),
+    });
+    world.lists(1, "web", "created", &[]);
+    assert_eq!(world.follows(Key::Container(container(1))), "RemoveOrphan");
+}
+
+#[test]
+fn a_node_takes_work_once_all_it_has_is_counted() {
+    let key = Key::Node(node(1));
+    let mut world = World::new();
+    assert_eq!(world.follows(key), "");
+    world.inventory.remove_node(node(1));
+    assert_eq!(world.follows(key), "");
+    world.sees(1, |_| {});
+    world.has(1, "web", &[]);
+    world.sees(1, |node| node.health.liveness = Liveness::Down);
+    assert_eq!(world.follows(key), "MarkNodeDown");
+    world.settle(key);
+    let remove = Command::Remove {
+        request: request(1),
+    };
+    world.apply(remove);
+    world.sees(1, |node| {
+        node.health.liveness = Liveness::Ready;
+        (node.is_listed, node.usage_known) = (false, false);
+    });
+    assert_eq!(world.follows(key), "");
+    world.sees(1, |node| node.is_listed = true);
+    // Deferred jobs come first.
+    assert_eq!(world.follows(key), "Deferred");
+    world.sees(1, |node| node.usage_known = true);
+    assert_eq!(world.follows(key), "Deferred");
+    let job = DeferredJob::RemoveContainer {
+        request: request(1),
+    };
+    world.tried.push(Job::Deferred(job.clone()));
+    assert_eq!(world.follows(key), "Deferred MarkNodeReady");
+    // Its engine would refuse to remove what the container uses.
+    let name = "data".to_owned();
+    world.apply(Command::RemoveVolume {
+        name: name.clone(),
+        on: None,
+        due: vec![node(1)],
+    });
+    assert_eq!(world.follows(key), "Deferred MarkNodeReady");
+    world.apply(Command::JobDone { node: node(1), job });
+    assert_eq!(world.follows(key), "Deferred");
+    let job = DeferredJob::RemoveVolume { name };
+    world.apply(Command::JobDone { node: node(1), job });
+    assert_eq!(world.follows(key), "MarkNodeReady");
+}
+
+/// `web` was moved off node 1, which answers again. Its replacement is not created yet.
+fn with_returned_node() -> World {
+    let mut world = World::new();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    world.has(1, "web", &[]);
+    world.apply(Command::Started {
+        request: request(1),
+        anonymous_volumes: false,
+    });
+    let reason = String::new();
+    world.apply(Command::MarkNodeDown {
+        node: node(1),
+        reason,
+    });
+    let old = world.cluster.placement(request(1)).expect("there");
+    let recipe = BlobId::from_bytes([2; 32]);
+    let new = Reservation::elsewhere(&world.cluster, old, request(2), node(2), recipe);
+    world.apply(Command::Move {
+        because: MoveReason::Lost,
+        moves: vec![Move {
+            replaced: request(1),
+            reservation: Some(new),
+            group: Some(request(1)),
+        }],
+        volumes: None,
+    });
+    world
+}
+
+#[test]
+fn a_move_is_cancelled_only_if_the_original_is_intact() {
+    let key = Key::Node(node(1));
+    let mut world = with_returned_node();
+    for (name, state, expected) in [
+        ("web", "exited", "Deferred"),
+        ("site", "running", "Deferred"),
+        ("web", "running", "CancelMove"),
+    ] {
+        world.lists(1, name, state, &[]);
+        assert_eq!(world.follows(key), expected, "{name} is {state}");
+    }
+    world.apply(Command::ConfirmMove {
+        request: request(2),
+    });
+    assert_eq!(world.follows(key), "Deferred");
+}
+
+#[test]
+fn a_replaced_container_is_checked_when_it_expires_or_disappears() {
+    let key = Key::Node(node(1));
+    let mut world = with_returned_node();
+    let job = DeferredJob::RemoveContainer {
+        request: request(1),
+    };
+    world.apply(Command::JobDone { node: node(1), job });
+    world.apply(Command::MarkNodeReady { node: node(1) });
+    world.apply(Command::TrustNode { node: node(1) });
+    world.settle(key);
+    world.lists(1, "web.superseded", "exited", &[]);
+    for (age, expected) in [(86_400, "CheckReplaced"), (86_399, "LookAgain")] {
+        world.now = Timestamp::from_second(100 + age).expect("a time");
+        assert_eq!(world.follows(key), expected, "after {age} s");
+    }
+    world.inventory.remove(&container(1));
+    assert_eq!(world.follows(key), "CheckReplaced");
+}
+
+/// Two networks: `n1` is bound to node 1, and `n2` is unbound.
+fn with_networks() -> World {
+    let mut world = World::new();
+    for (number, on) in [(1, Some(node(1))), (2, None)] {
+        world.apply(add_network(number, on));
+    }
+    world
+}
+
+fn add_network(number: u8, node: Option<NodeId>) -> Command {
+    Command::AddNetwork {
+        network: network(number),
+        name: format!("n{number}"),
+        spec: "{}".to_owned(),
+        group: None,
+        node,
+        overlay: None,
+    }
+}
+
+#[test]
+fn a_container_joins_the_networks_that_it_is_seen_in() {
+    let mut world = with_networks();
+    let (request, network) = (request(1), network(1));
+    world.has(1, "web", &[1]);
+    let check = |world: &mut World, seen: &[u8], expected: &str| {
+        world.lists(1, "web", "running", seen);
+        let follows = world.follows(Key::Container(container(1)));
+        assert_eq!(follows, expected, "{seen:?}");
+    };
+    check(&mut world, &[1], "");
+    check(&mut world, &[], "LeaveNetwork");
+    check(&mut world, &[1, 2], "JoinNetwork");
+    world.apply(Command::LeaveNetworkLater { request, network });
+    // The engine has not been told yet.
+    check(&mut world, &[1], "");
+    check(&mut world, &[1, 2], "JoinNetwork");
+    check(&mut world, &[], "");
+    let job = DeferredJob::Disconnect { request, network };
+    world.apply(Command::JobDone { node: node(1), job });
+    check(&mut world, &[1], "JoinNetwork");
+    check(&mut world, &[], "");
+}
+
+#[test]
+fn a_late_connect_to_a_removed_network_is_undone() {
+    let mut world = with_networks();
+    let level = flotilla_state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    let (request, network) = (request(1), network(2));
+    world.has(1, "web", &[2]);
+    world.apply(Command::LeaveNetwork { request, network });
+    let at_rest = BTreeSet::new();
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    let disconnects = |world: &mut World, seen: &[u8]| {
+        world.lists(1, "web", "running", seen);
+        let follows = world.follows(Key::Container(container(1)));
+        follows == "LeaveNetworkLater"
+    };
+    assert!(disconnects(&mut world, &[2]));
+    // The container has never left this network, whose record may have been lost.
+    assert!(!disconnects(&mut world, &[3]));
+    world.apply(Command::LeaveNetworkLater { request, network });
+    assert_eq!(world.cluster.deferred_on(node(1)).count(), 1);
+    assert!(!disconnects(&mut world, &[2]));
+}
+
+#[test]
+fn a_late_start_in_a_removed_network_is_reverted() {
+    let mut world = with_networks();
+    let level = flotilla_state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    world.has(1, "web", &[2]);
+    let (network, at_rest) = (network(2), BTreeSet::from([request(1)]));
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    let stops = |world: &mut World, state: &str, seen: &[u8]| {
+        world.lists(1, "web", state, seen);
+        let follows = world.follows(Key::Container(container(1)));
+        follows.contains("RevertStart")
+    };
+    assert!(stops(&mut world, "running", &[2]));
+    assert!(!stops(&mut world, "exited", &[2]));
+    // The record of this network may have been lost.
+    assert!(!stops(&mut world, "running", &[3]));
+}
+
+#[test]
+fn only_an_adopted_container_keeps_a_network_that_was_removed_earlier() {
+    let mut world = with_networks();
+    world.apply(Command::RaiseFeatureLevel { level: SAFE_MOVES });
+    let (network, at_rest) = (network(2), BTreeSet::new());
+    world.apply(Command::RemoveNetwork { network, at_rest });
+    world.has(1, "web", &[]);
+    world.lists(2, "db", "running", &[2]);
+    world.settle(Key::Container(container(2)));
+    assert!(world.cluster.placement(request(2)).is_some());
+    world.lists(1, "web", "running", &[2]);
+    let stops = |number| {
+        let follows = world.follows(Key::Container(container(number)));
+        follows.contains("RevertStart")
+    };
+    assert!(stops(1));
+    assert!(!stops(2));
+}
+
+#[test]
+fn a_node_loses_the_networks_that_nothing_needs_there() {
+    let mut world = with_networks();
+    let check = |world: &World, number: u8, expected: bool| {
+        let own = OwnNetwork {
+            id: network(number),
+            engine_id: network(number + 0x80),
+            name: format!("n{number}"),
+            overlay: None,
+        };
+        let view = View {
+            cluster: &Arc::new(world.cluster.clone()),
+            inventory: &world.inventory,
+            settings: &world.settings,
+            now: Timestamp::UNIX_EPOCH,
+        };
+        let found = is_orphaned(&view, node(1), &own, false);
+        assert_eq!(found, expected, "{number}");
+    };
+    check(&world, 1, false);
+    check(&world, 2, true);
+    check(&world, 3, true);
+    world.has(1, "web", &[2]);
+    check(&world, 2, false);
+    // A stopped container may still join a network that is gone for ever.
+    world.lists(1, "web", "exited", &[3]);
+    check(&world, 3, true);
+    world.lists(1, "web", "running", &[3]);
+    check(&world, 3, false);
+    // The container will be adopted, and brings its network with it.
+    world.lists(1, "web", "exited", &[]);
+    world.lists(2, "db", "exited", &[3]);
+    check(&world, 3, false);
+}
+
+#[test]
+fn a_network_comes_back_with_its_containers() {
+    let mut world = World::new();
+    world.lists(1, "web", "running", &[7]);
+    let brings = |world: &mut World, spec: &str| {
+        world.lists_network(7, spec);
+        let view = View {
+            cluster: &Arc::new(world.cluster.clone()),
+            inventory: &world.inventory,
+            settings: &world.settings,
+            now: Timestamp::UNIX_EPOCH,
+        };
+        let seen = world.inventory.get(&container(1)).expect("there");
+        container::network_brought(&view, seen)
+    };
+    let spec = r#"{"Name":"n7","Labels":{"com.docker.compose.project":"shop"}}"#;
+    let back = brings(&mut world, spec);
+    let is_shop = |group: &Option<String>| group.as_deref() == Some("shop");
+    assert!(
+        matches!(&back, Some(Command::AddNetwork { network: id, group, .. }) if *id == network(7) && is_shop(group)),
+        "{back:?}"
+    );
+    // The network has no label with its create request.
+    assert_eq!(brings(&mut world, ""), None);
+    // Another network has the name. It is removed if nothing joins it.
+    let another = |node| Command::AddNetwork {
+        network: network(8),
+        name: "n7".to_owned(),
+        spec: "{}".to_owned(),
+        group: None,
+        node,
+        overlay: None,
+    };
+    let remove = Command::RemoveNetwork {
+        network: network(8),
+        at_rest: BTreeSet::new(),
+    };
+    world.apply(another(None));
+    assert_eq!(brings(&mut world, spec), Some(remove.clone()));
+    world.apply(remove);
+    world.apply(another(Some(node(1))));
+    assert_eq!(brings(&mut world, spec), None);
+}
+
+#[test]
+fn a_node_that_comes_back_keeps_its_addresses() {
+    const SPEC: &str = r#"{"Name":"n7","Driver":"overlay"}"#;
+    let mut world = World::new();
+    world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
+    let overlay = |numbers: &[(u8, u32)]| {
+        let numbers = numbers.iter().map(|(on, number)| (node(*on), *number));
+        flotilla_model::Overlay {
+            subnet: "10.9.0.0/16".parse().expect("a subnet"),
+            range: None,
+            vni: 9,
+            mtu: 1450,
+            numbers: numbers.collect(),
+            former: Vec::new(),
+        }
+    };
+    // Node 1 made its part when it had another id.
+    let made = serde_json::to_string(&overlay(&[(7, 3)])).expect("JSON");
+    let body = json!([{
+        "Name": "n7",
+        "Id": network(0x87),
+        "Labels": {
+            "com.flotilla.cluster": CLUSTER,
+            "com.flotilla.network": network(7),
+            "com.flotilla.network.spec": SPEC,
+            "com.flotilla.network.overlay": made,
+        },
+    }]);
+    world.lists(1, "web", "running", &[7]);
+    let (listed, own) = Networks::read(body.to_string().as_bytes(), CLUSTER).expect("reads");
+    world.sees(1, |node| {
+        node.info.networks.listed(own);
+        node.networks = Arc::new(listed);
+    });
+    let brought = |world: &World| {
+        let view = View {
+            cluster: &Arc::new(world.cluster.clone()),
+            inventory: &world.inventory,
+            settings: &world.settings,
+            now: Timestamp::UNIX_EPOCH,
+        };
+        let seen = world.inventory.get(&container(1)).expect("there");
+        container::network_brought(&view, seen)
+    };
+    let add = |numbers: &[(u8, u32)]| Command::AddNetwork {
+        network: network(7),
+        name: "n7".to_owned(),
+        spec: SPEC.to_owned(),
+        group: None,
+        node: None,
+        overlay: Some(overlay(numbers)),
+    };
+    // The log was lost: the network comes back with the number that its part was made for.
+    assert_eq!(brought(&world), Some(add(&[(1, 3)])));
+    // The network is there, and the node has no number in it.
+    world.apply(add(&[]));
+    assert_eq!(brought(&world), Some(add(&[(1, 3)])));
+    world.apply(add(&[(1, 3)]));
+    assert_eq!(brought(&world), None);
+}
+
+#[test]
+fn volumes_that_an_engine_lost_are_asked_for() {
+    let mut world = World::new();
+    let key = Key::Node(node(1));
+    world.apply(Command::AddVolume {
+        spec: flotilla_model::VolumeSpec::plain("data"),
+        on: Some(node(1)),
+        made: true,
+    });
+    assert_eq!(world.follows(key), "ConfirmVolumes");
+    let body =
+        json!({"Volumes": [{"Name": "data", "Driver": "local", "Labels": null, "Options": null}]});
+    let listed = Volumes::read(body.to_string().as_bytes()).expect("reads");
+    world.sees(1, |node| node.volumes = Arc::new(listed));
+    assert_eq!(world.follows(key), "");
+}
+
+#[test]
+fn a_stray_volume_is_removed_until_its_watch_expires() {
+    let mut world = World::new();
+    let key = Key::Node(node(1));
+    let level = flotilla_state::SAFE_MOVES;
+    world.apply(Command::RaiseFeatureLevel { level });
+    world.apply(Command::Reserve(Reservation {
+        request: request(1),
+        name: "web".to_owned(),
+        node: node(1),
+        owner: Owner::Plain,
+        claim: Resources::ZERO,
+        generic: Counts::default(),
+        ports: Vec::new(),
+        networks: Vec::new(),
+        volumes: vec!["data".to_owned()],
+        new_volumes: Vec::new(),
+        replaces: None,
+        recipe: None,
+        if_lost: Default::default(),
+    }));
+    let list = |world: &mut World, driver: &str, options: serde_json::Value| {
+        let body = json!({"Volumes": [{"Name": "data", "Driver": driver, "Options": options}]});
+        let listed = Volumes::read(body.to_string().as_bytes()).expect("reads");
+        world.sees(1, |node| node.volumes = Arc::new(listed));
+        world.follows(key)
+    };
+    assert_eq!(list(&mut world, "local", json!(null)), "");
+    let request = request(1);
+    world.apply(Command::Release { request });
+    assert_eq!(list(&mut world, "rexray", json!(null)), "KeepStrayVolume");
+    let bind = json!({"device": "/srv"});
+    assert_eq!(list(&mut world, "local", bind), "KeepStrayVolume");
+    assert_eq!(list(&mut world, "local", json!({})), "RemoveStrayVolume");
+    world.sees(1, |node| node.volumes = Arc::default());
+    assert_eq!(world.follows(key), "");
+    world.now = Timestamp::from_second(700).expect("a time");
+    assert_eq!(world.follows(key), "UnwatchVolume");
+    world.settle(key);
+}
+
+#[test]
+fn secrets_that_a_task_has_left_are_removed() {
+    let mut world = World::new();
+    let key = Key::Node(node(1));
+    let task = "t".repeat(25);
+    let lists = |world: &mut World, cluster: ClusterId| {
+        let volume = json!({
+            "Name": format!("flotilla-files-{task}"),
+            "Labels": {"com.flotilla.cluster": cluster},
+        });
+        let body = json!({"Volumes": [volume]}).to_string();
+        let listed = Volumes::read(body.as_bytes()).expect("reads");
+        assert!(listed.items.is_empty());
+        world.sees(1, |node| node.volumes = Arc::new(listed));
+    };
+    lists(&mut world, ClusterId::from_bytes([0x77; 16]));
+    assert_eq!(world.follows(key), "");
+    lists(&mut world, CLUSTER);
+    assert_eq!(world.follows(key), "RemoveFiles");
+}
+
+#[test]
+fn a_name_goes_to_the_container_that_was_made_since_the_backup() {
+    let mut world = World::new();
+    world.has(1, "web", &[]);
+    world.inventory.remove(&container(1));
+    world.lists(2, "web", "running", &[]);
+    let (old, new) = (container(1), container(2));
+    assert_eq!(world.follows(Key::Container(new)), "");
+    assert_eq!(world.follows(Key::Container(old)), "ConfirmContainer");
+    world.apply(Command::Remove {
+        request: request(1),
+    });
+    assert_eq!(world.follows(Key::Request(request(1))), "Adopt");
+    world.settle(Key::Request(request(1)));
+    let holder = world.cluster.placement_named(Realm::DEFAULT, "web");
+    assert_eq!(holder.expect("there").container, Some(new));
+}

@@ -1,0 +1,43 @@
+//! Handles volumes that were removed on a node's engine itself, and deferred removals.
+
+use flotilla_model::{NodeId, Realm, Residence, Volume};
+use flotilla_state::{Cluster, DeferredJob};
+
+use super::{Action, Job};
+use crate::view::View;
+
+/// Asks the engine about volumes that its list lacks. The list may be older than the latest commands.
+pub(super) fn confirmation(view: &View<'_>, node: NodeId) -> Option<Action> {
+    let seen = view.inventory.node(node)?;
+    let missing = missing_volumes(view.cluster, node, |name| seen.volumes.has(name));
+    (!missing.is_empty()).then_some(Action::Run(node, Job::ConfirmVolumes))
+}
+
+/// The volumes that should be on the node, that no placement mounts, and that the node does not have.
+pub fn missing_volumes(cluster: &Cluster, node: NodeId, has: impl Fn(&str) -> bool) -> Vec<String> {
+    let is_gone = |volume: &Volume| {
+        let name = &volume.spec.name;
+        let was_made = !matches!(volume.residence, Residence::On { made: false, .. });
+        was_made && cluster.volume_users(volume.realm, name) == 0 && !has(name)
+    };
+    let gone = cluster.volumes_on(node).filter(|volume| is_gone(volume));
+    let gone = gone.map(|volume| volume.spec.name.as_str());
+    let superseded = cluster.superseded_volumes_on(node);
+    let superseded = superseded.filter(|name| !has(name));
+    gone.chain(superseded).map(str::to_owned).collect()
+}
+
+/// Returns true if the deferred removal of a volume is obsolete: a new volume has taken over the old one with its
+/// data.
+pub(super) fn is_obsolete(view: &View<'_>, node: NodeId, job: &DeferredJob) -> bool {
+    let DeferredJob::RemoveVolume { name } = job else {
+        return false;
+    };
+    is_volume_recorded_on(view.cluster, node, name)
+}
+
+/// Returns true if the record of the volume with this name includes the node.
+pub fn is_volume_recorded_on(cluster: &Cluster, node: NodeId, name: &str) -> bool {
+    let record = cluster.volume(Realm::DEFAULT, name);
+    record.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
+}

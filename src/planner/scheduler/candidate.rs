@@ -1,0 +1,93 @@
+//! A node with the facts that a decision uses.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use flotilla_model::generic::Stock;
+use flotilla_model::{
+    Availability, NodeId, NodeName, NodeStatus, Platform, PublishedPort, Resources,
+};
+
+/// A node as the leader sees it when it decides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The node.
+    pub node: NodeId,
+    /// Its name.
+    pub name: NodeName,
+    /// The status that the leader last decided on.
+    pub status: NodeStatus,
+    /// The last probe went unanswered.
+    pub suspect: bool,
+    /// The node was lost more than once lately.
+    pub unsteady: bool,
+    /// The availability that an operator has set.
+    pub availability: Availability,
+    /// The resource usage of the node's containers is known.
+    pub usage_known: bool,
+    /// The node's platform, or `None` if its engine was never reached.
+    pub platform: Option<Platform>,
+    /// The machine's CPU and memory: the limit for a single container.
+    pub machine: Resources,
+    /// The CPU and memory that may be reserved in total. It can be less or more than the machine has.
+    pub capacity: Resources,
+    /// The CPU and memory that placements on the node hold.
+    pub claimed: Resources,
+    /// The CPU and memory that unmanaged containers use.
+    pub unmanaged: Resources,
+    /// The node's generic resources, and how much of them all its containers hold.
+    pub stock: Stock,
+    /// The number of containers on the node.
+    pub containers: u32,
+    /// The largest number of containers that the node takes, if it has a limit.
+    pub slots: Option<u32>,
+    /// The newest API version of the node's engine, or `None` if it was never reached.
+    pub newest_api: Option<ApiVersion>,
+    /// The node has the image.
+    pub has_image: bool,
+    /// Host ports that are taken on the node. Ports that the request does not ask for may be missing.
+    pub taken: Vec<TakenPort>,
+    /// The facts that constraints can match. May be empty if the request has no constraints.
+    pub traits: Arc<Traits>,
+}
+
+/// The facts about a node that constraints can match, besides its name, id and platform.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Traits {
+    /// The machine's host name.
+    pub hostname: String,
+    /// A manager is on the machine.
+    pub is_manager: bool,
+    /// The address that clients see for the node's published ports.
+    pub address: Option<String>,
+    /// The labels that an operator gave the node.
+    pub node_labels: BTreeMap<String, String>,
+    /// The labels that its engine was started with.
+    pub engine_labels: BTreeMap<String, String>,
+    /// Facts that the engine reports, under the names of classic Swarm, such as `storagedriver` and `kernelversion`.
+    pub says: BTreeMap<String, String>,
+}
+
+impl Candidate {
+    /// Returns true if the node gets new work only if no other node can take it.
+    pub fn is_doubtful(&self) -> bool {
+        self.suspect || self.unsteady
+    }
+
+    /// The CPU and memory that are free on the node.
+    pub fn free(&self) -> Resources {
+        self.capacity
+            .saturating_sub(self.claimed)
+            .saturating_sub(self.unmanaged)
+    }
+}
+
+/// A host port that is taken.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TakenPort {
+    /// The port.
+    pub port: PublishedPort,
+    /// The name of the container that has it.
+    pub by: String,
+}

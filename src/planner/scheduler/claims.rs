@@ -1,0 +1,140 @@
+//! The resources that a container needs, and checks that its node has them: CPU, memory and generic resources.
+//!
+//! **Invariant**: every check subtracts what unmanaged containers use.
+
+use api_compat::create::Create;
+use flotilla_model::generic::{self, Counts, Stock, Wishes};
+use flotilla_model::{NodeId, NodeName, Placement, Resources, Shortfall};
+use flotilla_state::Refusal;
+
+use crate::view::View;
+
+/// A change of the CPU and memory that a container holds.
+#[derive(Debug, Clone, Copy)]
+pub struct Growth {
+    /// The amounts before.
+    pub from: Resources,
+    /// The amounts after.
+    pub to: Resources,
+}
+
+impl Growth {
+    /// Returns the resource that the node lacks for the increase. As in a create, no container may hold more than the
+    /// machine has, even on an overcommitted node.
+    fn shortfall(
+        self,
+        free: Resources,
+        capacity: Resources,
+        machine: Resources,
+    ) -> Option<Shortfall> {
+        let more = self.to.saturating_sub(self.from);
+        // An amount that does not grow is already granted.
+        let grown = |to: u64, more: u64| if more > 0 { to } else { 0 };
+        let grown = Resources::new(
+            grown(self.to.cpu_nanos, more.cpu_nanos),
+            grown(self.to.memory_bytes, more.memory_bytes),
+        );
+        let lacking = more.shortfall(free, capacity);
+        lacking.or_else(|| grown.shortfall(machine, machine))
+    }
+}
+
+impl View<'_> {
+    /// The CPU and memory that the container needs, with the defaults of the settings.
+    pub fn claim(&self, wanted: &Create<'_>) -> Resources {
+        let stated = Resources::new(wanted.claim.cpu_nanos, wanted.claim.memory_bytes);
+        self.policy().claim(stated)
+    }
+
+    /// The generic resources that a container with these wishes needs on this node.
+    pub fn generic_claim(&self, wishes: &Wishes, node: NodeId) -> Counts {
+        let has = self.cluster.node(node).map(|node| node.generic());
+        generic::on_node(wishes, &has.unwrap_or_default())
+    }
+
+    /// The node's generic resources, and how much of them is in use.
+    pub fn stock(&self, node: NodeId) -> Stock {
+        let promised = self.cluster.stock(node);
+        if promised.is_empty() {
+            return promised;
+        }
+        promised.less(&self.inventory.unmanaged_generic(&node))
+    }
+
+    /// The labels of a create that ask for resources which no node reports, so the cluster does not track them.
+    pub fn uncounted_labels(&self, wanted: &Create<'_>) -> Vec<String> {
+        let counted = self.cluster.tracked_resources(wanted.generic.clone());
+        let is_uncounted = |name| wanted.generic.has(name) && !counted.has(name);
+        let labels = wanted.labels.iter().map(|(label, _)| label);
+        labels
+            .filter(|label| generic::resource(label).is_some_and(is_uncounted))
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    /// Returns an error if the node lacks generic resources for a container that starts again. The replicated state
+    /// alone cannot tell, since it does not know unmanaged containers.
+    pub fn check_generic(&self, placement: &Placement) -> Result<(), Refusal> {
+        let wishes = self.cluster.tracked_resources((&placement.generic).into());
+        let node = self.cluster.node(placement.node);
+        let Some(node) = node.filter(|_| !wishes.is_empty()) else {
+            return Ok(());
+        };
+        match self.stock(placement.node).scarcity(&wishes) {
+            Some(scarcity) => Err(Refusal::Scarce {
+                node: node.name.clone(),
+                scarcity,
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// The resource that a node lacks for an increase, with the node's name.
+    pub fn lacking(&self, node: NodeId, growth: Growth) -> Option<(NodeName, Shortfall)> {
+        let known = self.cluster.node(node)?;
+        let free = self.free(node);
+        let machine = known.engine.as_ref().map(|engine| engine.capacity);
+        let short = growth.shortfall(free, known.capacity(), machine.unwrap_or(Resources::ZERO))?;
+        Some((known.name.clone(), short))
+    }
+
+    /// The CPU and memory that are free on a node.
+    pub fn free(&self, node: NodeId) -> Resources {
+        let unmanaged = self.inventory.counts(&node).unmanaged_claims;
+        self.cluster.free(node).saturating_sub(unmanaged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_grows_as_far_as_its_node_and_its_machine_go() {
+        const CPU: u64 = 1_000_000_000;
+        const GIB: u64 = 1 << 30;
+        // The node may reserve twice what the machine has.
+        let machine = Resources::new(4 * CPU, 24 * GIB);
+        let capacity = Resources::new(8 * CPU, 48 * GIB);
+        let check = |from: (u64, u64), to: (u64, u64), free: u64, expected: &str| {
+            let read = |(cpus, gib)| Resources::new(cpus * CPU, gib * GIB);
+            let growth = Growth {
+                from: read(from),
+                to: read(to),
+            };
+            let short = growth.shortfall(read((8, free)), capacity, machine);
+            assert_eq!(
+                short.map_or_else(String::new, |short| short.to_string()),
+                expected
+            );
+        };
+        check((1, 20), (1, 24), 4, "");
+        check((1, 20), (1, 24), 3, "need 4GiB, 3GiB free of 48GiB");
+        check((1, 23), (1, 30), 25, "need 30GiB, 24GiB free of 24GiB");
+        check((1, 1), (5, 1), 25, "need 5 CPUs, 4 free of 4");
+        check((0, 0), (0, 25), 48, "need 25GiB, 24GiB free of 24GiB");
+        // The machine has shrunk: the container keeps what it holds and may give some back.
+        check((1, 30), (2, 30), 0, "");
+        check((6, 30), (5, 28), 0, "");
+    }
+}

@@ -1,0 +1,112 @@
+//! What is known of how a container was made, as far as it matters on another node: its stored create, or what was observed.
+//!
+//! **Invariant**: labels of the image do not count, because the scheduler ignored them too.
+
+use std::collections::BTreeSet;
+
+use api_compat::container_item::Head;
+use api_compat::create::Body;
+use api_compat::policies::Policies;
+use api_compat::{ApiVersion, json_view};
+use flotilla_model::inventory::Container;
+
+use crate::view::View;
+
+/// The parts of a create body that matter on another node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct CreateSpec {
+    pub(super) policies: Policies,
+    pub(super) needs: Vec<String>,
+    /// The client's references to networks, without those that every engine has.
+    pub(super) networks: Vec<String>,
+    pub(super) image: String,
+    pub(super) labels: Vec<(String, String)>,
+    pub(super) anonymous_volumes: bool,
+    /// The first path of its host that the container cannot be without.
+    pub(super) path: Option<String>,
+    pub(super) is_removed_at_exit: bool,
+}
+
+impl CreateSpec {
+    /// Reads the body of a create.
+    pub(super) fn read(body: &[u8]) -> Option<Self> {
+        let body = Body::parse(body).ok()?;
+        let wanted = body.read().ok()?;
+        let labels = wanted.labels.iter();
+        let labels: Vec<_> = labels.map(|(key, value)| (&**key, &**value)).collect();
+        let owned = labels.iter();
+        Some(Self {
+            policies: Policies::of_valid_labels(&labels),
+            needs: wanted.needed().collect(),
+            networks: wanted.networks.iter().map(ToString::to_string).collect(),
+            image: wanted.image.to_string(),
+            labels: owned
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
+                .collect(),
+            anonymous_volumes: wanted.anonymous_volumes,
+            path: wanted
+                .host_paths
+                .iter()
+                .find(|path| !is_everywhere(path))
+                .map(ToString::to_string),
+            is_removed_at_exit: wanted.auto_remove,
+        })
+    }
+}
+
+/// The specification of a container as observed, without labels that come from its image, since the scheduler ignored
+/// those. `None` if the manager has not seen the container since it started.
+pub(super) fn observed_spec(view: &View<'_>, container: &Container) -> Option<CreateSpec> {
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let head = Head::parse(&item)
+        .ok()
+        .filter(|head| !head.image_id.is_empty())?;
+    let node = view.inventory.node(container.host.id);
+    let image = node.and_then(|node| node.images.with_id(&head.image_id));
+    let image = image.and_then(|image| json_view::View::parse(image.raw.get().as_bytes()).ok());
+    let of_image: BTreeSet<_> = image
+        .and_then(|image| image.get("Labels"))
+        .iter()
+        .flat_map(json_view::View::string_pairs)
+        .collect();
+    let labels = head.labels.iter();
+    let own = labels.clone().filter(|label| !of_image.contains(label));
+    let own: Vec<_> = own.map(|(key, value)| (&**key, &**value)).collect();
+    Some(CreateSpec {
+        policies: Policies::of_valid_labels(&own),
+        image: head.image.to_string(),
+        labels: labels
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect(),
+        ..CreateSpec::default()
+    })
+}
+
+/// Returns true if every host has this path, so that a container finds it on any node.
+fn is_everywhere(path: &str) -> bool {
+    const SAME: [&str; 3] = ["/var/run/docker.sock", "/run/docker.sock", "/etc/localtime"];
+    const SYSTEM: [&str; 3] = ["/dev", "/proc", "/sys"];
+    let is_in = |folder: &&str| {
+        let rest = path.strip_prefix(*folder);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    SAME.contains(&path) || SYSTEM.iter().any(is_in)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_create_says_what_it_asks_of_its_node() {
+        let body = br#"{"Image":"nginx","Labels":{"com.docker.swarm.constraints":"[\"zone==b\"]","tier":"front"},
+            "HostConfig":{"NetworkMode":"container:db","Links":["cache:c"],"Binds":["/data"]}}"#;
+        let said = CreateSpec::read(body).expect("a body");
+        assert_eq!(said.policies.constraints.len(), 1);
+        assert_eq!(said.needs, ["db", "cache"]);
+        assert_eq!(said.image, "nginx");
+        assert!(said.anonymous_volumes);
+        assert!(CreateSpec::read(b"{").is_none());
+    }
+}

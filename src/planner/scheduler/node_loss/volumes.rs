@@ -1,0 +1,218 @@
+//! Decides which containers a volume takes along to another node, and which other volumes go with them.
+//!
+//! **Invariant**: a group leaves with all the volumes that it has on its node, or not at all.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flotilla_model::admin_api::Stranded;
+use flotilla_model::{NodeId, Placement, Realm, RequestId};
+
+use super::{Departure, Group, Held, NodeLossPlan, Workload};
+use crate::scheduler::{Pin, Request, Scheduler, Unplaceable};
+use crate::view::View;
+
+/// What becomes of the volumes of a node that its containers leave.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum WithVolumes {
+    /// They stay, and with them the containers that mount them.
+    #[default]
+    Stay,
+    /// They go with their containers.
+    Leave,
+    /// Somebody wants this one on another node, whether its containers would move by themselves or not.
+    Asked {
+        /// The volume.
+        volume: String,
+        /// The node that gets it.
+        to: NodeId,
+    },
+}
+
+/// Volumes that leave a node with their containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeDeparture {
+    /// The volumes' names.
+    pub volumes: BTreeSet<String>,
+    /// Their new node.
+    pub to: NodeId,
+    /// The containers that go along.
+    pub containers: Vec<Departure>,
+    /// Those of them that run, or wait for the move to run again, with their names.
+    pub running: BTreeMap<RequestId, String>,
+    /// The names of the containers.
+    pub names: Vec<String>,
+}
+
+impl NodeLossPlan {
+    /// Has volumes leave with their containers.
+    #[must_use]
+    pub fn with_volumes(self, volumes: WithVolumes) -> Self {
+        Self { volumes, ..self }
+    }
+
+    /// Returns true if somebody asked for the move of one volume. It then counts more than what containers would do by
+    /// themselves.
+    pub(super) fn is_asked(&self) -> bool {
+        matches!(self.volumes, WithVolumes::Asked { .. })
+    }
+
+    /// The volumes that a container takes along, or the reason why it cannot leave with its data.
+    pub(super) fn volumes_of(
+        &self,
+        view: &View<'_>,
+        placement: &Placement,
+    ) -> Result<BTreeSet<String>, String> {
+        match self.volumes {
+            WithVolumes::Stay => view.pinned_by(placement).map_or(Ok(BTreeSet::new()), Err),
+            WithVolumes::Leave | WithVolumes::Asked { .. } => view.volumes_to_take(placement),
+        }
+    }
+}
+
+impl Workload {
+    /// The nodes that can take the workload's volumes. One that has a volume of the same name cannot.
+    pub(super) fn pin_volumes(&mut self, view: &View<'_>) {
+        for volume in &self.volumes {
+            self.request.pins.extend(view.room_for_volume(volume));
+        }
+    }
+}
+
+impl Group {
+    pub(super) fn volumes(&self) -> BTreeSet<String> {
+        let members = self.members.iter();
+        members
+            .flat_map(|member| member.volumes.iter().cloned())
+            .collect()
+    }
+
+    /// The reason why the group does not leave by itself, though it could: its data could not be copied before.
+    pub(super) fn held_by_failed_move(&self, view: &View<'_>) -> Option<Held> {
+        let volumes = self.volumes();
+        let moves = view.cluster.volume_moves();
+        let mut ended = moves.filter(|one| one.is_drain && !one.is_open());
+        let why = ended.find_map(|one| one.failure().filter(|_| one.has_any(&volumes)))?;
+        let told = |member: &Workload| Stranded {
+            container: member.name.clone(),
+            why: format!("its data could not be moved: {why}"),
+            is_job: false,
+        };
+        Some(Held {
+            stranded: self.running().map(told).collect(),
+            is_for_now: false,
+        })
+    }
+
+    /// The group as it leaves with its volumes.
+    pub(super) fn with_its_volumes(&self, to: NodeId) -> VolumeDeparture {
+        let needed = self.needed();
+        let departure = |member: &Workload| {
+            Some(Departure {
+                request: member.placement?,
+                to: Some(to),
+                is_needed: member.is_running || needed.contains(&*member.name),
+            })
+        };
+        let members = self.members.iter();
+        let running = self
+            .running()
+            .filter_map(|member| Some((member.placement?, member.name.clone())));
+        VolumeDeparture {
+            volumes: self.volumes(),
+            to,
+            containers: members.clone().filter_map(departure).collect(),
+            running: running.collect(),
+            names: members.map(|member| member.name.clone()).collect(),
+        }
+    }
+}
+
+impl Scheduler {
+    /// Decides what goes along with the volume that the plan asks for. Fails with the reason why its new node cannot have
+    /// it.
+    pub fn volume_departure(
+        &mut self,
+        view: &View<'_>,
+        plan: &NodeLossPlan,
+    ) -> Result<VolumeDeparture, Unplaceable> {
+        let WithVolumes::Asked { volume, to } = &plan.volumes else {
+            return Err(Unplaceable::Conflict("no volume was named".to_owned()));
+        };
+        let target = view.node_name(*to);
+        let cannot = |why: &str| {
+            Unplaceable::Conflict(format!("volume {volume} cannot move to {target}: {why}"))
+        };
+        let tied = view.check_volume_can_leave(plan.node, volume).err();
+        if let Some(why) = tied {
+            return Err(cannot(&format!("{why} is on that node only")));
+        }
+        let groups = self.groups(view, plan, Vec::new());
+        let has_it = |group: &Group| group.volumes().contains(volume);
+        let group = groups.into_iter().find(has_it);
+        let mut group = group.unwrap_or_else(|| {
+            let mut unused = Group::of(Vec::new());
+            unused.request.pins.extend(view.room_for_volume(volume));
+            unused
+        });
+        let staying = group.members.iter().find_map(|member| {
+            let why = member.stays.as_ref().or(member.lacks.as_ref())?;
+            Some(format!("{} would have to go along, and {why}", member.name))
+        });
+        if let Some(why) = staying {
+            return Err(cannot(&why));
+        }
+        group.request.image = String::new();
+        self.check_fits(view, &group.request, *to)
+            .map_err(|why| cannot(&why))?;
+        let mut leaving = group.with_its_volumes(*to);
+        leaving.volumes.insert(volume.clone());
+        Ok(leaving)
+    }
+
+    /// Returns the reason why one node cannot take a request.
+    fn check_fits(&mut self, view: &View<'_>, request: &Request, to: NodeId) -> Result<(), String> {
+        let nodes = self.nodes.for_request(view, request, None, None);
+        let others = nodes.nodes().iter().map(|node| node.node);
+        let others: BTreeSet<_> = others.filter(|node| *node != to).collect();
+        let mut only = nodes.without(&others).into_owned();
+        only.change_all(|node| node.has_image = true);
+        if only.nodes().is_empty() {
+            return Err("it is not ready".to_owned());
+        }
+        only.choose(request).map(drop).map_err(|why| {
+            // There is one node only, and the reader knows which.
+            let why = why.to_string();
+            why.strip_prefix("no node fits: ")
+                .unwrap_or(&why)
+                .to_owned()
+        })
+    }
+}
+
+impl View<'_> {
+    /// The nodes that have no volume of this name, if some have one.
+    fn room_for_volume(&self, name: &str) -> Option<Pin> {
+        let here = self.cluster.volume(Realm::DEFAULT, name);
+        let here = here.and_then(|record| record.residence.bound());
+        let nodes = self.inventory.nodes_by_name().into_iter();
+        let (having, others): (Vec<_>, Vec<_>) = nodes.partition(|node| {
+            let id = node.info.id;
+            Some(id) != here && self.has_any_volume(id, name)
+        });
+        let first = having.first()?.info.id;
+        let node = self.node_name(first);
+        let why = match self.is_volume_due(first, name) {
+            true => format!(
+                "volume {name}, of which it still has an earlier copy: that is removed within a minute or two, so try \
+                 again then"
+            ),
+            false => format!(
+                "volume {name}, because it has another one of that name: `docker volume rm {node}/{name}` removes that"
+            ),
+        };
+        Some(Pin {
+            nodes: others.iter().map(|node| node.info.id).collect(),
+            why,
+        })
+    }
+}

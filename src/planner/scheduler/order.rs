@@ -1,0 +1,41 @@
+//! The order for a new container.
+
+use api_compat::ApiVersion;
+use api_compat::create::Create;
+use api_compat::features::Feature;
+use api_compat::policies::Policies;
+use api_compat::query::Query;
+use flotilla_model::{Caller, RequestId, Strategy};
+
+use super::Pin;
+
+/// A container to create.
+#[derive(Debug)]
+pub struct CreateOrder<'a> {
+    /// The container's name. The cluster generates one if it is `None`.
+    pub name: Option<String>,
+    /// The parts of the body that affect placing.
+    pub wanted: &'a Create<'a>,
+    /// The constraints and affinities of the request.
+    pub policies: &'a Policies,
+    /// The strategy that chooses the node, or `None` for the cluster's.
+    pub strategy: Option<Strategy>,
+    /// Fields of the request that older engines do not know.
+    pub features: Vec<Feature>,
+    /// Further ties to certain nodes.
+    pub pins: Vec<Pin>,
+    /// The body for the engine. The manager's own additions are still missing.
+    pub body: &'a [u8],
+    /// The bind-mounted paths must already exist on the node.
+    pub paths_must_exist: bool,
+    /// The query parameters except the name.
+    pub query: Query,
+    /// The client's API version.
+    pub version: ApiVersion,
+    /// The caller who asked.
+    pub caller: Caller,
+    /// The id of the request.
+    pub request: RequestId,
+    /// True if an earlier leader may have begun to create the container.
+    pub is_repeated: bool,
+}

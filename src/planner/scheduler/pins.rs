@@ -1,0 +1,424 @@
+//! Pins: ties between a container and the nodes that have what it needs, such as containers, networks, volumes,
+//! addresses and projects.
+//!
+//! **Invariant**: a missing object is no pin. The engine refuses it with its own message.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use api_compat::create::{Create, NeedKind, Volume as Mounted};
+use flotilla_model::inventory::{Ambiguous, Container, Found, Node};
+use flotilla_model::{
+    LOCAL_DRIVER, NodeId, Placement, Realm, Residence, Volume, VolumeKind, VolumeSpec,
+};
+use flotilla_state::NewVolume;
+
+use super::host_ports::{address, publishes};
+use super::{Pin, Unplaceable};
+use crate::view::{Joins, ProjectHome, View, project_of};
+
+impl View<'_> {
+    /// All pins of a new container.
+    pub(super) fn pins(&self, wanted: &Create<'_>, joins: &Joins) -> Result<Vec<Pin>, Unplaceable> {
+        let mut pins = self.network_pins(joins);
+        for need in &wanted.needs {
+            if let Some(container) = self.needed(&need.container)? {
+                let node = &container.host;
+                pins.push(Pin {
+                    nodes: BTreeSet::from([node.id]),
+                    why: format!("container {}, which is on {}", need.container, node.name),
+                });
+            }
+        }
+        pins.extend(self.volume_pins(wanted)?);
+        pins.extend(self.project_pin(wanted)?);
+        pins.extend(self.address_pins(wanted));
+        let unmanaged = wanted.networks.iter();
+        let unmanaged = unmanaged.filter(|network| !joins.contains(network));
+        pins.extend(unmanaged.filter_map(|network| self.unmanaged_network_pin(network)));
+        Ok(pins)
+    }
+
+    /// The pins from the cluster's networks that a container joins.
+    pub(super) fn network_pins(&self, joins: &Joins) -> Vec<Pin> {
+        let networks = joins.ids().into_iter();
+        let networks = networks.filter_map(|id| self.cluster.network(id));
+        let pins = networks.filter_map(|network| {
+            let node = self.node_of_network(network)?;
+            let name = &network.name;
+            Some(Pin {
+                nodes: BTreeSet::from([node]),
+                why: format!("network {name}, which is on {}", self.node_name(node)),
+            })
+        });
+        pins.chain(self.crossing_pins(joins)).collect()
+    }
+
+    /// Excludes the nodes that cannot take part in networks that cross hosts.
+    fn crossing_pins(&self, joins: &Joins) -> Vec<Pin> {
+        let networks = joins.ids().into_iter();
+        let networks = networks.filter_map(|id| self.cluster.network(id));
+        let crossing = networks.filter(|network| network.crosses_hosts());
+        let pins = crossing.flat_map(|network| {
+            let obstacles = self.overlay_obstacles(network).into_iter();
+            obstacles.map(|(why, unable)| {
+                let nodes = self.inventory.nodes().map(|node| node.info.id);
+                Pin {
+                    nodes: nodes.filter(|node| !unable.contains(node)).collect(),
+                    why: format!("network {}, which crosses hosts: {why}", network.name),
+                }
+            })
+        });
+        pins.collect()
+    }
+
+    /// The pin from a network that was made on engines themselves.
+    pub(super) fn unmanaged_network_pin(&self, network: &str) -> Option<Pin> {
+        if let Some((node, name)) = self.network_of_node(network) {
+            return Some(Pin {
+                nodes: BTreeSet::from([node.info.id]),
+                why: format!("network {name}, which is on {}", node.info.name),
+            });
+        }
+        if self.bridge_by_id(network).is_some() {
+            return None;
+        }
+        let holders = self.holders(|node| node.networks.has_unmanaged(network));
+        // Several nodes have built-in networks, or networks of the same name. Any of these nodes will do.
+        let is_tied = !holders.is_empty() && holders.len() < self.inventory.nodes().count();
+        is_tied.then(|| pin_to(&holders, format!("network {network}")))
+    }
+
+    /// The pins from host addresses: only the machine with the address can listen on it. Every host has loopback
+    /// addresses, so they are no pin. An address that no node is known to have is no pin either.
+    fn address_pins(&self, wanted: &Create<'_>) -> Vec<Pin> {
+        if !publishes(wanted) {
+            return Vec::new();
+        }
+        let asked: BTreeSet<_> = wanted.host_ports.iter().filter_map(address).collect();
+        let asked = asked.into_iter().filter(|address| !address.is_loopback());
+        let pins = asked.filter_map(|address| {
+            let holders = self.holders(|node| node.info.has(address));
+            (!holders.is_empty()).then(|| pin_to(&holders, format!("address {address}")))
+        });
+        pins.collect()
+    }
+
+    fn holders(&self, has: impl Fn(&Node) -> bool) -> Vec<&Arc<Node>> {
+        let mut holders = self.inventory.nodes_by_name();
+        holders.retain(|node| has(node));
+        holders
+    }
+
+    /// The container that a create refers to, if it exists.
+    pub(super) fn needed(&self, reference: &str) -> Result<Option<Arc<Container>>, Ambiguous> {
+        if let Some(moved) = self.moved(reference) {
+            let now = moved.container.and_then(|id| self.inventory.get(&id));
+            return Ok(now.cloned());
+        }
+        self.inventory.find(reference).sole(reference)
+    }
+
+    /// The container that had this id before its node was lost. Names come first: `cafe` may be one. A superseded container that
+    /// still has the id does not, because the stored create spec of a sidecar names the container that it needs by that id.
+    pub fn moved(&self, reference: &str) -> Option<&Arc<Placement>> {
+        let name = reference.trim_start_matches('/');
+        let is_name = self.cluster.placement_named(Realm::DEFAULT, name).is_some()
+            || !self.inventory.named(name).is_empty();
+        (!is_name).then(|| self.cluster.placement_that_had(name))?
+    }
+
+    /// The name or id that the engine of `node` knows for a container, where it does not know the client's own reference:
+    /// `node/name`, or the id of an earlier container whose node was lost.
+    pub fn needed_on(&self, node: NodeId, reference: &str) -> Option<String> {
+        if let Some(moved) = self.moved(reference) {
+            return moved.container.map(|container| container.to_string());
+        }
+        let (node_name, name) = reference.trim_start_matches('/').split_once('/')?;
+        match self.inventory.find(reference) {
+            // A prefix that is not the node's name belongs to a name that a link gives.
+            Found::One(container) if container.host.id == node => {
+                let is_named = container.host.is(node_name);
+                is_named.then(|| name.to_owned())
+            }
+            Found::One(_) | Found::None | Found::SameName(_) | Found::SamePrefix => None,
+        }
+    }
+
+    /// A command to suggest if the containers that the new one needs are on different nodes.
+    pub(super) fn way_together(&self, wanted: &Create<'_>) -> Option<String> {
+        let needs = wanted.needs.iter().filter_map(|need| {
+            let container = self.needed(&need.container).ok()??;
+            Some(Needed {
+                name: container.name(),
+                node: container.host.id,
+                has_data: need.kind == NeedKind::VolumesFrom,
+            })
+        });
+        let needs: Vec<_> = needs.collect();
+        let besides = Create {
+            needs: Vec::new(),
+            ..wanted.clone()
+        };
+        let besides = self.pins(&besides, &self.joins(wanted)).ok()?;
+        let (node, again) = to_make_again(&needs, &besides)?;
+        let node = self.inventory.node(node).filter(|node| node.is_up())?;
+        Some(format!(
+            "to have them on one node make {} again there: docker run --name {} -e constraint:node=={} ...",
+            again.join(" and "),
+            again.first()?,
+            node.info.name
+        ))
+    }
+
+    /// The pin from the container's Compose project.
+    fn project_pin(&self, wanted: &Create<'_>) -> Result<Option<Pin>, Unplaceable> {
+        let Some(project) = project_of(wanted) else {
+            return Ok(None);
+        };
+        match self.project_home(project) {
+            ProjectHome::Anywhere => Ok(None),
+            ProjectHome::Node(node) => Ok(Some(Pin {
+                nodes: BTreeSet::from([node]),
+                why: format!("project {project}, which is on {}", self.node_name(node)),
+            })),
+            // The client got this error before, unless a node has joined since.
+            ProjectHome::Several(nodes) => {
+                let nodes: Vec<_> = nodes.into_iter().map(|node| self.node_name(node)).collect();
+                Err(Unplaceable::Conflict(format!(
+                    "project {project} exists on {}",
+                    nodes.join(" and ")
+                )))
+            }
+        }
+    }
+}
+
+/// Pins from volumes.
+impl View<'_> {
+    fn volume_pins(&self, wanted: &Create<'_>) -> Result<Vec<Pin>, Unplaceable> {
+        let mut pins = Vec::new();
+        for volume in &wanted.volumes {
+            pins.extend(self.volume_pin(volume)?);
+            pins.extend(self.not_superseded(&volume.name));
+            pins.extend(self.not_being_removed(&volume.name));
+        }
+        Ok(pins)
+    }
+
+    /// Excludes the nodes that have a superseded volume of this name, because their engines would mount it.
+    fn not_superseded(&self, name: &str) -> Option<Pin> {
+        if !self.cluster.has_superseded_volumes() {
+            return None;
+        }
+        let nodes = self.inventory.nodes_by_name().into_iter();
+        let is_superseded =
+            |node: &&Arc<Node>| self.cluster.is_superseded_volume(node.info.id, name);
+        let (having, others): (Vec<_>, Vec<_>) = nodes.partition(is_superseded);
+        let node = &having.first()?.info.name;
+        Some(Pin {
+            nodes: others.iter().map(|node| node.info.id).collect(),
+            why: format!(
+                "volume {name}, of which it has a superseded one: `docker volume rm {node}/{name}` removes that, `docker \
+                 volume create {node}/{name}` has it used again"
+            ),
+        })
+    }
+
+    /// Excludes the nodes that have not removed an earlier volume of this name yet, because their engines would mount it with
+    /// its data.
+    fn not_being_removed(&self, name: &str) -> Option<Pin> {
+        if !self.cluster.has_deferred() {
+            return None;
+        }
+        let nodes = self.inventory.nodes_by_name().into_iter();
+        let is_due = |node: &&Arc<Node>| self.is_volume_due(node.info.id, name);
+        let (due, others): (Vec<_>, Vec<_>) = nodes.partition(is_due);
+        (!due.is_empty()).then(|| Pin {
+            nodes: others.iter().map(|node| node.info.id).collect(),
+            why: format!("volume {name}, of which it has an earlier one that is being removed"),
+        })
+    }
+
+    fn volume_pin(&self, mounted: &Mounted<'_>) -> Result<Option<Pin>, Unplaceable> {
+        let name = &mounted.name;
+        let record = self.cluster.volume(Realm::DEFAULT, name);
+        if let Some(bound) = record.and_then(|record| record.residence.bound()) {
+            return Ok(Some(Pin {
+                nodes: BTreeSet::from([bound]),
+                why: format!("volume {name}, which is on {}", self.node_name(bound)),
+            }));
+        }
+        let spec = record.map_or_else(|| spec_of(mounted), |record| record.spec.clone());
+        if spec.kind() == VolumeKind::OneNode {
+            let mut holders = self.volume_holders(name);
+            if let Some(its_own) = self.with_its_project(name, &holders) {
+                holders = vec![its_own];
+            }
+            let is_everywhere = |node: &Node| self.is_volume_everywhere(node, name);
+            if let Some(pin) = held_by(name, &holders, is_everywhere)? {
+                return Ok(Some(pin));
+            }
+        }
+        Ok(self.driver_pin(&spec))
+    }
+
+    /// The pin from a volume plugin that only some nodes have. If no node has it, there is no pin: the engine's own
+    /// message is the best.
+    fn driver_pin(&self, spec: &VolumeSpec) -> Option<Pin> {
+        if spec.driver == LOCAL_DRIVER {
+            return None;
+        }
+        let holders = self.holders(|node| node.has_volume_driver(&spec.driver));
+        let names: Vec<_> = holders.iter().map(|node| node.info.name.as_str()).collect();
+        (!holders.is_empty()).then(|| Pin {
+            nodes: holders.iter().map(|node| node.info.id).collect(),
+            why: format!(
+                "volume {}, whose driver {} is on {}",
+                spec.name,
+                spec.driver,
+                names.join(", ")
+            ),
+        })
+    }
+
+    /// The specifications of volumes that are mounted for the first time: as the node has them, or else as the
+    /// request describes them.
+    pub fn new_volumes(&self, wanted: &Create<'_>, node: NodeId) -> Vec<NewVolume> {
+        let is_new = |volume: &&Mounted<'_>| {
+            let record = self.cluster.volume(Realm::DEFAULT, &volume.name);
+            record.is_none_or(|record| record.residence == Residence::Unbound)
+        };
+        let listed = |name: &str| {
+            let node = self
+                .inventory
+                .node(node)
+                .filter(|_| !self.is_volume_due(node, name))
+                .filter(|_| !self.cluster.is_stray_volume(node, name));
+            node?.volumes.spec(name)
+        };
+        let known = |volume: &Mounted<'_>| {
+            let listed = listed(&volume.name);
+            NewVolume {
+                made: listed.is_some(),
+                spec: listed.unwrap_or_else(|| spec_of(volume)),
+            }
+        };
+        wanted.volumes.iter().filter(is_new).map(known).collect()
+    }
+}
+
+fn pin_to(holders: &[&Arc<Node>], what: String) -> Pin {
+    let names: Vec<_> = holders.iter().map(|node| node.info.name.as_str()).collect();
+    Pin {
+        nodes: holders.iter().map(|node| node.info.id).collect(),
+        why: format!("{what}, which is on {}", names.join(", ")),
+    }
+}
+
+/// Returns true if the manager creates the volume before the container. Other volumes are created by the engine
+/// together with the container, as its body says.
+pub fn is_made_before(volume: &Volume) -> bool {
+    use flotilla_model::VolumeOrigin;
+    volume.origin == VolumeOrigin::Asked || volume.spec.kind() != VolumeKind::OneNode
+}
+
+/// The pin from a volume without a record. Fails if several nodes have such a volume, since the data may differ.
+fn held_by(
+    name: &str,
+    holders: &[&Arc<Node>],
+    is_everywhere: impl Fn(&Node) -> bool,
+) -> Result<Option<Pin>, Unplaceable> {
+    match holders {
+        [] => Ok(None),
+        several if several.iter().all(|node| is_everywhere(node)) => Ok(None),
+        [_] => Ok(Some(pin_to(holders, format!("volume {name}")))),
+        several => {
+            let names: Vec<_> = several.iter().map(|node| node.info.name.as_str()).collect();
+            Err(Unplaceable::Conflict(format!(
+                "volume {name} exists on {}, and each has different data: remove or rename all but one on those nodes",
+                names.join(", ")
+            )))
+        }
+    }
+}
+
+fn spec_of(mounted: &Mounted<'_>) -> VolumeSpec {
+    let map = |pairs: &[(Cow<'_, str>, Cow<'_, str>)]| {
+        let owned = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string()));
+        (!pairs.is_empty()).then(|| owned.collect())
+    };
+    let driver = match &*mounted.driver {
+        "" => LOCAL_DRIVER,
+        driver => driver,
+    };
+    VolumeSpec {
+        name: mounted.name.to_string(),
+        driver: driver.to_owned(),
+        options: map(&mounted.options),
+        labels: map(&mounted.labels),
+    }
+}
+
+/// A container that another one depends on.
+struct Needed {
+    name: String,
+    node: NodeId,
+    /// The other container needs its volumes, which would not move along.
+    has_data: bool,
+}
+
+/// The containers to create again, and the node for them, so that all dependencies are on one node. `None` if that
+/// would not help or is not needed.
+fn to_make_again<'a>(needs: &'a [Needed], besides: &[Pin]) -> Option<(NodeId, Vec<&'a str>)> {
+    let nodes = besides.iter().flat_map(|pin| pin.nodes.iter().copied());
+    let nodes = needs.iter().map(|needed| needed.node).chain(nodes);
+    let stay = |node: NodeId| needs.iter().filter(move |needed| needed.node == node);
+    let best = nodes
+        .filter(|node| besides.iter().all(|pin| pin.nodes.contains(node)))
+        .max_by_key(|node| {
+            let with_data = stay(*node).filter(|needed| needed.has_data);
+            (with_data.count(), stay(*node).count(), Reverse(*node))
+        })?;
+    let others = needs.iter().filter(|needed| needed.node != best);
+    let again: BTreeSet<_> = others.map(|needed| needed.name.as_str()).collect();
+    (!again.is_empty()).then(|| (best, again.into_iter().collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_that_are_apart_can_be_made_again_together() {
+        let node = |number: u8| NodeId::from_bytes([number; 16]);
+        // `web1` is on node 1. `db2+` is on node 2 and has volumes that are needed. `besides` are the nodes of other
+        // pins.
+        let check = |needs: &str, besides: &[u8], expected: &str| {
+            let needed = |text: &str| Needed {
+                name: text.trim_end_matches('+').to_owned(),
+                node: node(text.as_bytes()[text.trim_end_matches('+').len() - 1] - b'0'),
+                has_data: text.ends_with('+'),
+            };
+            let needs: Vec<_> = needs.split_whitespace().map(needed).collect();
+            let pin = |number: &u8| Pin {
+                nodes: BTreeSet::from([node(*number)]),
+                why: String::new(),
+            };
+            let besides: Vec<_> = besides.iter().map(pin).collect();
+            let said = to_make_again(&needs, &besides)
+                .map(|(on, again)| format!("{} on {}", again.join(" "), on.as_bytes()[0]));
+            assert_eq!(said.unwrap_or_default(), expected);
+        };
+        check("web1 db2", &[], "db2 on 1");
+        check("web1 db2+", &[], "web1 on 2");
+        check("web1 db2 cache2", &[], "web1 on 2");
+        check("web1", &[2], "web1 on 2");
+        check("web1 db2 db2+", &[3], "db2 web1 on 3");
+        check("web1 db1", &[], "");
+        check("web1", &[2, 3], "");
+        check("", &[2, 3], "");
+    }
+}

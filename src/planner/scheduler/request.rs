@@ -1,0 +1,59 @@
+//! The request that filters and strategies work on.
+
+use std::collections::BTreeSet;
+
+use api_compat::constraint::Constraint;
+use api_compat::features::Feature;
+use flotilla_model::generic::Wishes;
+use flotilla_model::{NodeId, Platform, PublishedPort, Resources, Strategy};
+
+/// The needs of a container.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Request {
+    /// The CPU and memory that the container needs.
+    pub claim: Resources,
+    /// The generic resources that the container needs. Resources that no node reports are left out.
+    pub generic: Wishes,
+    /// Host ports that must be free on the node.
+    pub ports: Vec<PublishedPort>,
+    /// The image, as the user wrote it.
+    pub image: String,
+    /// A node without the image is allowed if another node has the image.
+    pub bring_image: bool,
+    /// The platform that the user asked for.
+    pub platform: Option<Platform>,
+    /// The user's constraints. All hard ones must hold.
+    pub constraints: Vec<Constraint>,
+    /// Ties to certain nodes. All must hold.
+    pub pins: Vec<Pin>,
+    /// The user's affinities. All hard ones must hold.
+    pub affinities: Vec<Near>,
+    /// Fields of the request that older engines do not know.
+    pub features: Vec<Feature>,
+    /// The strategy that chooses among the nodes that fit.
+    pub strategy: Strategy,
+    /// The caller's seed for the random strategy.
+    pub seed: u64,
+}
+
+/// An affinity, with the nodes that have a match.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Near {
+    /// The affinity as the user wrote it.
+    pub text: String,
+    /// The affinity keeps containers apart.
+    pub negated: bool,
+    /// The affinity is soft: the scheduler ignores it if no node meets it.
+    pub soft: bool,
+    /// The nodes that have a match.
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// A tie to the nodes that have something which the container depends on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pin {
+    /// The allowed nodes.
+    pub nodes: BTreeSet<NodeId>,
+    /// The end of the sentence `host3 excluded by …`: `volume data, which is on host1`.
+    pub why: String,
+}

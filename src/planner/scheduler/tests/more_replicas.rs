@@ -1,0 +1,42 @@
+//! The room for more replicas, against arithmetic: if all are alike, the safe capacity is all nodes but the largest.
+
+use std::sync::Arc;
+
+use flotilla_model::{Caller, Resources, ServiceId};
+
+use crate::scheduler::MoreReplicas;
+use crate::view::testing::{World, image_of_tasks};
+
+const CPU: u64 = 1_000_000_000;
+
+#[test]
+fn replicas_fill_the_safe_capacity_and_no_more() {
+    for digits in 0..125 {
+        let cpus = [1, 5, 25].map(|place| 1 + digits / place % 5);
+        let safe = cpus.iter().sum::<u64>() - cpus.iter().max().unwrap();
+        check(&cpus, 0, safe, "leave no room for what runs on host");
+    }
+}
+
+#[test]
+fn without_a_reserve_what_fits_is_the_limit() {
+    check(&[3], 0, 3, "not fit");
+    check(&[2, 2], 3, 4, "not fit");
+    check(&[2, 2], 2, 2, "leave no room");
+}
+
+fn check(cpus: &[u64], promised: u64, most: u64, words: &str) {
+    let service = ServiceId::from_number(1);
+    let sizes = cpus.iter().map(|cpus| Resources::new(cpus * CPU, 1 << 30));
+    let (mut world, image) = (World::swarm(&sizes.collect::<Vec<_>>()), image_of_tasks());
+    world.adds_autoscaled(service, Resources::new(CPU, 0));
+    world.view(|view| {
+        let mut pool = MoreReplicas::new(Arc::clone(view.cluster), Caller::local());
+        assert!((0..promised).all(|_| pool.add_promised(view, service, Some(&image))));
+        let why = (0..20)
+            .find_map(|_| pool.add(view, service, Some(&image)).err())
+            .unwrap();
+        assert_eq!(pool.placed(service).len() as u64, most, "{cpus:?}: {why}");
+        assert!(why.contains(words), "{cpus:?}: {why}");
+    });
+}

@@ -1,0 +1,127 @@
+//! Combines a container's placement with its observed state.
+
+use std::sync::Arc;
+
+use flotilla_model::inventory::{Container, Node};
+use flotilla_model::{Placement, PortOrigin, PublishedPort, Realm, Resources};
+
+use super::View;
+
+/// The length of a container ID as the Docker CLI prints it.
+const SHORT_ID_LENGTH: usize = 12;
+
+impl View<'_> {
+    /// The container's placement. A container that only carries copies of another one's labels has none.
+    pub fn placement_of(&self, container: &Container) -> Option<&Arc<Placement>> {
+        let placement = self.cluster.placement(container.request?)?;
+        (placement.container == Some(container.id)).then_some(placement)
+    }
+
+    /// The CPU and memory that the container needs.
+    pub fn claim_of(&self, container: &Container) -> Resources {
+        let placement = container
+            .request
+            .and_then(|request| self.cluster.placement(request));
+        let promised = placement.map(|placement| placement.claim);
+        let stated = container.details.as_ref().map(|details| details.claim);
+        promised.or(stated).unwrap_or(Resources::ZERO)
+    }
+
+    /// Returns true if the placement's container is gone: its node answers and does not list it.
+    pub fn is_gone(&self, placement: &Placement) -> bool {
+        let Some(container) = placement.container else {
+            return false;
+        };
+        self.is_in_sight(placement.node) && self.inventory.get(&container).is_none()
+    }
+
+    /// The host ports whose numbers the cluster chose for a container.
+    pub fn chosen_ports(&self, container: &Container) -> Vec<PublishedPort> {
+        let placement = container
+            .request
+            .and_then(|request| self.cluster.placement(request));
+        let claims = placement.iter().flat_map(|placement| &placement.ports);
+        let chosen = claims.filter(|claim| claim.origin == PortOrigin::Chosen);
+        chosen.map(|claim| claim.port).collect()
+    }
+
+    /// Messages about the container's host ports that another container on its node holds.
+    pub fn ports_in_the_way(&self, container: &Container) -> Vec<String> {
+        let Some(placement) = container
+            .request
+            .and_then(|request| self.cluster.placement(request))
+        else {
+            return Vec::new();
+        };
+        let holder = |port: &PublishedPort| {
+            let promised = self.cluster.ports().holder_on(placement.node, port);
+            let promised = promised.and_then(|hold| self.cluster.placement(hold.request));
+            let promised = promised.filter(|holder| holder.request != placement.request);
+            let in_use = || {
+                let user = self.inventory.publisher(&placement.node, port)?;
+                (user.id != container.id).then(|| user.name())
+            };
+            promised.map(|holder| holder.name.clone()).or_else(in_use)
+        };
+        let claims = placement.ports.iter().map(|claim| &claim.port);
+        claims
+            .filter_map(|port| Some(format!("{port} is taken by container {}", holder(port)?)))
+            .collect()
+    }
+
+    /// Finds a placement whose container the manager has not seen: its node went down before it listed the container,
+    /// or has been down since the manager started. `reference` is a name, `node/name`, an id or a prefix of one.
+    pub fn last_known(&self, reference: &str) -> Option<(Arc<Node>, Arc<Placement>)> {
+        let placement = self.recorded(reference)?;
+        let there = self.inventory.node(placement.node)?;
+        let is_shown = |id| self.inventory.get(&id).is_some();
+        let is_unseen = !placement.container.is_some_and(is_shown);
+        let is_silent = !there.is_up() || !there.is_listed;
+        (is_unseen && is_silent).then(|| (Arc::clone(there), placement))
+    }
+
+    /// The node of a container, if this manager has not met that node yet: it has just started, or learned of the node.
+    pub fn node_not_met(&self, reference: &str) -> Option<&str> {
+        let node = self.recorded(reference)?.node;
+        let is_met = self.inventory.node(node).is_some();
+        let known = self.cluster.node(node).filter(|_| !is_met)?;
+        Some(known.name.as_str())
+    }
+
+    /// A node that is about to list its containers, if an unknown ID may belong to an unbound reservation on it.
+    pub fn node_with_unknown_ids(&self, reference: &str) -> Option<&str> {
+        if reference.len() < SHORT_ID_LENGTH || !reference.bytes().all(|it| it.is_ascii_hexdigit())
+        {
+            return None;
+        }
+        let unbound = self.cluster.unbound_requests();
+        let mut unbound = unbound.filter_map(|request| self.cluster.placement(request));
+        let unlisted = unbound.find(|it| {
+            !it.is_made_by_cluster() && self.is_up(it.node) && !self.is_listed(it.node)
+        })?;
+        Some(self.cluster.node(unlisted.node)?.name.as_str())
+    }
+
+    /// Finds the placement that a name, `node/name`, an id or a prefix of one means.
+    pub fn recorded(&self, reference: &str) -> Option<Arc<Placement>> {
+        let bare = reference.strip_prefix('/').unwrap_or(reference);
+        let (node, name) = match bare.split_once('/') {
+            Some((node, name)) => (Some(node), name),
+            None => (None, bare),
+        };
+        let by_id = || {
+            let mut placements = self.cluster.placements_by_prefix(bare);
+            placements.next().filter(|_| placements.next().is_none())
+        };
+        let placement = self
+            .cluster
+            .placement_named(Realm::DEFAULT, name)
+            .or_else(by_id)?
+            .clone();
+        let is_on = |node: &str| {
+            let there = self.cluster.node(placement.node);
+            there.is_some_and(|there| there.name.as_str() == node || there.id.to_string() == node)
+        };
+        node.is_none_or(is_on).then_some(placement)
+    }
+}

@@ -1,0 +1,413 @@
+//! Resolves an image reference to one image for the whole cluster, and to the nodes that have it.
+//!
+//! The result follows from the tags that the cluster has changed and from the images on ready nodes (`state::meant`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::create::Create;
+use api_compat::labels::GROUP;
+use flotilla_model::inventory::{Container, Images, Liveness, Node, tag_name};
+use flotilla_model::{NodeId, Realm, Tag};
+use flotilla_state::{ImageIds, Sighting, meant};
+use jiff::SignedDuration;
+
+use super::{View, project_of};
+
+/// The image that a reference means in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Image {
+    /// The id that users see.
+    pub id: String,
+    /// All ids of the image, including those from other kinds of image stores.
+    pub ids: Vec<String>,
+    /// The full tag if the reference is one: `busybox:latest`.
+    pub tag: Option<String>,
+    /// The nodes that are up and have the image. Nodes where it has the shown id, and where the reference means it,
+    /// come first. Never empty.
+    pub holders: Vec<NodeId>,
+    /// The time of its build, in seconds since 1970.
+    pub created: i64,
+}
+
+impl Image {
+    /// The image's id on a node with these images.
+    pub fn id_on(&self, images: &Images) -> Option<String> {
+        let has = |id: &&String| images.with_id(id).is_some();
+        self.ids.iter().find(has).cloned()
+    }
+
+    /// Returns true if an engine with these images resolves the reference to this image.
+    pub fn is_meant_on(&self, images: &Images, reference: &str) -> bool {
+        let found = images.find(reference);
+        found.is_some_and(|image| self.ids.contains(&image.id))
+    }
+}
+
+/// How the replacement of a container gets the image of the original.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OriginalImage {
+    /// By the name in its create request.
+    ByName,
+    /// By this id, because the name resolves to another image or to none.
+    ById(String),
+    /// No node that is up has the image.
+    Missing,
+}
+
+/// A cache of resolved references. An entry stays valid until a node's images or the tag change. So the cost of a
+/// create does not grow with the cluster.
+#[derive(Debug, Default)]
+pub struct TagCache(BTreeMap<String, Known>);
+
+#[derive(Debug)]
+struct Known {
+    /// The tag's record when the reference was resolved.
+    tag: Option<Arc<Tag>>,
+    /// The inventory's count of image changes at that time.
+    changes: u64,
+    image: Option<Arc<Image>>,
+}
+
+impl TagCache {
+    /// Limit for the number of entries. References by id are usually resolved only once.
+    const KEPT: usize = 256;
+
+    /// The image that `reference` means, or `None` if no node that is up has it.
+    pub fn image(&mut self, view: &View<'_>, reference: &str) -> Option<Arc<Image>> {
+        let changes = view.inventory.image_changes();
+        let tag = tag_name(reference);
+        let tag = tag.and_then(|tag| view.cluster.tag(Realm::DEFAULT, &tag).cloned());
+        let known = self.0.get(reference);
+        if let Some(known) = known.filter(|known| known.changes == changes && known.tag == tag) {
+            return known.image.clone();
+        }
+        let image = view.image(reference).map(Arc::new);
+        if self.0.len() >= Self::KEPT {
+            self.0.clear();
+        }
+        let known = Known {
+            tag,
+            changes,
+            image: image.clone(),
+        };
+        self.0.insert(reference.to_owned(), known);
+        image
+    }
+}
+
+/// The time in which every manager lists what another one has built.
+const UNTIL_LISTED: SignedDuration = SignedDuration::from_secs(10);
+
+impl View<'_> {
+    /// Returns true if the cluster has just pointed the tag at an image that no node is seen to have: another manager has built
+    /// it.
+    pub fn is_tag_ahead(&self, reference: &str) -> bool {
+        let tag = tag_name(reference).and_then(|tag| self.cluster.tag(Realm::DEFAULT, &tag));
+        let Some(tag) = tag.filter(|tag| self.now.duration_since(tag.at) < UNTIL_LISTED) else {
+            return false;
+        };
+        let mut nodes = self.inventory.nodes();
+        !nodes.any(|node| tag.ids().any(|id| node.images.with_id(id).is_some()))
+    }
+
+    /// The image that `reference` means, or `None` if no node that is up has it. Scans all nodes; [`TagCache`] avoids
+    /// that.
+    pub fn image(&self, reference: &str) -> Option<Image> {
+        let mut nodes: Vec<_> = self.inventory.nodes().filter(|node| node.is_up()).collect();
+        nodes.sort_by_key(|node| node.health.liveness != Liveness::Ready);
+        let tag = tag_name(reference)
+            .filter(|tag| nodes.iter().any(|node| node.images.named(tag).is_some()));
+        // With a single engine, the engine's own answer counts.
+        let is_pool = !self.is_single();
+        let known = match is_pool {
+            true => self.image_ids_on(&nodes),
+            false => ImageIds::default(),
+        };
+        let seen: Vec<_> = nodes
+            .iter()
+            .filter_map(|node| match &tag {
+                Some(tag) => node.images.named(tag),
+                None => node.images.find(reference),
+            })
+            .map(|image| Sighting {
+                image: known.shown(&image.id),
+                created: image.created,
+            })
+            .collect();
+        let pointed = tag
+            .as_ref()
+            .filter(|_| is_pool)
+            .and_then(|tag| self.cluster.tag(Realm::DEFAULT, tag))
+            .map(Arc::as_ref);
+        let is_held = |id: &str| {
+            let has_it = |images: &Images| known.all(id).any(|id| images.with_id(id).is_some());
+            nodes.iter().any(|node| has_it(&node.images))
+        };
+        let id = known.shown(meant(pointed, &seen, is_held)?).to_owned();
+        let ids: Vec<String> = known.all(&id).map(str::to_owned).collect();
+        let mut created = 0;
+        let mut holders = Vec::new();
+        for node in &nodes {
+            if let Some(image) = ids.iter().find_map(|id| node.images.with_id(id)) {
+                created = image.created;
+                holders.push(*node);
+            }
+        }
+        let image = Image {
+            id,
+            ids,
+            tag,
+            holders: Vec::new(),
+            created,
+        };
+        // The sort is stable, so healthier nodes stay first among equals.
+        holders.sort_by_cached_key(|node| {
+            let shown = node.images.with_id(&image.id).is_some();
+            (!shown, !image.is_meant_on(&node.images, reference))
+        });
+        let holders = holders.iter().map(|node| node.info.id).collect();
+        Some(Image { holders, ..image })
+    }
+
+    /// Finds the image for the replacement of a container that was created from `name` and has the image `id`.
+    pub fn original_image(&self, name: &str, id: &str) -> OriginalImage {
+        let known = self.image_ids();
+        let is_same = |image: Image| known.all(id).any(|id| image.ids.iter().any(|it| it == id));
+        if self.image(name).is_some_and(is_same) {
+            return OriginalImage::ByName;
+        }
+        let found = known.all(id).find_map(|id| self.image(id));
+        match found {
+            Some(image) => OriginalImage::ById(image.id),
+            None if self.name_identifies_image(name) => OriginalImage::ByName,
+            None => OriginalImage::Missing,
+        }
+    }
+
+    /// Returns true if images with this name count as the same although their ids differ. That holds for a digest. It also holds
+    /// for a tag without a record if nodes have different image stores, since their ids cannot be compared.
+    pub fn name_identifies_image(&self, name: &str) -> bool {
+        tag_name(name).is_none_or(|tag| {
+            self.cluster.tag(Realm::DEFAULT, &tag).is_none() && self.has_mixed_image_stores()
+        })
+    }
+
+    /// Returns true if some nodes use containerd's image store and others do not.
+    pub fn has_mixed_image_stores(&self) -> bool {
+        let nodes = self.inventory.nodes();
+        let mut stores = nodes.map(|node| node.facts.images_in_containerd);
+        let first = stores.next();
+        stores.any(|store| Some(store) != first)
+    }
+
+    /// The image that `node/reference` names on a node that is up.
+    pub fn image_of_node(&self, reference: &str) -> Option<Image> {
+        let (node, rest) = reference.split_once('/')?;
+        let node = self.inventory.node_called(node)?;
+        let there = node.images.find(rest).filter(|_| node.is_up())?;
+        Some(Image {
+            id: there.id.clone(),
+            ids: vec![there.id.clone()],
+            tag: None,
+            created: there.created,
+            holders: vec![node.info.id],
+        })
+    }
+
+    /// The node to ask about an image, and the name to use there: the client's own if it names the same image there.
+    pub fn ask_about(&self, image: &Image, reference: &str) -> Option<(NodeId, String)> {
+        let node = self.inventory.node(*image.holders.first()?)?;
+        let name = match image.is_meant_on(&node.images, reference) {
+            true => reference.to_owned(),
+            false => image.id_on(&node.images)?,
+        };
+        Some((node.info.id, name))
+    }
+
+    /// The containers of a node that use the image with this id: those created from it, and those that mount it.
+    pub fn image_users(&self, node: &Node, image: &str) -> Vec<Arc<Container>> {
+        let mut users = self.inventory.users_of(&node.info.id, image);
+        users.extend(self.mounting_image(node, image));
+        users
+    }
+
+    /// Returns true if any container of the node uses the image with this id.
+    pub fn is_image_used(&self, node: &Node, image: &str) -> bool {
+        self.inventory.made_from(&node.info.id, image) > 0
+            || self.mounting_image(node, image).next().is_some()
+    }
+
+    fn mounting_image(&self, node: &Node, image: &str) -> impl Iterator<Item = Arc<Container>> {
+        let is_it = move |name: &String| {
+            let found = node.images.find(name);
+            found.is_some_and(|found| found.id == image)
+        };
+        let all = self.inventory.mounting_images(&node.info.id).into_iter();
+        all.filter(move |container| container.mounted_images().iter().any(is_it))
+    }
+
+    /// The alternate ids of all images. Tags know some, and digests tell others: an image that one engine pulled by a
+    /// digest has that digest as its id in containerd's image store.
+    pub fn image_ids(&self) -> ImageIds {
+        self.image_ids_on(&self.inventory.nodes().collect::<Vec<_>>())
+    }
+
+    fn image_ids_on(&self, nodes: &[&Arc<Node>]) -> ImageIds {
+        let (containerd, own) = nodes
+            .iter()
+            .copied()
+            .partition::<Vec<&Arc<Node>>, _>(|node| node.facts.images_in_containerd);
+        let own = own.iter().filter(|_| !containerd.is_empty());
+        let pulled = own.flat_map(|node| node.images.all()).flat_map(|image| {
+            let digests = image.digests.iter();
+            let digests = digests.filter_map(|digest| Some(digest.split_once('@')?.1));
+            digests.map(|digest| (digest, &*image.id))
+        });
+        let is_id = |digest: &str| {
+            let mut all = containerd.iter();
+            all.any(|node| node.images.with_id(digest).is_some())
+        };
+        let tags = self.cluster.tags().map(Arc::as_ref);
+        ImageIds::new(tags, pulled.filter(|(digest, _)| is_id(digest)))
+    }
+
+    /// Returns true if a container uses the image that its node has under the name, even if other nodes have another
+    /// one. This is so if the container's project already runs on that image there, or if its data is already there.
+    pub fn keeps_its_image(&self, wanted: &Create<'_>, image: &str, node: NodeId) -> bool {
+        let Some(node) = self.inventory.node(node) else {
+            return false;
+        };
+        let Some(own) = self.own_image(image, node) else {
+            return false;
+        };
+        let runs_on_it = |container: &Arc<Container>| {
+            let image = container.image();
+            container.host.id == node.info.id && image.is_some_and(|(_, id)| *id == *own)
+        };
+        let project = project_of(wanted);
+        let project = project.map(|project| self.inventory.labelled(GROUP, Some(project)));
+        let mut volumes = wanted.volumes.iter();
+        project.into_iter().flatten().any(|one| runs_on_it(&one))
+            || volumes.any(|volume| node.volumes.has(&volume.name))
+    }
+
+    /// The id of the node's image with this tag, as long as the cluster has no record of the tag.
+    pub fn own_image(&self, tag: &str, node: &Node) -> Option<String> {
+        let tag = tag_name(tag)?;
+        let is_known = self.cluster.tag(Realm::DEFAULT, &tag).is_some();
+        let own = node.images.named(&tag).filter(|_| !is_known)?;
+        Some(own.id.clone())
+    }
+}
+
+/// The tags that changed between two lists of one engine's images, each with its new image.
+pub fn moved(before: &Images, now: &Images) -> BTreeMap<String, String> {
+    let tags = now.all().iter().flat_map(|image| {
+        let named = image.tags.iter();
+        named.map(|tag| (tag, &image.id))
+    });
+    tags.filter(|(tag, id)| before.named(tag).is_none_or(|image| image.id != **id))
+        .map(|(tag, id)| (tag.clone(), id.clone()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, images, node};
+
+    #[test]
+    fn only_what_moved_has_moved() {
+        let check = |before: &str, now: &str, expected: &str| {
+            let moved = moved(&images(before), &images(now));
+            let told: Vec<_> = moved
+                .iter()
+                .map(|(tag, id)| format!("{}={tag}", id.trim_start_matches("sha256:")))
+                .collect();
+            assert_eq!(told.join(" "), expected);
+        };
+        check("aa=a:1 bb=b:1", "aa=a:1 cc=b:1", "cc=b:1");
+        check("aa=a:1", "aa=a:1 bb=b:1", "bb=b:1");
+        check("aa=a:1 bb=b:1", "aa=a:1", "");
+    }
+
+    #[test]
+    fn a_node_is_asked_by_a_name_that_means_the_same_there() {
+        let mut world = World::with_images(&["aa=it:1", "bb=it:1,own:1"]);
+        world.points("it:1", "aa");
+        let check = |world: &World, reference: &str, expected: Option<(u8, &str)>| {
+            let asked = world.view(|view| {
+                let image = view.image(reference);
+                let image = image.or_else(|| view.image_of_node(reference))?;
+                view.ask_about(&image, reference)
+            });
+            let expected = expected.map(|(number, name)| (node(number), name.to_owned()));
+            assert_eq!(asked, expected, "{reference}");
+        };
+        check(&world, "it:1", Some((1, "it:1")));
+        check(&world, "own:1", Some((2, "own:1")));
+        // One node's own image of a name that means another one.
+        check(&world, "host2/it:1", Some((2, "sha256:bb")));
+        check(&world, "host2/none", None);
+        // Only a node that calls it otherwise has the image.
+        world.lists_images(1, "");
+        world.lists_images(2, "aa=own:1 cc=it:1");
+        check(&world, "it:1", Some((2, "sha256:aa")));
+        world.loses(2);
+        check(&world, "host2/own:1", None);
+    }
+
+    #[test]
+    fn a_replacement_gets_the_image_of_the_original_or_none() {
+        use OriginalImage::{ById, ByName, Missing};
+        let found = |world: &World| world.view(|view| view.original_image("it:1", "sha256:aa"));
+        let mut world = World::with_images(&["aa=it:1", "bb=it:1"]);
+        world.points("it:1", "aa");
+        assert_eq!(found(&world), ByName);
+        world.points("it:1", "bb");
+        assert_eq!(found(&world), ById("sha256:aa".to_owned()));
+        world.loses(1);
+        assert_eq!(found(&world), Missing);
+        // The tag points at the original image, and the other node is behind.
+        world.points("it:1", "aa");
+        assert_eq!(found(&world), Missing);
+
+        let mut world = World::with_images(&["aa=it:1", "bb=it:1"]);
+        world.loses(1);
+        assert_eq!(found(&world), Missing);
+        world.sees(2, |node| {
+            Arc::make_mut(&mut node.facts).images_in_containerd = true;
+        });
+        assert_eq!(found(&world), ByName);
+        world.points("it:1", "bb");
+        assert_eq!(found(&world), Missing);
+    }
+
+    #[test]
+    fn an_image_is_used_by_what_was_created_from_it_or_mounts_it() {
+        let mut world = World::with_images(&["aa=it:1 bb=data:1 cc=idle:1"]);
+        world.runs(1, 1, "aa", "exited");
+        let mounts = json!({
+            "Id": "02".repeat(32),
+            "Names": ["/db"],
+            "ImageID": "sha256:aa",
+            "State": "running",
+            "Mounts": [{"Type": "image", "Source": "data:1", "Name": "data:1"}],
+        });
+        world.lists_container(1, &mounts);
+        let users = |image: &str| {
+            world.view(|view| {
+                let node = view.inventory.node(node(1)).expect("there");
+                let users = view.image_users(node, image);
+                assert_eq!(view.is_image_used(node, image), !users.is_empty());
+                users.len()
+            })
+        };
+        assert_eq!(users("sha256:aa"), 2);
+        assert_eq!(users("sha256:bb"), 1);
+        assert_eq!(users("sha256:cc"), 0);
+    }
+}

@@ -1,0 +1,31 @@
+//! Services whose networks are all internal.
+//!
+//! An engine publishes no port of a container that has only internal networks. In swarm mode a task with an ingress port
+//! also joins `ingress` and `docker_gwbridge`, which makes the port work and gives it a route out. Here it joins `bridge`.
+//!
+//! **Invariant**: a task without an ingress port joins no network that its service does not name.
+
+use api_compat::json_edit::Edit;
+use api_compat::swarm::service_spec::ServiceSpec;
+use flotilla_state::Cluster;
+
+use super::{called, is_internal};
+
+/// Returns true if the service has networks, and all of them are internal.
+pub fn is_isolated(cluster: &Cluster, spec: &ServiceSpec) -> bool {
+    let networks = &spec.task.networks;
+    let mut found = networks.iter().map(|it| called(cluster, &it.target));
+    !networks.is_empty() && found.all(|network| network.is_some_and(|it| is_internal(it)))
+}
+
+/// Adds the engine's default network to the create body of a task whose ingress ports need it.
+pub fn with_ingress_network(body: Vec<u8>, cluster: &Cluster, spec: &ServiceSpec) -> Vec<u8> {
+    if spec.has_ingress_ports()
+        && is_isolated(cluster, spec)
+        && let Ok(mut edit) = Edit::new(&body)
+    {
+        edit.set(&["NetworkingConfig", "EndpointsConfig", "bridge"], "{}");
+        return edit.finish();
+    }
+    body
+}

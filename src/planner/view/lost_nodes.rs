@@ -1,0 +1,170 @@
+//! Decides when the containers of a node that is down are rescheduled. That needs evidence that they are down too.
+//!
+//! | what is known | the node is lost |
+//! | --- | --- |
+//! | an operator confirms that its machine is off | at once |
+//! | it is in maintenance | not before that ends |
+//! | it became unreachable together with most others | not before the [outage](flotilla_model::inventory::Outage) allows it |
+//! | nothing comes from its host | at once |
+//! | its engine has ended, or was never reached | after `engine-grace` |
+//! | its engine hangs, which rarely stops containers | after twice that |
+//!
+//! **Invariant**: a container that still accepts connections stays, even on a node that is lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::inventory::{HostStatus, Node};
+use flotilla_model::{Network, NetworkId, NodeId, Placement};
+
+use super::View;
+
+/// The wait for a check that is in progress. Its result triggers reconciliation sooner.
+const UNTIL_CHECKED: Duration = Duration::from_secs(5);
+
+impl View<'_> {
+    /// The time until the node counts as lost: zero if it does. `None` if the node is not down.
+    pub fn lost_in(&self, id: NodeId) -> Option<Duration> {
+        let known = self.cluster.node(id).filter(|node| node.is_down())?;
+        let seen = self.inventory.node(id).filter(|node| !node.is_up())?;
+        if known.confirmed_lost {
+            return Some(Duration::ZERO);
+        }
+        let until = known.maintained_until.filter(|until| *until > self.now);
+        if let Some(until) = until {
+            return Some(Duration::try_from(until.duration_since(self.now)).unwrap_or_default());
+        }
+        let away = Duration::try_from(self.now.duration_since(known.since)).unwrap_or_default();
+        let rest = self.engine_grace(seen).saturating_sub(away);
+        let rest = rest.max(self.outage_remaining(id));
+        let evidence = &seen.evidence;
+        let is_checked = evidence.host != HostStatus::Unknown && evidence.serving.is_some();
+        Some(match rest.is_zero() && !is_checked {
+            true => UNTIL_CHECKED,
+            false => rest,
+        })
+    }
+
+    fn engine_grace(&self, seen: &Node) -> Duration {
+        let grace = self.policy().engine_grace;
+        match seen.evidence.host {
+            _ if seen.health.may_still_run => grace,
+            HostStatus::Running => grace.saturating_mul(2),
+            HostStatus::Unknown | HostStatus::Silent => Duration::ZERO,
+        }
+    }
+
+    fn outage_remaining(&self, id: NodeId) -> Duration {
+        let grace = self.policy().outage_grace;
+        self.inventory.outage.remaining(id, grace, self.now)
+    }
+
+    /// Returns true if the container's engine does not answer, and the container still accepts connections.
+    pub fn still_serves(&self, placement: &Placement) -> bool {
+        let known = self.cluster.node(placement.node);
+        let seen = self.inventory.node(placement.node);
+        let serving = seen.filter(|seen| !seen.is_up());
+        let serving = serving.and_then(|seen| seen.evidence.serving.as_ref());
+        known.is_some_and(|known| !known.confirmed_lost)
+            && serving.is_some_and(|serving| serving.contains(&placement.request))
+    }
+
+    /// Explains to an operator why containers stay on a node that this manager does not reach. `None` if nothing unusual keeps
+    /// them there.
+    pub fn why_containers_stay(&self, id: NodeId) -> Option<String> {
+        let known = self.cluster.node(id).filter(|node| !node.confirmed_lost)?;
+        let seen = self.inventory.node(id).filter(|node| !node.is_up())?;
+        let rest = self.outage_remaining(id);
+        if !rest.is_zero() && self.cluster.nodes().nth(1).is_some() {
+            let wait = match self.inventory.outage.is_total() {
+                true => "until a node answers".to_owned(),
+                false => {
+                    let seconds = Duration::from_secs(rest.as_secs().max(1));
+                    format!("for {}", humantime::format_duration(seconds))
+                }
+            };
+            return Some(format!(
+                "rescheduling is paused {wait}, because this manager may be cut off or hosts may still be booting; if the \
+                 host is really off, run `flotilla node confirm-lost {}`",
+                known.name
+            ));
+        }
+        match seen.evidence.serving_count() {
+            0 if seen.evidence.host == HostStatus::Running && !seen.health.may_still_run => {
+                Some("its host is still running".to_owned())
+            }
+            0 => None,
+            1 => Some("1 container still accepts connections and stays there".to_owned()),
+            count => Some(format!(
+                "{count} containers still accept connections and stay there"
+            )),
+        }
+    }
+
+    /// Returns true if the node's containers may serve those of other nodes over overlay networks. A down node is dropped from
+    /// them if its host is silent, or once one of its containers is removed or rescheduled and none is known to serve.
+    pub fn may_serve(&self, id: NodeId) -> bool {
+        let Some(known) = self.cluster.node(id) else {
+            return false;
+        };
+        if !known.is_down() {
+            return true;
+        }
+        let Some(seen) = self.inventory.node(id).filter(|_| !known.confirmed_lost) else {
+            return false;
+        };
+        let may_run = seen.health.may_still_run
+            || seen.evidence.host != HostStatus::Silent
+            || !self.outage_remaining(id).is_zero();
+        let has_removed = || self.cluster.deferred_removals_on(id).next().is_some();
+        seen.evidence.serving_count() > 0 || (may_run && !has_removed())
+    }
+
+    /// The overlay networks of a node that is down. Whether it [may serve](Self::may_serve) can change without a commit.
+    pub fn networks_without(&self, id: NodeId) -> Vec<NetworkId> {
+        let is_down = self.cluster.is_down(id);
+        let networks = self.cluster.networks().filter(|_| is_down);
+        let has_it = |network: &&Arc<Network>| {
+            let overlay = network.overlay.as_ref();
+            overlay.is_some_and(|overlay| overlay.numbers.contains_key(&id))
+        };
+        networks.filter(has_it).map(|network| network.id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::view::testing::{World, node};
+    use flotilla_model::inventory::Evidence;
+    use flotilla_state::Command;
+
+    #[test]
+    fn a_node_is_lost_only_with_evidence() {
+        let running = |serving| Evidence {
+            host: HostStatus::Running,
+            serving,
+        };
+        for (evidence, has_refused, seconds, may_serve) in [
+            (Evidence::SILENT, false, 0, false),
+            (Evidence::UNKNOWN, false, 5, true),
+            (running(Some(BTreeSet::new())), true, 30, true),
+            (running(Some(BTreeSet::new())), false, 60, true),
+            (running(None), false, 60, true),
+        ] {
+            let mut world = World::new(2);
+            world.loses(1);
+            let (node, reason) = (node(1), String::new());
+            world.apply(Command::MarkNodeDown { node, reason });
+            world.sees(1, |seen| {
+                seen.evidence = Arc::new(evidence.clone());
+                seen.health.may_still_run = has_refused;
+            });
+            let found = world.view(|view| (view.lost_in(node), view.may_serve(node)));
+            let expected = (Some(Duration::from_secs(seconds)), may_serve);
+            assert_eq!(found, expected, "{evidence:?}, refused: {has_refused}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The input of one decision: reservations, observations, settings and the time.
+//!
+//! The files here answer questions that need both reservations and observations, such as which object a reference
+//! means. There is one file per kind of object. [`scheduler`](crate::scheduler) and [`reconcile`](crate::reconcile)
+//! decide with the answers.
+//!
+//! **Invariant**: a view is borrowed for one decision and never across an await. Nothing here changes anything.
+
+#![warn(clippy::wildcard_enum_match_arm)]
+
+mod calm;
+mod container_names;
+mod containers;
+mod exit_causes;
+mod host_checks;
+mod images;
+mod isolation;
+mod leftover_tasks;
+mod lost_nodes;
+mod moving;
+mod name_resolution;
+mod network_check;
+mod networks;
+mod overlay;
+mod pending_tasks;
+mod projects;
+mod replaced;
+mod service_addresses;
+mod service_dependencies;
+mod services;
+mod settings;
+mod superseded;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod volumes;
+
+use std::sync::Arc;
+
+use flotilla_model::inventory::{Inventory, Node};
+use flotilla_model::{NodeId, Policy};
+use flotilla_state::Cluster;
+use jiff::Timestamp;
+
+pub use calm::NotNow;
+pub use exit_causes::ExitCause;
+pub use host_checks::CheckedPort;
+pub use images::{Image, OriginalImage, TagCache, moved};
+pub use isolation::{is_isolated, with_ingress_network};
+pub use name_resolution::{DnsClient, other_zones, precedence};
+pub use network_check::Switches;
+pub use networks::{Joins, called};
+pub use overlay::{
+    CHOSEN_BITS as SUBNET_BITS, DEFAULT_MTU, PORT as NETWORK_PORT, WantedOverlay,
+    has_its_addresses, is_internal, members,
+};
+pub use projects::{ProjectHome, project_of};
+pub use service_addresses::address_in;
+pub use services::{ServiceStatus, ShownTask, Sight};
+pub use settings::Settings;
+pub use volumes::is_anonymous;
+
+/// The input of one decision.
+#[derive(Debug, Clone, Copy)]
+pub struct View<'a> {
+    /// The replicated state, with all reservations.
+    pub cluster: &'a Arc<Cluster>,
+    /// The observations.
+    pub inventory: &'a Inventory,
+    /// The settings of the cluster.
+    pub settings: &'a Settings,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl View<'_> {
+    /// The node's name for a message, or its id if the node is gone.
+    pub fn node_name(&self, id: NodeId) -> String {
+        let node = self.cluster.node(id);
+        node.map_or_else(|| id.to_string(), |node| node.name.to_string())
+    }
+
+    /// The names of nodes for a message: `host1, host2`.
+    pub fn node_names(&self, ids: impl IntoIterator<Item = NodeId>) -> String {
+        let mut names: Vec<_> = ids.into_iter().map(|id| self.node_name(id)).collect();
+        names.sort_unstable();
+        names.join(", ")
+    }
+
+    /// The settings by which the cluster decides.
+    pub fn policy(&self) -> Policy {
+        self.cluster.policy()
+    }
+
+    /// Returns true if the manager reaches the node's engine.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.inventory.node(node).is_some_and(|node| node.is_up())
+    }
+
+    /// Returns true if the inventory has a list of the node's containers. It may be old.
+    pub fn is_listed(&self, node: NodeId) -> bool {
+        self.inventory.node(node).is_some_and(|node| node.is_listed)
+    }
+
+    /// Returns true if the inventory shows the containers that the node has now.
+    pub fn is_in_sight(&self, node: NodeId) -> bool {
+        self.is_up(node) && self.is_listed(node)
+    }
+
+    /// All nodes: ready ones first, then suspect ones, then those that are down, each sorted by name.
+    pub fn nodes_by_health(&self) -> Vec<Arc<Node>> {
+        let mut nodes: Vec<_> = self.inventory.nodes_by_name();
+        nodes.sort_by_key(|node| node.health.liveness);
+        nodes.into_iter().cloned().collect()
+    }
+
+    /// Returns true if there is only one node. Its engine's own answers count then.
+    pub fn is_single(&self) -> bool {
+        self.inventory.nodes().count() == 1
+    }
+}

@@ -1,0 +1,136 @@
+//! How the containers of overlay networks resolve names: which switch serves each, and which networks that switch must know.
+//!
+//! **Invariant**: a switch gets the names of another network only for a container that it resolves for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_compat::container_dns::ContainerDns;
+use flotilla_model::inventory::Container;
+use flotilla_model::{Division, Network, NetworkId, NodeId};
+
+use super::{View, address_in, is_internal, members};
+use crate::overlay::protocol::{Client, Resolution, SingleLabels, Upstream, Zone};
+use crate::overlay::{Attached, Attachment};
+
+/// A running container as the switch of one of its networks serves it.
+#[derive(Debug, Clone)]
+pub struct DnsClient {
+    /// The container.
+    pub container: Arc<Container>,
+    /// The network whose switch is its resolver. Its other switches answer for their own network only.
+    pub resolver: NetworkId,
+    /// The other networks whose names this switch needs for it.
+    pub zones: Vec<NetworkId>,
+    /// Its entry in this switch's configuration.
+    pub client: Client,
+    /// The name servers that its `resolv.conf` needs, if the engine's do not lead to its resolver.
+    pub redirect: Option<Vec<Ipv4Addr>>,
+}
+
+/// Whether networks are internal. Finding that out parses their specs.
+type Internal = BTreeMap<NetworkId, bool>;
+
+impl View<'_> {
+    /// The running containers of a network. Those that were not inspected yet are left out: their name servers are unknown.
+    pub fn dns_clients(&self, network: NetworkId) -> Vec<DnsClient> {
+        let mut internal = Internal::new();
+        let running = self.running_in(network);
+        let clients = running.filter_map(|one| self.dns_client(one, network, &mut internal));
+        clients.collect()
+    }
+
+    /// The names of a network.
+    pub fn zone(&self, id: NetworkId) -> Option<Zone> {
+        Some(Zone {
+            network: self.cluster.network(id)?.name.clone(),
+            members: members(&self.located(id)),
+            virtual_addresses: self.virtual_addresses(id),
+        })
+    }
+
+    /// The DNS part of the configuration of one switch.
+    pub(super) fn resolution(&self, network: NetworkId, node: NodeId) -> Resolution {
+        let mut clients = self.dns_clients(network);
+        clients.retain(|one| one.container.host.id == node);
+        let zones = other_zones(&clients).into_iter();
+        Resolution {
+            zones: zones.filter_map(|id| self.zone(id)).collect(),
+            clients: clients.into_iter().map(|one| one.client).collect(),
+        }
+    }
+
+    fn dns_client(
+        &self,
+        container: Arc<Container>,
+        network: NetworkId,
+        internal: &mut Internal,
+    ) -> Option<DnsClient> {
+        let mut is_internal = |network: &Network| {
+            *internal
+                .entry(network.id)
+                .or_insert_with(|| is_internal(network))
+        };
+        let mut networks: Vec<_> = (container.networks.iter())
+            .filter_map(|id| self.cluster.network(*id))
+            .map(|network| (is_internal(network), network))
+            .collect();
+        networks.sort_by_key(|&(is_internal, network)| precedence(is_internal, network));
+        let (overlays, attachments): (Vec<_>, Vec<_>) = (networks.iter())
+            .filter_map(|&(_, network)| Some((network, attachment(network, container.host.id)?)))
+            .unzip();
+        let own = overlays.iter().find(|overlay| overlay.id == network)?;
+        let (defaults, membership) = (ContainerDns::default(), container.crossing.first()?);
+        let dns = container.details.as_ref()?.dns.as_deref();
+        let attached = Attached {
+            dns: dns.unwrap_or(&defaults),
+            overlays: &attachments,
+            has_way_out: membership.has_unmanaged_network
+                || networks.iter().any(|(is_internal, _)| !is_internal),
+            has_local_names: membership.has_local_names,
+        };
+        let plan = attached.plan()?;
+        let resolver = overlays.get(plan.resolver)?.id;
+        let (known, upstream, single_labels) = match resolver == network {
+            true => (&overlays[..], plan.upstream, plan.single_labels),
+            false => (
+                std::slice::from_ref(own),
+                Upstream::Refuse,
+                SingleLabels::Refuse,
+            ),
+        };
+        let ids = known.iter().map(|overlay| overlay.id);
+        Some(DnsClient {
+            resolver,
+            zones: ids.filter(|id| *id != network).collect(),
+            client: Client {
+                address: address_in(network, &container)?,
+                networks: known.iter().map(|overlay| overlay.name.clone()).collect(),
+                upstream,
+                single_labels,
+            },
+            redirect: plan.redirect,
+            container,
+        })
+    }
+}
+
+/// The sort key of a container's networks. As in an engine, a name in several of them resolves in the first.
+pub fn precedence(is_internal: bool, network: &Network) -> (bool, &str) {
+    (is_internal, &network.name)
+}
+
+/// The other networks whose names a switch needs for these clients.
+pub fn other_zones<'a>(clients: impl IntoIterator<Item = &'a DnsClient>) -> BTreeSet<NetworkId> {
+    let zones = clients.into_iter().flat_map(|client| &client.zones);
+    zones.copied().collect()
+}
+
+fn attachment(network: &Network, node: NodeId) -> Option<Attachment> {
+    let overlay = network.overlay.as_ref()?;
+    Some(Attachment {
+        subnet: overlay.subnet,
+        switch: Division::block_of(overlay, node)?.switch(),
+    })
+}

@@ -1,0 +1,80 @@
+//! What is known about a network that crosses hosts before its switches are asked: which there should be, and which run.
+//!
+//! **Invariant**: a node that has no containers of the network any more is not among its nodes, as nobody misses it there.
+
+use flotilla_model::admin_api::{MemberWithoutNames, NetworkCheck, NetworkNode, SwitchState};
+use flotilla_model::{ContainerId, Network, NodeId};
+
+use super::View;
+use super::overlay::address;
+
+/// The switches of a network.
+#[derive(Debug, Clone)]
+pub struct Switches {
+    /// Where they should be. The state of a running one is [`SwitchState::Silent`] until it answers.
+    pub check: NetworkCheck,
+    /// Those that can be asked.
+    pub running: Vec<(NodeId, ContainerId)>,
+}
+
+impl View<'_> {
+    /// The switches of a network. `None` if it does not cross hosts.
+    pub fn switches_of(&self, network: &Network) -> Option<Switches> {
+        let overlay = network.overlay.as_ref()?;
+        let mut there: Vec<NodeId> = self.overlay_nodes(network).into_iter().collect();
+        there.sort_by_key(|node| self.node_name(*node));
+        let mut running = Vec::new();
+        let nodes = there.iter().map(|node| {
+            let switch = self.inventory.switches.of(*node, network.id);
+            let state = match switch {
+                _ if !self.is_up(*node) => SwitchState::NodeDown,
+                Some(switch) if switch.state.is_up() => {
+                    running.push((*node, switch.id));
+                    SwitchState::Silent
+                }
+                _ => SwitchState::Stopped,
+            };
+            let address = self.inventory.node(*node).and_then(|node| address(node));
+            NetworkNode {
+                node: self.node_name(*node),
+                address: address.map(|it| it.to_string()).unwrap_or_default(),
+                switch: switch.map(|switch| switch.name()).unwrap_or_default(),
+                state,
+                message: String::new(),
+            }
+        });
+        let nodes: Vec<_> = nodes.collect();
+        let mut devices = there.iter().filter_map(|node| {
+            let configuration = self.configuration_without_members(network, *node, &[])?;
+            Some(configuration.device)
+        });
+        Some(Switches {
+            check: NetworkCheck {
+                id: network.id.to_string(),
+                name: network.name.clone(),
+                port: devices
+                    .next()
+                    .map_or(super::overlay::PORT, |device| device.port),
+                mtu: overlay.mtu,
+                nodes,
+                paths: Vec::new(),
+                without_names: Vec::new(),
+                problems: Vec::new(),
+            },
+            running,
+        })
+    }
+
+    /// The names and nodes of containers that do not resolve the names of other hosts.
+    pub fn without_names(&self, containers: &[ContainerId]) -> Vec<MemberWithoutNames> {
+        let running = containers.iter().filter_map(|id| self.inventory.get(id));
+        let mut without: Vec<_> = running
+            .map(|container| MemberWithoutNames {
+                container: container.name(),
+                node: container.host.name.to_string(),
+            })
+            .collect();
+        without.sort_by(|a, b| a.container.cmp(&b.container));
+        without
+    }
+}

@@ -1,0 +1,433 @@
+//! Resolves network references, and finds the nodes and containers of a network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api_compat::container_item::Head;
+use api_compat::create::{Create, Joined};
+use api_compat::network_list::is_builtin;
+use api_compat::{ApiVersion, json_view};
+use flotilla_model::inventory::{Container, Node, OwnNetwork, RunState};
+use flotilla_model::{Network, NetworkId, NodeId, Placement, Realm, RequestId};
+use flotilla_state::Cluster;
+
+use super::View;
+
+/// The cluster's networks that a container will join, by the client's references.
+#[derive(Debug, Clone, Default)]
+pub struct Joins(pub BTreeMap<String, NetworkId>);
+
+impl Joins {
+    /// The networks' ids, without repetition.
+    pub fn ids(&self) -> BTreeSet<NetworkId> {
+        self.0.values().copied().collect()
+    }
+
+    /// Returns true if the reference is one of them.
+    pub fn contains(&self, reference: &str) -> bool {
+        self.0.contains_key(reference)
+    }
+}
+
+impl View<'_> {
+    /// The cluster's network that `reference` means: an id, a name, `node/name`, or a prefix of an id.
+    pub fn network(&self, reference: &str) -> Option<Arc<Network>> {
+        let is_node = |text: &str, node: NodeId| {
+            let node = self.inventory.node(node);
+            node.is_some_and(|node| node.info.is(text))
+        };
+        let is_unmanaged = || {
+            let mut nodes = self.inventory.nodes();
+            nodes.any(|node| node.networks.has_unmanaged(reference))
+        };
+        meant(self.cluster, reference, is_node, is_unmanaged).cloned()
+    }
+
+    /// The cluster's networks that a container will join.
+    pub fn joins(&self, wanted: &Create<'_>) -> Joins {
+        let known = wanted.networks.iter().filter_map(|reference| {
+            let network = self.network(reference)?;
+            Some((reference.to_string(), network.id))
+        });
+        Joins(known.collect())
+    }
+
+    /// The network of a placement that `reference` means. `None` if it means another one, which may have got the name since.
+    pub fn promised_network(&self, placement: &Placement, reference: &str) -> Option<NetworkId> {
+        let id = self.network(reference)?.id;
+        placement.networks.contains(&id).then_some(id)
+    }
+
+    /// The cluster's networks that a container joins when it is made anew: those of its placement.
+    pub fn joins_again(&self, wanted: &Create<'_>, placement: &Placement) -> Joins {
+        let promised = wanted.networks.iter().filter_map(|reference| {
+            let id = self.promised_network(placement, reference)?;
+            Some((reference.to_string(), id))
+        });
+        Joins(promised.collect())
+    }
+
+    /// Returns true if a container that runs is not in the network that its create named `reference`: it was disconnected. What
+    /// does not run may name a network that is still to come.
+    pub fn has_left(&self, placement: &Placement, reference: &str) -> bool {
+        let there = self.inventory.node(placement.node);
+        // Every engine has networks, so an empty list is one that nobody has read.
+        let is_known = there.is_some_and(|there| !there.networks.items.is_empty());
+        // Without that list, only a recorded disconnect counts. Any other network may be an unmanaged one of that node.
+        let is_probable = || {
+            let mut nodes = self.inventory.nodes();
+            was_disconnected(placement, reference)
+                && !nodes.any(|node| node.networks.has_unmanaged(reference))
+        };
+        let is_unmanaged = || {
+            let has_it = there.is_some_and(|there| there.networks.has_unmanaged(reference));
+            has_it
+                || self
+                    .unmanaged_network_on(placement.node, reference)
+                    .is_some()
+        };
+        placement.is_meant_to_run()
+            && (is_known || is_probable())
+            && self.promised_network(placement, reference).is_none()
+            && !is_unmanaged()
+    }
+
+    /// Returns true if a running container depends on a network that only its own node can have: this manager has never listed
+    /// the networks of that node, and knows no other network by this reference.
+    pub fn has_unlisted_network(&self, placement: &Placement, reference: &str) -> bool {
+        let there = self.inventory.node(placement.node);
+        let mut nodes = self.inventory.nodes();
+        there.is_none_or(|there| there.networks.items.is_empty())
+            && placement.is_meant_to_run()
+            && self.promised_network(placement, reference).is_none()
+            && !self.has_left(placement, reference)
+            && self.bridge_by_id(reference).is_none()
+            && !nodes.any(|node| node.networks.has_unmanaged(reference))
+    }
+
+    /// Splits `node/name` into the node and the name, if the node's engine has an unmanaged network of that name.
+    pub fn network_of_node<'r>(&self, reference: &'r str) -> Option<(&Arc<Node>, &'r str)> {
+        let (node, name) = reference.split_once('/')?;
+        let node = self.inventory.node_called(node)?;
+        node.networks.has_unmanaged(name).then_some((node, name))
+    }
+
+    /// The name that the engine of `node` knows for an unmanaged network. The client called it `node/name`, or named
+    /// `bridge` by the id that it has on some node.
+    pub fn unmanaged_network_on(&self, node: NodeId, reference: &str) -> Option<Joined> {
+        if let Some((there, name)) = self.network_of_node(reference) {
+            let is_here = there.info.id == node;
+            return is_here.then(|| Joined {
+                name: name.to_owned(),
+                // An engine accepts a name in place of an id.
+                id: name.to_owned(),
+            });
+        }
+        self.bridge_by_id(reference)
+    }
+
+    /// The name `bridge`, if a client gave the id that `bridge` has on some node. Every engine knows that name.
+    pub fn bridge_by_id(&self, reference: &str) -> Option<Joined> {
+        let name = self.inventory.builtin_network(reference)?;
+        // A container cannot join the other built-in networks by id.
+        (name == "bridge").then(|| Joined {
+            id: name.to_owned(),
+            name: name.to_owned(),
+        })
+    }
+
+    /// The node that a network is bound to, or else the node where unmanaged containers join it. `None` if it crosses hosts.
+    pub fn node_of_network(&self, network: &Network) -> Option<NodeId> {
+        let mut nodes = self.inventory.nodes().map(|node| node.info.id);
+        let seen = || nodes.find(|node| self.is_network_on(network, *node));
+        match network.crosses_hosts() {
+            true => None,
+            false => network.node().or_else(seen),
+        }
+    }
+
+    /// Returns true if the network is on this node: it is bound to the node, or it is unbound and unmanaged containers are
+    /// in it there.
+    pub fn is_network_on(&self, network: &Network, node: NodeId) -> bool {
+        let joined = || !self.inventory.joined(&node, network.id).is_empty();
+        match network.node() {
+            Some(bound) => bound == node,
+            None => self.is_network_needed_on(network, node) || joined(),
+        }
+    }
+
+    /// The containers that nodes report in a network.
+    pub fn seen_in(&self, id: NetworkId) -> Vec<Arc<Container>> {
+        let nodes = self.inventory.nodes();
+        nodes
+            .flat_map(|node| self.inventory.joined(&node.info.id, id))
+            .collect()
+    }
+
+    /// Returns true if a container of the node runs in the network.
+    pub fn runs_in(&self, id: NetworkId, node: NodeId) -> bool {
+        let joined = self.inventory.joined(&node, id);
+        joined.iter().any(|container| container.state.is_up())
+    }
+
+    /// The placements that join the network, whether or not nodes report them there. A node that is down may have
+    /// connected them.
+    pub fn promised_in(&self, id: NetworkId) -> Vec<Arc<Placement>> {
+        let nodes = self.cluster.network_nodes(id);
+        let there = nodes.flat_map(|node| self.cluster.placements_on(node));
+        there
+            .filter(|placement| placement.networks.contains(&id))
+            .cloned()
+            .collect()
+    }
+
+    /// The placements in a network whose containers do not run, and are not about to. An engine removes a network that has only
+    /// such containers. It then refuses to start them.
+    ///
+    /// An engine that does not answer may have restarted a container, or do so when it is back. `silent` are such nodes that are
+    /// not known to be down.
+    pub fn at_rest_in(&self, id: NetworkId, silent: &BTreeSet<NodeId>) -> BTreeSet<RequestId> {
+        let may_restart = |placement: &Placement| {
+            placement.if_lost.restarts
+                && (silent.contains(&placement.node) || !self.is_in_sight(placement.node))
+        };
+        let seen = self.seen_in(id).into_iter();
+        let at_rest = seen.filter(|container| !container.state.is_up());
+        at_rest
+            .filter_map(|container| {
+                let placement = self.cluster.placement(container.request?)?;
+                let is_its = placement.container.is_none_or(|its| its == container.id);
+                let rests =
+                    is_its && !is_about_to_start(&container, placement) && !may_restart(placement);
+                (rests && placement.networks.contains(&id)).then_some(placement.request)
+            })
+            .collect()
+    }
+
+    /// Returns true if the cluster is going to start the container, or would restart it.
+    pub fn is_started_by_cluster(&self, container: &Container) -> bool {
+        let placement = self.placement_of(container);
+        placement.is_some_and(|placement| is_about_to_start(container, placement))
+    }
+
+    /// A network of the placement that the container is not in, and would not join by name when it starts.
+    pub fn unconnected_network(
+        &self,
+        container: &Container,
+        placement: &Placement,
+    ) -> Option<NetworkId> {
+        let is_named = |id: NetworkId| {
+            let network = self.cluster.network(id);
+            network.is_some_and(|network| lacks_id_of(container, &network.name))
+        };
+        let mut reserved = placement.networks.iter().copied();
+        reserved.find(|id| !container.networks.contains(id) && !is_named(*id))
+    }
+
+    /// A network that was removed or is bound to another node, but that the container's engine still has and would start the
+    /// container in. One that the container is about to be disconnected from does not count. `None` for an unmanaged container,
+    /// unless it is that of a create that was given up.
+    pub fn stale_network(&self, container: &Container) -> Option<OwnNetwork> {
+        let placement = self.placement_of(container);
+        let tombstone = self.cluster.tombstone(container.request?);
+        if placement.is_none() && tombstone.is_none_or(|it| it.container.is_some()) {
+            return None;
+        }
+        let is_stale = |own: &OwnNetwork| {
+            let network = self.cluster.network(own.id);
+            network.is_none_or(|it| it.node().is_some_and(|bound| bound != container.host.id))
+                && placement.is_none_or(|it| !self.cluster.is_leaving(it, own.id))
+        };
+        // The engine may have created its copy after it last listed the container, which then has only the name.
+        let is_joined = |own: &OwnNetwork| {
+            container.networks.contains(&own.id)
+                || (!container.state.is_up() && lacks_id_of(container, &own.name))
+        };
+        let mut copies = container.host.networks.here().into_iter();
+        copies.find(|own| is_stale(own) && is_joined(own))
+    }
+
+    /// Returns true if the container was started in a network that had been removed or bound to another node. No other network
+    /// without a record counts: that record may have been lost.
+    pub fn runs_in_stale_network(&self, container: &Container) -> bool {
+        let Some(placement) = self.placement_of(container) else {
+            return false;
+        };
+        let is_in_it = |id: &NetworkId| {
+            self.cluster.is_stale_for(placement, *id) && container.host.networks.of(*id).is_some()
+        };
+        container.state.is_up() && container.networks.iter().any(is_in_it)
+    }
+
+    /// Returns true if the container refers to a network that its node has not listed.
+    pub fn refers_to_missing_network(&self, container: &Container) -> bool {
+        let Some(node) = self.inventory.node(container.host.id) else {
+            return false;
+        };
+        let mut item = Vec::new();
+        container.render(&mut item, ApiVersion::MAX, "", "");
+        let own = node.info.networks.here();
+        let is_listed = |name: &str| {
+            is_builtin(name)
+                || node.networks.has_unmanaged(name)
+                || own.iter().any(|own| own.name == name)
+        };
+        Head::parse(&item).is_ok_and(|head| head.networks.iter().any(|it| !is_listed(&it.name)))
+    }
+
+    /// Returns true if any placement or observed container joins the network.
+    pub fn is_joined(&self, id: NetworkId) -> bool {
+        self.cluster.network_users(id) > 0 || !self.seen_in(id).is_empty()
+    }
+
+    /// Returns true if a container prevents the removal of the network. A container that its node no longer lists
+    /// does not count, even if its removal is not committed yet.
+    pub fn is_network_in_use(&self, id: NetworkId) -> bool {
+        if self.seen_in(id).iter().any(|one| one.state.is_up()) {
+            return true;
+        }
+        let at_rest = self.at_rest_in(id, &BTreeSet::new());
+        let mut promised = self.promised_in(id).into_iter();
+        promised.any(|one| !at_rest.contains(&one.request) && !self.is_gone(&one))
+    }
+}
+
+/// Returns true if the container is listed in a network of this name, without an id.
+fn lacks_id_of(container: &Container, network: &str) -> bool {
+    let mut item = Vec::new();
+    container.render(&mut item, ApiVersion::MAX, "", "");
+    let item = json_view::View::parse(&item).ok();
+    let endpoint = item.and_then(|item| item.at(&["NetworkSettings", "Networks", network]));
+    endpoint.is_some_and(|endpoint| endpoint.text_of("NetworkID").is_empty())
+}
+
+/// Returns true if a disconnect from the network was recorded. `reference` is a name, `node/name`, or a prefix of an id.
+fn was_disconnected(placement: &Placement, reference: &str) -> bool {
+    let bare = reference
+        .split_once('/')
+        .map_or(reference, |(_, name)| name);
+    let mut names = placement.disconnected_from.iter();
+    let mut ids = placement.former_networks.iter();
+    names.any(|name| name == reference || name == bare)
+        || ids.any(|id| id.to_string().starts_with(reference))
+}
+
+/// Returns true if the cluster is going to start a container that does not run: it was made anew, or only the cluster restarts it.
+fn is_about_to_start(container: &Container, placement: &Placement) -> bool {
+    match container.state == RunState::Created {
+        true => placement.is_meant_to_run(),
+        false => placement.starts_again(container.exit_code().unwrap_or(1)),
+    }
+}
+
+/// The network with this id or name.
+pub fn called<'a>(cluster: &'a Cluster, reference: &str) -> Option<&'a Arc<Network>> {
+    let by_id = reference.parse().ok().and_then(|id| cluster.network(id));
+    by_id.or_else(|| cluster.network_named(Realm::DEFAULT, reference))
+}
+
+/// The network that `reference` means. If an engine has an unmanaged network of that name, the reference is not
+/// treated as a prefix of an id.
+fn meant<'a>(
+    cluster: &'a Cluster,
+    reference: &'a str,
+    is_node: impl Fn(&str, NodeId) -> bool,
+    is_unmanaged: impl Fn() -> bool,
+) -> Option<&'a Arc<Network>> {
+    let found = called(cluster, reference);
+    if found.is_some() || reference.is_empty() || is_unmanaged() {
+        return found;
+    }
+    if let Some((node, name)) = reference.split_once('/')
+        && let Some(network) = cluster.network_named(Realm::DEFAULT, name)
+        && network.node().is_some_and(|bound| is_node(node, bound))
+    {
+        return Some(network);
+    }
+    let mut several = cluster.networks_by_prefix(reference);
+    several.next().filter(|_| several.next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use flotilla_model::Policy;
+    use flotilla_model::{Caller, ClusterId};
+    use flotilla_state::{Command, Envelope, Settings};
+
+    fn id(number: u8) -> NetworkId {
+        NetworkId::from_bytes([number; 32])
+    }
+
+    fn node(number: u8) -> NodeId {
+        NodeId::from_bytes([number; 16])
+    }
+
+    /// Two networks: `front` (01…) is bound to node 1, and `back` (12…) is unbound.
+    fn cluster() -> Cluster {
+        let add = |number, name: &str, node| Command::AddNetwork {
+            network: id(number),
+            name: name.to_owned(),
+            spec: "{}".to_owned(),
+            group: None,
+            node,
+            overlay: None,
+        };
+        let commands = [
+            Command::InitCluster {
+                cluster: ClusterId::from_bytes([9; 16]),
+                settings: Settings {
+                    name: "c".to_owned(),
+                    policy: Policy::default(),
+                },
+            },
+            Command::AddNode {
+                node: node(1),
+                name: "host1".parse().expect("a name"),
+                endpoint: "e".to_owned(),
+                address: None,
+                labels: BTreeMap::new(),
+            },
+            add(0x01, "front", Some(node(1))),
+            add(0x12, "back", None),
+            add(0x13, "host1/deep", None),
+        ];
+        let mut cluster = Cluster::new();
+        for command in commands {
+            let request = RequestId::from_bytes([1; 16]);
+            let envelope = Envelope::new(request, Caller::local(), Timestamp::UNIX_EPOCH, command);
+            cluster.apply(envelope).expect("accepted");
+        }
+        cluster
+    }
+
+    #[test]
+    fn a_reference_is_an_id_a_name_or_a_beginning() {
+        let cluster = cluster();
+        let check = |reference: &str, expected: &str| {
+            let is_node = |text: &str, at| text == "host1" && at == node(1);
+            let is_unmanaged = || reference == "12";
+            let found = meant(&cluster, reference, is_node, is_unmanaged);
+            assert_eq!(
+                found.map_or("-", |n| n.name.as_str()),
+                expected,
+                "{reference}"
+            );
+        };
+        check("front", "front");
+        check(&id(0x12).to_string(), "back");
+        check("host1/front", "front");
+        check("host1/back", "-");
+        check("host2/front", "-");
+        check("host1/deep", "host1/deep");
+        check("0101", "front");
+        check("1", "-");
+        check("121", "back");
+        // An engine has an unmanaged network of that name.
+        check("12", "-");
+        check("", "-");
+        check("bridge", "-");
+    }
+}

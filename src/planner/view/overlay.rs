@@ -1,0 +1,786 @@
+//! Networks that cross hosts: the addresses of a new one, the nodes that can take part, and what each switch has to know.
+//!
+//! **Invariant**: a configuration follows from the state and the observations alone, so that all managers tell switches the
+//! same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_compat::json_view;
+use flotilla_model::inventory::{Container, Node, OwnNetwork};
+use flotilla_model::{Division, Network, NetworkId, NodeId, Overlay};
+use flotilla_state::is_full_for;
+
+use super::View;
+use crate::overlay::SwitchImage;
+use crate::overlay::protocol::configuration::{FORMAT, MAX_SINGLE_ADDRESSES};
+use crate::overlay::protocol::{Configuration, Device, Member, Mode, Peer, Subnet};
+
+/// The UDP port between hosts, for all networks.
+pub const PORT: u16 = 4793;
+/// The largest packet of a container, if its client does not say: between hosts, 50 bytes more must fit into 1500.
+pub const DEFAULT_MTU: u32 = 1450;
+/// The length of the subnets that the cluster chooses: 127 nodes with 128 addresses each.
+pub const CHOSEN_BITS: u8 = 18;
+/// Network numbers on the wire have 24 bits.
+const VNI_MASK: u32 = 0x00ff_ffff;
+
+/// The addresses that a client asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WantedOverlay {
+    /// The subnet. By default the cluster chooses one.
+    pub subnet: Option<Subnet>,
+    /// The part of it from which nodes give out addresses. By default the upper half of a chosen subnet.
+    pub range: Option<Subnet>,
+    /// The largest packet of a container, in bytes.
+    pub mtu: u32,
+}
+
+/// A running container of a network, and its node.
+#[derive(Debug, Clone)]
+pub struct Located {
+    node: NodeId,
+    has_own_servers: bool,
+    /// The networks that it joins.
+    networks: Box<[NetworkId]>,
+    member: Member,
+}
+
+/// New networks.
+impl View<'_> {
+    /// The addresses of a new network. `None` if the cluster's pool has none left. `managers` are addresses that no subnet may
+    /// hold.
+    pub fn new_overlay(
+        &self,
+        wanted: &WantedOverlay,
+        managers: &[Ipv4Addr],
+        random: u32,
+    ) -> Option<Overlay> {
+        let others: Vec<&Overlay> = self
+            .cluster
+            .networks()
+            .filter_map(|network| network.overlay.as_ref())
+            .collect();
+        let vni = self.free_vni(random)?;
+        let subnet = match wanted.subnet {
+            Some(subnet) => subnet,
+            None => self.free_subnet(&others, managers)?,
+        };
+        Some(Overlay {
+            subnet,
+            range: wanted
+                .range
+                .or_else(|| Division::usual_range(wanted.subnet?)),
+            vni,
+            mtu: wanted.mtu,
+            numbers: BTreeMap::new(),
+            former: Vec::new(),
+        })
+    }
+
+    /// A number on the wire that no network has.
+    pub fn free_vni(&self, random: u32) -> Option<u32> {
+        let mut numbers = (0..=VNI_MASK).map(|step| random.wrapping_add(step) & VNI_MASK);
+        numbers.find(|vni| *vni > 0 && !self.cluster.has_vni(*vni))
+    }
+
+    /// The first subnet of the pool that no other network, and no address of a node or manager is in.
+    fn free_subnet(&self, others: &[&Overlay], managers: &[Ipv4Addr]) -> Option<Subnet> {
+        let pool = self.policy().overlay_pool;
+        let bits = CHOSEN_BITS.max(pool.bits());
+        let nodes = self.inventory.nodes().filter_map(|node| address(node));
+        let machines: Vec<_> = nodes.chain(managers.iter().copied()).collect();
+        let count = 1_u32 << (bits - pool.bits());
+        let mut subnets = (0..count).filter_map(|number| {
+            let offset = u64::from(number) << (32 - bits);
+            let first = u32::from(pool.first()) + u32::try_from(offset).ok()?;
+            Subnet::around(Ipv4Addr::from(first), bits)
+        });
+        subnets.find(|subnet| {
+            let is_taken = others.iter().any(|other| other.subnet.overlaps(*subnet));
+            !is_taken && !machines.iter().any(|machine| subnet.contains(*machine))
+        })
+    }
+}
+
+/// Nodes.
+impl View<'_> {
+    /// The reasons why nodes cannot take part in a network, each with these nodes. A reason ends a sentence that names the
+    /// network.
+    pub fn overlay_obstacles(&self, network: &Network) -> BTreeMap<String, BTreeSet<NodeId>> {
+        let unknown = self.without_address(network);
+        let mut obstacles: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for node in self.inventory.nodes() {
+            if let Some(why) = self.obstacle(network, node, unknown) {
+                obstacles.entry(why).or_default().insert(node.info.id);
+            }
+        }
+        obstacles
+    }
+
+    /// The reason why a node cannot take part in a network.
+    pub fn overlay_obstacle(&self, network: &Network, node: &Node) -> Option<String> {
+        self.obstacle(network, node, self.without_address(network))
+    }
+
+    /// A node of the network that others cannot reach.
+    fn without_address(&self, network: &Network) -> Option<&Node> {
+        let nodes = self.cluster.network_nodes(network.id);
+        let mut nodes = nodes.filter_map(|id| self.inventory.node(id));
+        nodes.find(|node| address(node).is_none()).map(Arc::as_ref)
+    }
+
+    fn obstacle(&self, network: &Network, node: &Node, unknown: Option<&Node>) -> Option<String> {
+        let engine = &node.facts;
+        let known = |text: &str| !text.is_empty();
+        if known(&engine.os) && engine.os != "linux" {
+            return Some(format!("its engine runs on {}", engine.os));
+        }
+        if let Err(why) = self.switch_image(node) {
+            return Some(why);
+        }
+        if has_security_option(&engine.info, "rootless") {
+            return Some(
+                "its engine is rootless, and cannot be reached from other hosts".to_owned(),
+            );
+        }
+        let overlay = network.overlay.as_ref();
+        if overlay.is_some_and(|overlay| is_full_for(overlay, node.info.id)) {
+            let name = &network.name;
+            return Some(format!(
+                "all addresses of network {name} belong to other nodes: a network with a larger --subnet has more"
+            ));
+        }
+        // The only node needs no address until a second one takes part.
+        if self.is_single() {
+            return None;
+        }
+        let own = Some(node).filter(|node| address(node).is_none());
+        let unknown = own.or(unknown)?;
+        let name = &unknown.info.name;
+        Some(format!(
+            "no IPv4 address of node {name} is known, by which others reach it: `flotilla node update {name} --address IP` \
+             says it"
+        ))
+    }
+
+    /// The image of a node's switches, or the reason why there is none.
+    pub fn switch_image(&self, node: &Node) -> Result<&SwitchImage, String> {
+        let (images, architecture) = (&self.settings.switch_images, &*node.facts.arch);
+        let image = match architecture {
+            // The engine has not reported it yet.
+            "" => images.last(),
+            known => SwitchImage::for_node(images, known),
+        };
+        image.ok_or_else(|| {
+            format!(
+                "it is an {architecture} machine, for which every manager needs `flotilla serve --switch-image FILE`"
+            )
+        })
+    }
+
+    /// Returns true if containers of the network are on the node, or about to be.
+    pub fn is_network_needed_on(&self, network: &Network, node: NodeId) -> bool {
+        match network.crosses_hosts() {
+            true => {
+                self.cluster.network_nodes(network.id).any(|on| on == node)
+                    || self.has_unmanaged_members(network, node)
+            }
+            false => network.node() == Some(node),
+        }
+    }
+
+    /// The nodes that need a part of an overlay network: those with placements in it, and those on which unmanaged containers
+    /// still run in it.
+    pub fn overlay_nodes(&self, network: &Network) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<_> = self.cluster.network_nodes(network.id).collect();
+        for node in network.overlay.iter().flat_map(|it| it.numbers.keys()) {
+            if !nodes.contains(node) && self.has_unmanaged_members(network, *node) {
+                nodes.insert(*node);
+            }
+        }
+        nodes
+    }
+
+    /// Returns true if unmanaged containers run in the node's part of an overlay network, with the addresses that the node has now.
+    fn has_unmanaged_members(&self, network: &Network, node: NodeId) -> bool {
+        let is_member = |container: &Arc<Container>| {
+            container.state.is_up() && container.request.is_none() && container.superseded.is_none()
+        };
+        let seen = self.inventory.node(node);
+        let own = seen.and_then(|seen| seen.info.networks.of(network.id));
+        own.is_some_and(|own| has_its_addresses(network, &own, node))
+            && self
+                .inventory
+                .joined(&node, network.id)
+                .iter()
+                .any(is_member)
+    }
+
+    /// The node's complete part of a network that crosses hosts: a bridge with the right addresses, and a running switch.
+    pub fn network_part(&self, network: &Network, node: NodeId) -> Option<OwnNetwork> {
+        let own = self.inventory.node(node)?.info.networks.of(network.id)?;
+        let switch = self.inventory.switches.of(node, network.id)?;
+        (switch.state.is_up() && has_its_addresses(network, &own, node)).then_some(own)
+    }
+}
+
+/// Returns true if an engine's part of a network gives out the addresses that the node has now.
+pub fn has_its_addresses(network: &Network, own: &OwnNetwork, node: NodeId) -> bool {
+    let made = own.overlay.as_ref().and_then(|made| {
+        let number = own.number()?;
+        Division::of(made)?.node(number)
+    });
+    let overlay = network.overlay.as_ref();
+    made.is_some() && made == overlay.and_then(|overlay| Division::block_of(overlay, node))
+}
+
+/// Switches.
+impl View<'_> {
+    /// The containers that run in a network, on all nodes that may serve others.
+    pub fn located(&self, id: NetworkId) -> Vec<Located> {
+        let running = self.running_in(id);
+        let located = running.filter_map(|container| self.located_one(&container, id));
+        located.collect()
+    }
+
+    /// Returns false while a node that is not lost has containers of the network whose addresses or hostnames are unknown: the
+    /// manager has just started, and has not listed and inspected them yet.
+    pub fn knows_members(&self, id: NetworkId) -> bool {
+        let is_seen = |container| {
+            let Some(seen) = self.inventory.get(&container) else {
+                return false;
+            };
+            let mut memberships = seen.crossing.iter().filter(|its| its.network == id);
+            let is_inspected = seen.details.is_some();
+            memberships.any(|its| (its.address.is_some() && is_inspected) || !seen.state.is_up())
+        };
+        let is_known = |node: NodeId| {
+            let seen = self.inventory.node(node);
+            let is_listed = self.is_listed(node) && seen.is_some_and(|seen| seen.usage_known);
+            let is_lost = self.cluster.node(node).is_none_or(|node| node.is_down());
+            is_listed || is_lost
+        };
+        let promised = self.promised_in(id).into_iter();
+        let mut open = promised.filter(|placement| !is_known(placement.node));
+        open.all(|placement| placement.container.is_none_or(is_seen))
+    }
+
+    pub(super) fn running_in(&self, id: NetworkId) -> impl Iterator<Item = Arc<Container>> {
+        let seen = self.seen_in(id).into_iter();
+        seen.filter(move |one| one.state.is_up() && self.may_serve(one.host.id))
+    }
+
+    /// What the switch on a node has to know. `located` are the network's containers.
+    pub fn switch_configuration(
+        &self,
+        network: &Network,
+        node: NodeId,
+        located: &[Located],
+    ) -> Option<Configuration> {
+        Some(Configuration {
+            members: members(located),
+            virtual_addresses: self.virtual_addresses(network.id),
+            resolution: Some(self.resolution(network.id, node)),
+            ..self.configuration_without_members(network, node, located)?
+        })
+    }
+
+    /// Returns true if a container is in a network that is not internal.
+    fn has_way_out(&self, one: &Located) -> bool {
+        let mut networks = one.networks.iter();
+        networks.any(|id| {
+            let network = self.cluster.network(*id);
+            network.is_some_and(|network| !is_internal(network))
+        })
+    }
+
+    /// What the switch on a node has to know, without containers and services, which are the same on all nodes.
+    ///
+    /// Its revision is the time of the state's last command. So a switch ignores a manager that leads no more, and heeds one that
+    /// began anew from a backup.
+    pub fn configuration_without_members(
+        &self,
+        network: &Network,
+        node: NodeId,
+        located: &[Located],
+    ) -> Option<Configuration> {
+        let overlay = network.overlay.as_ref()?;
+        let (division, block) = (Division::of(overlay)?, Division::block_of(overlay, node)?);
+        let is_in_use = self.overlay_nodes(network);
+        let others = overlay.numbers.keys().filter(|other| **other != node);
+        let former = overlay.former.iter();
+        let peer = |id: &NodeId| {
+            let known = self.cluster.node(*id)?;
+            Some(Peer {
+                name: known.name.to_string(),
+                address: address(self.inventory.node(*id)?)?,
+                block: Division::block_of(overlay, *id)?,
+                // What is left on a node that has no containers of the network any more may run elsewhere by now.
+                down: !self.may_serve(*id) || !is_in_use.contains(id),
+            })
+        };
+        let addresses = |is_wanted: &dyn Fn(&Located) -> bool| {
+            let wanted = located.iter().filter(|one| is_wanted(one));
+            let addresses = wanted.map(|one| one.member.address);
+            addresses.take(MAX_SINGLE_ADDRESSES / 2).collect()
+        };
+        let is_here = |one: &Located| one.node == node;
+        let is_in_block = |one: &Located| block.contains(one.member.address);
+        Some(Configuration {
+            format: FORMAT,
+            revision: u64::try_from(self.cluster.now().as_millisecond()).unwrap_or_default(),
+            network: network.name.clone(),
+            block,
+            device: Device {
+                vni: overlay.vni,
+                port: PORT,
+                mtu: overlay.mtu,
+                mode: Mode::Host,
+            },
+            peers: others.filter_map(peer).collect(),
+            former: former.filter_map(|number| division.node(*number)).collect(),
+            guests: addresses(&|one| is_here(one) && !is_in_block(one)),
+            departed: addresses(&|one| !is_here(one) && is_in_block(one)),
+            members: Vec::new(),
+            own_servers: addresses(&|one| is_here(one) && one.has_own_servers),
+            with_way_out: is_internal(network)
+                .then(|| addresses(&|one| is_here(one) && self.has_way_out(one))),
+            service_block: Some(division.services()),
+            virtual_addresses: Vec::new(),
+            resolution: None,
+        })
+    }
+}
+
+/// Addresses that clients choose.
+impl View<'_> {
+    /// The reason why no container can have this address in a network, whoever has it now.
+    pub fn why_no_address(&self, network: &Network, address: Ipv4Addr) -> Option<String> {
+        let overlay = network.overlay.as_ref()?;
+        let name = &network.name;
+        if !overlay.subnet.contains(address) {
+            return Some(format!(
+                "address {address} is not in subnet {} of network {name}",
+                overlay.subnet
+            ));
+        }
+        if Division::of(overlay).is_some_and(|division| !division.gives_out(address)) {
+            return None;
+        }
+        let way_out = match overlay.range {
+            Some(range) => format!("choose one outside of its range {range}"),
+            None => "make the network with a --subnet of /25 or larger, and choose addresses of its lower half"
+                .to_owned(),
+        };
+        Some(format!(
+            "address {address} of network {name} is one that nodes give out by themselves: {way_out}"
+        ))
+    }
+
+    /// The reason why a container cannot join a network with this address now. Its engine knows the addresses of its own
+    /// containers only.
+    pub fn why_not_at(
+        &self,
+        network: &Network,
+        address: Ipv4Addr,
+        container: &Container,
+    ) -> Option<String> {
+        let is_in_use = || {
+            let has_it = |one: &Arc<Container>| {
+                let mut memberships = one.crossing.iter();
+                memberships.any(|its| its.network == network.id && its.address == Some(address))
+            };
+            let mut others = self.running_in(network.id);
+            let holder = others.find(|one| one.id != container.id && has_it(one))?;
+            Some(format!(
+                "address {address} of network {} is in use by container {} on node {}",
+                network.name,
+                holder.name(),
+                holder.host.name
+            ))
+        };
+        self.why_no_address(network, address).or_else(is_in_use)
+    }
+
+    /// The reason why a container cannot start with the addresses and ports that its client chose.
+    pub fn why_not_started(&self, container: &Container) -> Option<String> {
+        let mut memberships = container.crossing.iter();
+        let taken = memberships.find_map(|its| {
+            let network = self.cluster.network(its.network)?;
+            self.why_not_at(network, its.chosen?, container)
+        });
+        let reserved = || {
+            let name = &self.replacement_needing_port(container)?.name;
+            Some(format!(
+                "a host port of this container is reserved for container {name}, which is being rescheduled"
+            ))
+        };
+        taken
+            .or_else(|| self.port_of_a_service(container))
+            .or_else(reserved)
+    }
+}
+
+/// Containers.
+impl View<'_> {
+    fn located_one(&self, container: &Container, network: NetworkId) -> Option<Located> {
+        let mut memberships = container.crossing.iter();
+        let membership = memberships.find(|membership| membership.network == network)?;
+        // Engines know a container by the beginning of its id too.
+        let short_id = container.id.to_string()[..12].to_owned();
+        let given = membership.aliases.iter().map(|alias| alias.to_string());
+        let joined_as = self.cluster.placement_of(container.id);
+        let joined_as = joined_as.and_then(|placement| placement.aliases.get(&network));
+        // The aliases of a connect replace those of the create.
+        let is_replaced = joined_as.is_some();
+        let given = given.filter(|_| !is_replaced);
+        let joined_as = joined_as.into_iter().flatten().cloned();
+        // A task has its service's name and aliases, and each of them resolves with `tasks.` before it too.
+        let of_service = membership.aliases.iter().filter(|_| container.is_task());
+        let of_service = of_service.filter(|alias| !alias.starts_with("tasks."));
+        let of_service = of_service.map(|alias| format!("tasks.{alias}"));
+        let dns = container.details.as_ref().and_then(|it| it.dns.as_ref());
+        let hostname = dns.and_then(|dns| dns.hostname.clone());
+        let mut names = vec![container.name()];
+        let aliases = given.chain(joined_as).chain(of_service);
+        for name in aliases.chain([short_id]).chain(hostname) {
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        Some(Located {
+            node: container.host.id,
+            has_own_servers: membership.has_own_servers,
+            networks: container.networks.clone(),
+            member: Member {
+                address: membership.address?,
+                names,
+                healthy: self.takes_connections(container),
+            },
+        })
+    }
+}
+
+/// Returns true if containers reach nothing outside through the network.
+pub fn is_internal(network: &Network) -> bool {
+    let spec = json_view::View::parse(network.spec.as_bytes()).ok();
+    let internal = spec.and_then(|spec| spec.get_folded("Internal")?.bool());
+    internal == Some(true)
+}
+
+/// The names and addresses of a network's containers.
+pub fn members(located: &[Located]) -> Vec<Member> {
+    located.iter().map(|one| one.member.clone()).collect()
+}
+
+/// The address by which other hosts reach a node's.
+pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
+    let info = &node.info;
+    let known = [info.address.as_deref(), info.endpoint.published_address()];
+    let mut numeric = known
+        .into_iter()
+        .flatten()
+        .filter_map(|text| text.parse().ok());
+    numeric.find(|address: &Ipv4Addr| !address.is_loopback() && !address.is_unspecified())
+}
+
+fn has_security_option(info: &[u8], name: &str) -> bool {
+    let info = json_view::View::parse(info).ok();
+    let options = info.and_then(|info| info.get("SecurityOptions"));
+    let mut options = options.iter().flat_map(json_view::View::elements);
+    options.any(|option| {
+        let option = option.str().unwrap_or_default();
+        option
+            .split(',')
+            .any(|part| part.strip_prefix("name=") == Some(name))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::labels;
+    use jiff::Timestamp;
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, network, node, overlay};
+    use flotilla_model::inventory::{Facts, Unlisted};
+    use flotilla_model::{ContainerId, RequestId};
+    use flotilla_state::{Command, OVERLAYS};
+
+    /// Network `ov` with containers on host1 and host2, which has a part on both.
+    fn world() -> World {
+        world_of("{}")
+    }
+
+    fn world_of(spec: &str) -> World {
+        let mut world = World::new(3);
+        world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
+        let overlay = world.view(|view| {
+            let wanted = WantedOverlay {
+                subnet: None,
+                range: None,
+                mtu: DEFAULT_MTU,
+            };
+            view.new_overlay(&wanted, &[], 7)
+        });
+        world.adds_network(1, "ov", spec, overlay);
+        for number in [1, 2] {
+            world.reserves_on(number, number, &format!("c{number}"), &[1], &[]);
+            world.lists_part(number, 1);
+            let names = json!({"aliases": {"ov": ["web"]}}).to_string();
+            world.lists_container(number, &json!({
+                "Id": format!("{number:064x}"), "Names": [format!("/c{number}")], "State": "running", "Status": "Up 1 second",
+                "Labels": {labels::NAMES: names},
+                "NetworkSettings": {"Networks": {
+                    "ov": {"NetworkID": network(0x80 + number), "IPAddress": format!("10.128.{}.2", number - 1)},
+                }},
+            }));
+        }
+        world
+    }
+
+    fn configuration(world: &World, number: u8) -> Option<Configuration> {
+        world.view(|view| {
+            let record = view.cluster.network(network(1)).expect("there");
+            let located = view.located(record.id);
+            view.switch_configuration(record, node(number), &located)
+        })
+    }
+
+    #[test]
+    fn a_switch_knows_the_other_nodes_and_all_containers() {
+        let mut world = world();
+        let first = configuration(&world, 1).expect("a part");
+        assert_eq!(first.block.to_string(), "10.128.0.128/25");
+        assert_eq!(first.peers.len(), 1);
+        assert_eq!(first.peers[0].address, Ipv4Addr::new(10, 0, 0, 2));
+        assert!(!first.peers[0].down);
+        let names = first
+            .members
+            .iter()
+            .map(|member| member.names[..2].join(" "));
+        assert_eq!(names.collect::<Vec<_>>(), ["c1 web", "c2 web"]);
+        assert_eq!(configuration(&world, 3), None);
+        world.apply(Command::MarkNodeDown {
+            node: node(2),
+            reason: "lost".to_owned(),
+        });
+        let first = configuration(&world, 1).expect("a part");
+        assert!(first.peers[0].down);
+        assert_eq!(first.members.len(), 1);
+        world.apply(Command::RemoveNode {
+            node: node(2),
+            force: true,
+        });
+        let first = configuration(&world, 1).expect("a part");
+        assert!(first.peers.is_empty());
+        assert_eq!(first.former, ["10.128.1.0/25".parse().expect("a block")]);
+    }
+
+    #[test]
+    fn containers_of_an_engine_that_restarts_stay_in_their_networks() {
+        let mut world = world();
+        world.reserves_on(2, 9, "other", &[], &[]);
+        let check = |world: &World, is_reached: bool| {
+            let first = configuration(world, 1).expect("a part");
+            assert_eq!(first.peers[0].down, !is_reached);
+            let healthy = first.members.iter().map(|member| member.healthy);
+            let expected: &[bool] = if is_reached { &[true, false] } else { &[true] };
+            assert_eq!(healthy.collect::<Vec<_>>(), expected);
+        };
+        world.apply(Command::MarkNodeDown {
+            node: node(2),
+            reason: "refuses connections".to_owned(),
+        });
+        check(&world, false);
+        world.sees(2, |node| node.health.may_still_run = true);
+        check(&world, true);
+        // It may be made anew elsewhere, and runs on here.
+        world.apply(Command::Remove {
+            request: RequestId::from_bytes([9; 16]),
+        });
+        check(&world, false);
+    }
+
+    #[test]
+    fn an_internal_network_has_names_from_outside_for_those_that_get_there() {
+        let with_way_out = |world: &World| {
+            let found = configuration(world, 1).expect("a part").with_way_out;
+            found.map(|all| format!("{all:?}"))
+        };
+        assert_eq!(with_way_out(&world()), None);
+        let mut world = world_of(r#"{"Internal":true}"#);
+        assert_eq!(with_way_out(&world).as_deref(), Some("[]"));
+        world.adds_network(2, "front", "{}", None);
+        let mut seen = Container::clone(&world.inventory.named("c1")[0]);
+        seen.networks = Box::new([network(1), network(2)]);
+        world.inventory.put(Arc::new(seen));
+        assert_eq!(with_way_out(&world).as_deref(), Some("[10.128.0.2]"));
+    }
+
+    #[test]
+    fn a_manager_that_starts_waits_for_the_lists() {
+        let mut world = world();
+        let promised = Unlisted {
+            id: ContainerId::from_bytes([8; 32]),
+            name: "c2".to_owned(),
+            request: RequestId::from_bytes([2; 16]),
+            created: Timestamp::UNIX_EPOCH,
+            runs: true,
+            networks: vec![(network(1), "ov".to_owned())],
+            volumes: Vec::new(),
+        };
+        world.apply(Command::Bind {
+            request: promised.request,
+            container: promised.id,
+        });
+        let knows = |world: &World| world.view(|view| view.knows_members(network(1)));
+        assert!(knows(&world));
+        world.sees(2, |node| node.is_listed = false);
+        assert!(!knows(&world));
+        let host = Arc::clone(&world.inventory.node(node(2)).expect("there").info);
+        let unlisted = Container::unlisted(&promised, &host).expect("a container");
+        world.inventory.put(Arc::new(unlisted));
+        assert!(!knows(&world));
+        // Nobody waits for a node that is lost.
+        world.apply(Command::MarkNodeDown {
+            node: node(2),
+            reason: "lost".to_owned(),
+        });
+        assert!(knows(&world));
+    }
+
+    #[test]
+    fn a_part_is_known_by_its_number_whatever_id_its_node_had() {
+        let world = world();
+        let check = |number: u32, expected: bool| {
+            let is_right = world.view(|view| {
+                let record = view.cluster.network(network(1)).expect("there");
+                let part = view.inventory.node(node(1)).expect("there");
+                let mut own = part.info.networks.of(record.id).expect("there");
+                let overlay = own.overlay.as_mut().expect("it crosses hosts");
+                overlay.numbers = BTreeMap::from([(node(9), number)]);
+                has_its_addresses(record, &own, node(1))
+            });
+            assert_eq!(is_right, expected, "{number}");
+        };
+        check(1, true);
+        check(2, false);
+    }
+
+    #[test]
+    fn each_network_has_addresses_and_a_number_of_its_own() {
+        let world = world();
+        let managers = [Ipv4Addr::new(10, 128, 70, 1)];
+        let check = |subnet: Option<&str>, expected: &str| {
+            let wanted = WantedOverlay {
+                subnet: subnet.map(|subnet| subnet.parse().expect("a subnet")),
+                range: None,
+                mtu: DEFAULT_MTU,
+            };
+            let next = world
+                .view(|view| view.new_overlay(&wanted, &managers, 7))
+                .expect("free");
+            assert_eq!(format!("{} {}", next.subnet, next.vni), expected);
+        };
+        check(None, "10.128.128.0/18 8");
+        check(Some("10.9.0.0/16"), "10.9.0.0/16 8");
+    }
+
+    #[test]
+    fn a_node_that_cannot_take_part_says_why() {
+        let mut world = world();
+        let mut check = |info: serde_json::Value, expected: &str| {
+            world.sees(3, |node| {
+                node.facts = Arc::new(Facts {
+                    info: info.to_string().into(),
+                    ..Facts::clone(&node.facts)
+                });
+            });
+            let obstacles = world.view(|view| {
+                let record = view.cluster.network(network(1)).expect("there");
+                view.overlay_obstacles(record)
+            });
+            let obstacles = obstacles.into_keys().collect::<Vec<_>>().join(" ");
+            assert!(obstacles.starts_with(expected), "{obstacles}");
+            assert_eq!(obstacles.is_empty(), expected.is_empty());
+        };
+        check(json!({}), "");
+        check(
+            json!({"SecurityOptions": ["name=seccomp,profile=builtin"]}),
+            "",
+        );
+        check(
+            json!({"SecurityOptions": ["name=rootless"]}),
+            "its engine is rootless",
+        );
+        check(json!({"SecurityOptions": ["name=userns"]}), "");
+        world.sees(3, |node| {
+            let mut facts = Facts::clone(&node.facts);
+            facts.arch = "sparc".to_owned();
+            node.facts = Arc::new(facts);
+        });
+        let why = world.view(|view| {
+            let seen = view.inventory.node(node(3)).expect("there");
+            view.switch_image(seen).expect_err("another architecture")
+        });
+        assert!(why.contains("--switch-image"), "{why}");
+    }
+
+    #[test]
+    fn addresses_can_be_chosen_outside_of_the_range() {
+        let mut world = world();
+        let check = |world: &World, number: u8, address: &str, expected: &str| {
+            let why = world.view(|view| {
+                let record = view.cluster.network(network(number)).expect("there");
+                view.why_no_address(record, address.parse().expect("an address"))
+            });
+            let why = why.unwrap_or_default();
+            assert!(
+                why.contains(expected) && why.is_empty() == expected.is_empty(),
+                "{why}"
+            );
+        };
+        check(&world, 1, "10.128.0.9", "nodes give out by themselves");
+        let ranged = overlay("10.9.0.0/16", Some("10.9.128.0/17"));
+        world.adds_network(2, "ranged", "{}", Some(ranged));
+        check(&world, 2, "10.9.0.9", "");
+        check(
+            &world,
+            2,
+            "10.9.128.9",
+            "outside of its range 10.9.128.0/17",
+        );
+        check(&world, 2, "10.8.0.9", "is not in subnet");
+    }
+
+    #[test]
+    fn a_chosen_address_is_that_of_one_running_container() {
+        let mut world = World::new(2);
+        world.apply(Command::RaiseFeatureLevel { level: OVERLAYS });
+        let ranged = overlay("10.9.0.0/16", Some("10.9.128.0/17"));
+        world.adds_network(1, "ov", "{}", Some(ranged));
+        let mut lists = |number: u8, state: &str| {
+            world.lists_part(number, 1);
+            let address = if state == "running" { "10.9.0.9" } else { "" };
+            let container = world.lists_container(number, &json!({
+                "Id": format!("{number:064x}"), "Names": [format!("/c{number}")], "State": state, "Status": "",
+                "NetworkSettings": {"Networks": {"ov": {
+                    "NetworkID": network(0x80 + number), "IPAddress": address, "IPAMConfig": {"IPv4Address": "10.9.0.9"},
+                }}},
+            }));
+            let why = world.view(|view| view.why_not_started(&container));
+            why.unwrap_or_default()
+        };
+        assert_eq!(lists(1, "created"), "");
+        assert_eq!(lists(2, "created"), "");
+        assert_eq!(lists(1, "running"), "");
+        assert_eq!(
+            lists(2, "created"),
+            "address 10.9.0.9 of network ov is in use by container c1 on node host1"
+        );
+    }
+}

@@ -1,0 +1,60 @@
+//! Questions about containers that were rescheduled and still exist on their former nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_model::inventory::Container;
+use flotilla_model::{NodeId, Placement};
+use flotilla_state::Replaced;
+use jiff::Timestamp;
+
+use super::View;
+
+/// The time for which a kept container that gets another name on its engine is renamed back. A rename that was sent before the
+/// move may still arrive.
+const LATE_RENAMES: Duration = Duration::from_mins(10);
+
+impl View<'_> {
+    /// The record of a container that is kept after its replacement. `None` if a user has taken it over.
+    pub fn kept(&self, container: &Container) -> Option<&Replaced> {
+        let request = container.superseded.as_ref()?.request;
+        let record = self.cluster.replaced(container.host.id, request);
+        record.filter(|record| record.container == container.id)
+    }
+
+    /// Returns true if a container was kept so recently that requests from before its move may still arrive.
+    pub fn is_newly_kept(&self, container: &Container) -> bool {
+        let since = self.kept(container).and_then(|record| record.since);
+        since.is_some_and(|since| self.age(since) < LATE_RENAMES)
+    }
+
+    /// The time until a kept container is removed. `None` if it has not been stopped yet.
+    pub fn expires_in(&self, record: &Replaced) -> Option<Duration> {
+        let age = self.age(record.since?);
+        Some(self.policy().keep_replaced.saturating_sub(age))
+    }
+
+    /// The kept containers of a node that mount a volume.
+    pub fn kept_users(&self, node: NodeId, volume: &str) -> Vec<Arc<Container>> {
+        let mut users = self.inventory.mounting(&node, volume);
+        users.retain(|user| self.kept(user).is_some());
+        users
+    }
+
+    /// Returns true if the original of a replacement can take its place: it has its name, runs if the replacement is to run, and
+    /// no other container has its addresses.
+    pub fn is_original_intact(&self, replacement: &Placement) -> bool {
+        let original = replacement.original.as_ref();
+        let id = original.and_then(|original| original.placement.container);
+        id.and_then(|id| self.inventory.get(&id))
+            .is_some_and(|seen| {
+                seen.name() == replacement.name
+                    && (seen.state.is_up() || !replacement.is_meant_to_run())
+                    && self.why_not_started(seen).is_none()
+            })
+    }
+
+    fn age(&self, since: Timestamp) -> Duration {
+        Duration::try_from(self.now.duration_since(since)).unwrap_or_default()
+    }
+}

@@ -1,0 +1,232 @@
+//! The addresses of services in networks that cross hosts: where a service has one, and which of its tasks answer there.
+//!
+//! **Invariant**: a task that is to stop gets no new connections, whether it runs still or not.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use api_compat::swarm::service_spec::{EndpointMode, ServiceSpec};
+use flotilla_model::inventory::Container;
+use flotilla_model::{Network, NetworkId, Owner, Placement, Realm, Service, Task};
+
+use super::View;
+use crate::overlay::protocol::VirtualAddress;
+
+impl View<'_> {
+    /// The networks that cross hosts in which a service is to have an address of its own.
+    pub fn networks_with_address<'a>(
+        &'a self,
+        spec: &'a ServiceSpec,
+    ) -> impl Iterator<Item = &'a Arc<Network>> {
+        let is_wanted = spec.endpoint_mode == EndpointMode::VirtualIp;
+        let joined = spec.task.networks.iter().filter(move |_| is_wanted);
+        let joined = joined.filter_map(|joined| self.network_joined(&joined.target));
+        joined.filter(|network| network.crosses_hosts() && !network.deleting)
+    }
+
+    /// The network that a service joins. Clients give its id or its name.
+    fn network_joined(&self, target: &str) -> Option<&Arc<Network>> {
+        let id = target.parse().ok();
+        let by_id = id.and_then(|id| self.cluster.network(id));
+        by_id.or_else(|| self.cluster.network_named(Realm::DEFAULT, target))
+    }
+
+    /// The services of a network that have an address of their own there.
+    pub fn virtual_addresses(&self, network: NetworkId) -> Vec<VirtualAddress> {
+        let services = self.cluster.services_in(network);
+        let addresses = services.map(|(address, service)| VirtualAddress {
+            address,
+            names: self.names_in(network, service),
+            members: self.taking_connections(network, service),
+        });
+        addresses.collect()
+    }
+
+    /// The names that mean the service in a network: its own, then its aliases there.
+    fn names_in(&self, network: NetworkId, service: &Service) -> Vec<String> {
+        let mut names = vec![service.name.clone()];
+        for joined in &service.spec.networks {
+            let is_there = self
+                .network_joined(&joined.target)
+                .is_some_and(|one| one.id == network);
+            let more = joined.aliases.iter().filter(|_| is_there);
+            names.extend(more.filter(|alias| **alias != service.name).cloned());
+        }
+        names
+    }
+
+    /// The addresses of the tasks that take new connections. If there are none, of those whose engine may only restart.
+    fn taking_connections(&self, network: NetworkId, service: &Service) -> Vec<Ipv4Addr> {
+        let tasks = self.cluster.tasks_of(service.id);
+        let containers = tasks.filter(|task| task.is_live());
+        let containers = containers.filter_map(|task| self.container_of_task(task));
+        let able: Vec<_> = containers.filter(|one| self.is_able(one)).collect();
+        let best = able.iter().filter(|one| self.takes_connections(one));
+        let best: Vec<_> = best.copied().collect();
+        let chosen = if best.is_empty() { able } else { best };
+        let addresses = chosen.into_iter().map(|one| address_in(network, one));
+        addresses.flatten().collect()
+    }
+
+    /// Returns true if new connections may go to a container: it runs, is healthy, and is not a task that is to stop.
+    pub fn takes_connections(&self, container: &Container) -> bool {
+        let node = self.cluster.node(container.host.id);
+        self.is_able(container) && node.is_some_and(|node| !node.is_down())
+    }
+
+    fn is_able(&self, container: &Container) -> bool {
+        let placement = self.cluster.placement_of(container.id);
+        let is_leaving = placement.is_some_and(|placement| self.is_to_stop(placement));
+        let may_serve = self.may_serve(container.host.id);
+        container.state.is_up() && container.is_healthy() && may_serve && !is_leaving
+    }
+
+    /// Returns true if the placement is that of a task which is to stop.
+    fn is_to_stop(&self, placement: &Placement) -> bool {
+        let Owner::Task { service, task, .. } = &placement.owner else {
+            return false;
+        };
+        let task = self.cluster.task(*service, *task);
+        !task.is_some_and(|task| Task::is_live(task))
+    }
+}
+
+/// The container's address in a network.
+pub fn address_in(network: NetworkId, container: &Container) -> Option<Ipv4Addr> {
+    let mut memberships = container.crossing.iter();
+    memberships.find(|its| its.network == network)?.address
+}
+
+#[cfg(test)]
+mod tests {
+    use api_compat::swarm::task_state::TaskState;
+    use serde_json::json;
+
+    use super::*;
+    use crate::view::testing::{World, network, node, overlay, reservation};
+    use flotilla_model::{
+        Attempts, ContainerId, JoinedNetwork, RequestId, ServiceId, Slot, TaskId,
+    };
+    use flotilla_state::{Command, Reservation, SERVICES, TaskStep, WantedService};
+
+    fn web() -> ServiceId {
+        ServiceId::from_number(1)
+    }
+
+    /// Service `web`, with the alias `www` in network `ov`, and the address 10.9.0.2.
+    fn world() -> World {
+        let mut world = World::new(2);
+        world.apply(Command::RaiseFeatureLevel { level: SERVICES });
+        world.adds_network(1, "ov", "{}", Some(overlay("10.9.0.0/16", None)));
+        let (spec, version) = (String::new(), None);
+        world.apply(Command::SetSwarm { spec, version });
+        let spec = json!({
+            "Name": "web",
+            "TaskTemplate": {"ContainerSpec": {"Image": "it"}, "Networks": [{"Target": "ov"}]},
+        });
+        world.apply(Command::AddService {
+            service: web(),
+            name: "web".to_owned(),
+            wanted: WantedService {
+                scaling: None,
+                spec: spec.to_string(),
+                ports: Vec::new(),
+                registry_auth: None,
+                files: Default::default(),
+                networks: vec![JoinedNetwork {
+                    target: "ov".to_owned(),
+                    aliases: ["www", "web"].map(str::to_owned).into(),
+                }],
+            },
+        });
+        world.steps(vec![TaskStep::Address {
+            network: network(1),
+            address: Some(Ipv4Addr::new(10, 9, 0, 2)),
+        }]);
+        world
+    }
+
+    impl World {
+        fn steps(&mut self, steps: Vec<TaskStep>) {
+            let made = self.cluster.service(web()).expect("there").tasks_made;
+            self.apply(Command::StepTasks {
+                service: web(),
+                made,
+                steps,
+            });
+        }
+
+        /// Runs a task on a node. Its address there is 10.9.NUMBER.2.
+        fn runs_a_task(&mut self, number: u8, status: &str) -> TaskId {
+            self.steps(vec![TaskStep::Add {
+                slot: Slot::Replica(number.into()),
+                desired: TaskState::Running,
+                not_before: None,
+                attempts: Attempts::default(),
+                moved: None,
+            }]);
+            let tasks = self.cluster.tasks_of(web());
+            let task = tasks.max_by_key(|task| task.number).expect("added").clone();
+            let (request, container) = (
+                RequestId::from_bytes([number; 16]),
+                ContainerId::from_bytes([number; 32]),
+            );
+            self.apply(Command::Reserve(Reservation {
+                owner: task.owner(),
+                ..reservation(number, number, &format!("web.{number}"), &[1], &[])
+            }));
+            self.apply(Command::Bind { request, container });
+            self.shows(number, status);
+            task.id
+        }
+
+        /// Has a node list its task with this status.
+        fn shows(&mut self, number: u8, status: &str) {
+            let id = ContainerId::from_bytes([number; 32]);
+            self.lists_container(number, &json!({
+                "Id": id, "Names": [format!("/web.{number}")], "State": "running", "Status": status,
+                "NetworkSettings": {"Networks": {
+                    "ov": {"NetworkID": network(0x80 + number), "IPAddress": format!("10.9.{number}.2")},
+                }},
+            }));
+        }
+    }
+
+    #[test]
+    fn new_connections_go_to_tasks_that_can_serve_them() {
+        let mut world = world();
+        for number in [1, 2] {
+            world.lists_part(number, 1);
+        }
+        let shown = |world: &World| {
+            let all = world.view(|view| view.virtual_addresses(network(1)));
+            let all = all.iter().map(|one| {
+                let members: Vec<_> = one.members.iter().map(ToString::to_string).collect();
+                format!(
+                    "{} {} -> {}",
+                    one.names.join(","),
+                    one.address,
+                    members.join(" ")
+                )
+            });
+            all.collect::<Vec<_>>().join("; ")
+        };
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> ");
+        let first = world.runs_a_task(1, "Up 1 second");
+        world.runs_a_task(2, "Up 1 second (health: starting)");
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2");
+        world.shows(2, "Up 1 second (healthy)");
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.1.2 10.9.2.2");
+        // It runs still, and is to stop.
+        world.steps(vec![TaskStep::Want {
+            task: first,
+            desired: TaskState::Shutdown,
+        }]);
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> 10.9.2.2");
+        world.apply(Command::MarkNodeDown {
+            node: node(2),
+            reason: "lost".to_owned(),
+        });
+        assert_eq!(shown(&world), "web,www 10.9.0.2 -> ");
+    }
+}

@@ -1,0 +1,22 @@
+//! The settings of this manager. What the cluster decides by is in [`Policy`](flotilla_model::Policy).
+
+use std::collections::BTreeMap;
+
+use flotilla_model::{ClusterId, Endpoint, NodeName};
+
+use crate::overlay::SwitchImage;
+
+/// The settings of this manager.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The cluster's id, which is the same after a restart.
+    pub cluster: ClusterId,
+    /// The cluster's name.
+    pub cluster_name: String,
+    /// Container names are shown as `/node/name`.
+    pub prefix_names: bool,
+    /// Node names that the configuration gives to engines, joined or not.
+    pub given_names: BTreeMap<Endpoint, NodeName>,
+    /// Switch images in order of preference. The last is the built-in one, for the manager's own architecture.
+    pub switch_images: Vec<SwitchImage>,
+}

@@ -1,0 +1,370 @@
+//! A small cluster for the tables of pure functions: promises and observations, without engines.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api_compat::ApiVersion;
+use flotilla_model::generic::Counts;
+use flotilla_model::inventory::{
+    Container, Facts, Health, Images, Inventory, Liveness, Networks, Node, NodeInfo, Volumes,
+};
+use flotilla_model::{
+    ApiRange, Caller, ClusterId, ContainerId, EngineFacts, NetworkId, NodeId, Overlay, Owner,
+    Placement, Platform, Policy, RequestId, Resources, ServiceId, VolumeSpec,
+};
+use flotilla_state::{
+    Cluster, Command, Envelope, FEATURE_LEVEL, NewVolume, Reservation, Settings as Committed,
+};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::overlay::DEFAULT_MTU;
+use super::{Settings, View};
+use crate::overlay::SwitchImage;
+
+/// The test cluster's ID.
+pub const CLUSTER: ClusterId = ClusterId::from_bytes([9; 16]);
+
+/// Returns the ID of a numbered node.
+pub fn node(number: u8) -> NodeId {
+    NodeId::from_bytes([number; 16])
+}
+
+/// Returns the ID of a numbered network.
+pub fn network(number: u8) -> NetworkId {
+    NetworkId::from_bytes([number; 32])
+}
+
+/// The addresses of a network that crosses hosts.
+pub fn overlay(subnet: &str, range: Option<&str>) -> Overlay {
+    Overlay {
+        subnet: subnet.parse().expect("a subnet"),
+        range: range.map(|range| range.parse().expect("a range")),
+        vni: 9,
+        mtu: DEFAULT_MTU,
+        numbers: BTreeMap::new(),
+        former: Vec::new(),
+    }
+}
+
+/// A place on a node for a container that needs nothing but these networks and volumes.
+pub fn reservation(
+    on: u8,
+    request: u8,
+    name: &str,
+    networks: &[u8],
+    volumes: &[&str],
+) -> Reservation {
+    let volumes = volumes.iter().map(|volume| VolumeSpec::plain(volume));
+    let new_volumes = volumes.map(|spec| NewVolume { spec, made: false });
+    let new_volumes: Vec<_> = new_volumes.collect();
+    Reservation {
+        request: RequestId::from_bytes([request; 16]),
+        name: name.to_owned(),
+        node: node(on),
+        owner: Owner::Plain,
+        claim: Resources::ZERO,
+        generic: Counts::default(),
+        ports: Vec::new(),
+        networks: networks.iter().copied().map(network).collect(),
+        volumes: new_volumes
+            .iter()
+            .map(|one| one.spec.name.clone())
+            .collect(),
+        new_volumes,
+        replaces: None,
+        recipe: None,
+        if_lost: Default::default(),
+    }
+}
+
+/// The image of the services in a [`World`].
+pub fn image_of_tasks() -> super::Image {
+    super::Image {
+        id: "it".to_owned(),
+        ids: Vec::new(),
+        tag: None,
+        holders: vec![node(1)],
+        created: 0,
+    }
+}
+
+fn engine(number: u8, capacity: Resources) -> EngineFacts {
+    EngineFacts {
+        engine_id: number.to_string(),
+        capacity,
+        allocatable: None,
+        generic: Default::default(),
+        platform: Platform::asked("linux/amd64").expect("a platform"),
+        engine_version: "28".to_owned(),
+        api: ApiRange {
+            min: ApiVersion::MIN,
+            max: ApiVersion::MAX,
+        },
+    }
+}
+
+/// The inputs of a [`View`].
+pub struct World {
+    /// The committed state.
+    pub cluster: Cluster,
+    /// The observed state.
+    pub inventory: Inventory,
+    /// The manager's settings.
+    pub settings: Settings,
+}
+
+impl World {
+    /// Ready nodes `host1`, `host2` and so on, without objects.
+    pub fn new(nodes: u8) -> Self {
+        let settings = Settings {
+            cluster: CLUSTER,
+            cluster_name: "test".to_owned(),
+            prefix_names: false,
+            given_names: BTreeMap::new(),
+            switch_images: vec![SwitchImage::header_only()],
+        };
+        let mut world = Self {
+            cluster: Cluster::new(),
+            inventory: Inventory::default(),
+            settings,
+        };
+        world.apply(Command::InitCluster {
+            cluster: CLUSTER,
+            settings: Committed {
+                name: "test".to_owned(),
+                policy: Policy::default(),
+            },
+        });
+        for number in 1..=nodes {
+            let endpoint = format!("tcp://10.0.0.{number}:2375");
+            world.adds_node(node(number), &format!("host{number}"), endpoint);
+        }
+        world
+    }
+
+    /// A swarm with nodes of these sizes.
+    pub fn swarm(sizes: &[Resources]) -> Self {
+        let mut world = Self::new(sizes.len() as u8);
+        let level = FEATURE_LEVEL;
+        world.apply(Command::RaiseFeatureLevel { level });
+        for (number, size) in (1..).zip(sizes) {
+            let (node, engine) = (node(number), engine(number, *size));
+            world.apply(Command::ReportNode { node, engine });
+        }
+        let (spec, version) = (String::new(), None);
+        world.apply(Command::SetSwarm { spec, version });
+        world
+    }
+
+    /// Adds a service that scales from 0, and whose replicas reserve this much each.
+    pub fn adds_autoscaled(&mut self, service: ServiceId, each: Resources) {
+        let name = service.to_string();
+        let reserved = json!({"NanoCPUs": each.cpu_nanos, "MemoryBytes": each.memory_bytes});
+        let task =
+            json!({"ContainerSpec": {"Image": "it"}, "Resources": {"Reservations": reserved}});
+        let scaling = json!({"min": 0, "max": 99, "replicas": 0, "is_off": false, "is_advice": false, "why": ""});
+        let wanted = json!({"spec": json!({"Name": name, "TaskTemplate": task}).to_string(), "scaling": scaling});
+        self.apply(Command::AddService {
+            service,
+            name,
+            wanted: serde_json::from_value(wanted).expect("a service"),
+        });
+    }
+
+    /// Adds a node that is ready.
+    pub fn adds_node(&mut self, node: NodeId, name: &str, endpoint: String) {
+        self.apply(Command::AddNode {
+            node,
+            name: name.parse().expect("a name"),
+            endpoint: endpoint.clone(),
+            address: None,
+            labels: BTreeMap::new(),
+        });
+        self.apply(Command::MarkNodeReady { node });
+        let endpoint = endpoint.parse().expect("an endpoint");
+        let name = name.parse().expect("a name");
+        let info = NodeInfo::new(node, name, None, endpoint, CLUSTER, false);
+        let facts = Facts::remembered(None, Timestamp::UNIX_EPOCH);
+        let health = Health {
+            liveness: Liveness::Ready,
+            last_seen: Timestamp::UNIX_EPOCH,
+            reason: String::new(),
+            may_still_run: false,
+        };
+        let mut seen = Node::new(Arc::new(info), facts, health);
+        (seen.is_listed, seen.usage_known) = (true, true);
+        self.inventory.put_node(Arc::new(seen));
+    }
+
+    /// Applies a command, which must be accepted.
+    pub fn apply(&mut self, command: Command) {
+        let (request, at) = (RequestId::from_bytes([0; 16]), Timestamp::UNIX_EPOCH);
+        let envelope = Envelope::new(request, Caller::local(), at, command);
+        self.cluster.apply(envelope).expect("accepted");
+    }
+
+    /// Adds a network, which crosses hosts if it has an `overlay`.
+    pub fn adds_network(&mut self, number: u8, name: &str, spec: &str, overlay: Option<Overlay>) {
+        self.apply(Command::AddNetwork {
+            network: network(number),
+            name: name.to_owned(),
+            spec: spec.to_owned(),
+            group: None,
+            node: None,
+            overlay,
+        });
+    }
+
+    /// Has the engine of node `number` list its part of a network that crosses hosts. The part has the id `network(0x80 + number)`.
+    pub fn lists_part(&mut self, number: u8, of: u8) {
+        let known = self.cluster.network(network(of)).expect("there");
+        let overlay = serde_json::to_string(&known.overlay).expect("JSON");
+        let list = json!([{
+            "Id": network(0x80 + number),
+            "Name": known.name,
+            "Labels": {
+                "com.flotilla.network": network(of),
+                "com.flotilla.cluster": CLUSTER,
+                "com.flotilla.network.overlay": overlay,
+            },
+        }]);
+        self.lists_networks(number, &list);
+    }
+
+    /// Reserves a place on node 1 for a container with these networks and volumes.
+    pub fn reserves(
+        &mut self,
+        request: u8,
+        name: &str,
+        networks: &[u8],
+        volumes: &[&str],
+    ) -> Arc<Placement> {
+        self.reserves_on(1, request, name, networks, volumes)
+    }
+
+    /// Reserves a place on a node.
+    pub fn reserves_on(
+        &mut self,
+        on: u8,
+        request: u8,
+        name: &str,
+        networks: &[u8],
+        volumes: &[&str],
+    ) -> Arc<Placement> {
+        let reservation = reservation(on, request, name, networks, volumes);
+        let request = reservation.request;
+        self.apply(Command::Reserve(reservation));
+        Arc::clone(self.cluster.placement(request).expect("reserved"))
+    }
+
+    /// Starts a container. It has the id of its request, and `item` says how its engine lists it beside that.
+    pub fn starts(&mut self, mut reservation: Reservation, item: Value) -> Arc<Container> {
+        reservation.if_lost.was_started = true;
+        self.apply(Command::Reserve(reservation.clone()));
+        self.starts_reserved(&reservation, item)
+    }
+
+    /// Starts a container that was reserved.
+    pub fn starts_reserved(&mut self, reserved: &Reservation, mut item: Value) -> Arc<Container> {
+        let (node, request) = (reserved.node, reserved.request);
+        let number = request.as_bytes()[0];
+        let container = ContainerId::from_bytes([number; 32]);
+        item["Id"] = container.to_string().into();
+        item["Names"] = json!([format!("/{}", reserved.name)]);
+        item["State"] = "running".into();
+        self.apply(Command::Bind { request, container });
+        self.lists_container(node.as_bytes()[0], &item)
+    }
+
+    /// Changes what is known of node `number`.
+    pub fn sees(&mut self, number: u8, change: impl FnOnce(&mut Node)) {
+        let mut seen = Node::clone(self.inventory.node(node(number)).expect("there"));
+        change(&mut seen);
+        self.inventory.put_node(Arc::new(seen));
+    }
+
+    /// Marks a node as down.
+    pub fn loses(&mut self, number: u8) {
+        self.sees(number, |node| node.health.liveness = Liveness::Down);
+    }
+
+    /// Has the engine of node `number` list these networks.
+    pub fn lists_networks(&mut self, number: u8, list: &Value) {
+        let (networks, own) =
+            Networks::read(list.to_string().as_bytes(), CLUSTER).expect("a list of networks");
+        self.sees(number, |node| {
+            node.info.networks.listed(own);
+            node.networks = Arc::new(networks);
+        });
+    }
+
+    /// Has the engine of node `number` list these volumes.
+    pub fn lists_volumes(&mut self, number: u8, list: &Value) {
+        let answer = json!({ "Volumes": list }).to_string();
+        let volumes = Volumes::read(answer.as_bytes()).expect("a list of volumes");
+        self.sees(number, |node| node.volumes = Arc::new(volumes));
+    }
+
+    /// Has the engine of node `number` list this container.
+    pub fn lists_container(&mut self, number: u8, item: &Value) -> Arc<Container> {
+        let info = &self.inventory.node(node(number)).expect("there").info;
+        let container = Container::read(item.to_string().as_bytes(), info).expect("a container");
+        let container = Arc::new(container);
+        self.inventory.put(Arc::clone(&container));
+        container
+    }
+
+    /// Calls a function with a view of the cluster.
+    pub fn view<T>(&self, look: impl FnOnce(&View<'_>) -> T) -> T {
+        look(&View {
+            cluster: &Arc::new(self.cluster.clone()),
+            inventory: &self.inventory,
+            settings: &self.settings,
+            now: Timestamp::UNIX_EPOCH,
+        })
+    }
+
+    /// Creates a cluster whose nodes list these images.
+    pub fn with_images(nodes: &[&str]) -> Self {
+        let mut world = Self::new(u8::try_from(nodes.len()).expect("few"));
+        for (number, list) in (1..).zip(nodes) {
+            world.lists_images(number, list);
+        }
+        world
+    }
+
+    /// Has the engine of node `number` list these images: `id=names id=names`.
+    pub fn lists_images(&mut self, number: u8, list: &str) {
+        let images = Arc::new(images(list));
+        self.sees(number, |node| node.images = images);
+    }
+
+    /// Runs a container of this image on node `number`. `state` is the engine's word.
+    pub fn runs(&mut self, number: u8, id: u8, image: &str, state: &str) {
+        let id = flotilla_model::ContainerId::from_bytes([id; 32]);
+        let image = format!("sha256:{image}");
+        let item = json!({"Id": id, "Names": ["/web"], "ImageID": image, "State": state});
+        self.lists_container(number, &item);
+    }
+
+    /// Points a tag at an image.
+    pub fn points(&mut self, tag: &str, image: &str) {
+        self.apply(Command::PointTag {
+            tag: tag.to_owned(),
+            image: format!("sha256:{image}"),
+        });
+    }
+}
+
+/// Reads a list of images. Each word is `id=names`, with commas between tags and digests.
+pub fn images(list: &str) -> Images {
+    let item = |word: &str| {
+        let (id, names) = word.split_once('=').expect("id=names");
+        let names = names.split(',').filter(|name| !name.is_empty());
+        let (digests, tags): (Vec<_>, Vec<_>) = names.partition(|name| name.contains('@'));
+        json!({"Id": format!("sha256:{id}"), "RepoTags": tags, "RepoDigests": digests, "Created": 1})
+    };
+    let items: Vec<_> = list.split_whitespace().map(item).collect();
+    Images::read(&serde_json::to_vec(&items).expect("JSON")).expect("reads")
+}

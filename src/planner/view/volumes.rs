@@ -1,0 +1,149 @@
+//! Finds the nodes that have a volume, and the volumes that tie a container to its node.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_model::inventory::Node;
+use flotilla_model::{LOCAL_DRIVER, NodeId, Placement, Realm, VolumeKind, VolumeSpec};
+
+use super::View;
+
+/// Returns true if the name is one that engines give to anonymous volumes.
+pub fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+impl View<'_> {
+    /// The nodes that list a volume of this name, ordered by name. Leaves out nodes that still have to remove it, and
+    /// nodes where it is superseded.
+    pub fn volume_holders(&self, name: &str) -> Vec<&Arc<Node>> {
+        let is_meant = |node: &&Arc<Node>| {
+            let id = node.info.id;
+            self.has_volume(id, name) && !self.cluster.is_superseded_volume(id, name)
+        };
+        let mut nodes = self.inventory.nodes_by_name();
+        nodes.retain(is_meant);
+        nodes
+    }
+
+    /// Returns true if a node lists a volume of this name, superseded or not, that is neither due for removal nor a stray.
+    pub fn has_volume(&self, node: NodeId, name: &str) -> bool {
+        let lists = self
+            .inventory
+            .node(node)
+            .is_some_and(|node| node.volumes.has(name));
+        lists
+            && !self.is_volume_due(node, name)
+            && !self.is_volume_arriving(node, name)
+            && !self.cluster.is_stray_volume(node, name)
+    }
+
+    /// Returns true if a node has a volume of this name that is not the copy of a move, or has to remove one.
+    pub fn has_any_volume(&self, node: NodeId, name: &str) -> bool {
+        let listed = self.inventory.node(node);
+        let lists = listed.is_some_and(|node| node.volumes.has(name));
+        self.is_volume_due(node, name) || lists && !self.is_volume_arriving(node, name)
+    }
+
+    /// Returns true if the volume is being copied to this node. What is there so far is nobody's volume yet.
+    fn is_volume_arriving(&self, node: NodeId, name: &str) -> bool {
+        let moving = self.cluster.volume_move_of(Realm::DEFAULT, name);
+        moving.is_some_and(|moving| moving.is_copying() && moving.to == node)
+    }
+
+    /// Returns true if a node has a deferred removal of the volume.
+    pub fn is_volume_due(&self, node: NodeId, name: &str) -> bool {
+        self.cluster
+            .deferred_volumes_on(node)
+            .any(|due| due == name)
+    }
+
+    /// Returns true if the node's volume of this name has the same data on every node.
+    pub fn is_volume_everywhere(&self, node: &Node, name: &str) -> bool {
+        let spec = node.volumes.spec(name);
+        spec.is_some_and(|spec| spec.kind() != VolumeKind::OneNode)
+    }
+
+    /// The volumes of its node that a container mounts, or a reason why one of them cannot go elsewhere with it.
+    pub fn volumes_to_take(&self, placement: &Placement) -> Result<BTreeSet<String>, String> {
+        let seen = placement.container;
+        let seen = seen.and_then(|id| self.inventory.get(&id));
+        let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
+        let named = placement.volumes.iter().map(String::as_str);
+        let mut taken = BTreeSet::new();
+        for name in named.chain(besides.map(AsRef::as_ref)) {
+            if is_anonymous(name) {
+                return Err("an anonymous volume".to_owned());
+            }
+            let spec = self.volume_spec(placement.node, name);
+            if spec.is_none_or(|spec| spec.kind() == VolumeKind::OneNode) {
+                self.check_volume_can_leave(placement.node, name)?;
+                taken.insert(name.to_owned());
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Returns the reason why a volume of a node cannot be copied to another one.
+    pub fn check_volume_can_leave(&self, node: NodeId, name: &str) -> Result<(), String> {
+        let Some(spec) = self.volume_spec(node, name) else {
+            return Err(format!("volume {name}, which is not there yet,"));
+        };
+        if spec.kind() != VolumeKind::OneNode {
+            return Err(format!(
+                "volume {name}, which each node has that needs it, moves nowhere, and what containers have of it"
+            ));
+        }
+        if spec.driver != LOCAL_DRIVER {
+            let driver = &spec.driver;
+            return Err(format!("volume {name}, whose driver is {driver},"));
+        }
+        let options = spec.options.unwrap_or_default();
+        if let Some(device) = options.get("device") {
+            return Err(format!("volume {name}, which is {device} of its host,"));
+        }
+        let mounting = self.inventory.mounting(&node, name);
+        let mut unmanaged = mounting
+            .iter()
+            .filter(|one| one.request.is_none() && self.kept(one).is_none());
+        match unmanaged.next() {
+            Some(other) => Err(format!(
+                "volume {name}, which {} mounts, a container that was made on its node itself,",
+                other.name()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The spec of a volume by its record, or as its node lists it.
+    fn volume_spec(&self, node: NodeId, name: &str) -> Option<VolumeSpec> {
+        let record = self.cluster.volume(Realm::DEFAULT, name);
+        let record = record.map(|record| record.spec.clone());
+        record.or_else(|| self.inventory.node(node)?.volumes.spec(name))
+    }
+
+    /// The first volume that ties a container to its node, in words.
+    pub fn pinned_by(&self, placement: &Placement) -> Option<String> {
+        let seen = placement.container;
+        let seen = seen.and_then(|id| self.inventory.get(&id));
+        // An observed container may have volumes that its create did not name: those of its image or of another
+        // container.
+        let besides = seen.iter().flat_map(|seen| seen.volumes.iter());
+        let named = placement.volumes.iter().map(String::as_str);
+        let mut all = named.chain(besides.map(AsRef::as_ref));
+        all.find_map(|name| {
+            if let Some(record) = self.cluster.volume(placement.realm, name) {
+                return record.residence.bound().map(|_| format!("volume {name}"));
+            }
+            if is_anonymous(name) {
+                return Some("an anonymous volume".to_owned());
+            }
+            let spec = self.inventory.node(placement.node)?.volumes.spec(name)?;
+            (spec.kind() == VolumeKind::OneNode).then(|| format!("volume {name}"))
+        })
+        .or_else(|| {
+            let is_known = placement.if_lost.has_anonymous_volumes;
+            is_known.then(|| "an anonymous volume".to_owned())
+        })
+    }
+}

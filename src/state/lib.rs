@@ -1,0 +1,714 @@
+//! The replicated cluster: a [`Command`] goes in, a [`Change`] or a [`Refusal`] comes out.
+//!
+//! All reservations live here and nowhere else; observations never do. `apply` checks again whatever may have changed
+//! since the leader decided. A refused command changes nothing.
+//!
+//! **Invariant**: nothing here awaits, reads a clock or draws a random number, so the same commands give the same
+//! cluster everywhere. No command becomes slower as placements grow in number.
+
+#![warn(clippy::wildcard_enum_match_arm)]
+
+mod apply;
+mod audit;
+mod cancelled_moves;
+mod certificates;
+mod command;
+mod deferred;
+mod envelope;
+mod files;
+mod format1;
+mod image_ids;
+mod images;
+mod index;
+mod machine;
+mod managers;
+mod moves;
+mod networks;
+mod node_numbers;
+mod nodes;
+mod placements;
+mod ports;
+mod refusal;
+mod removals;
+mod replaced;
+mod restarts;
+mod rotation;
+mod service_addresses;
+mod service_networks;
+mod services;
+mod serving;
+mod snapshot;
+mod stray_volumes;
+mod superseded;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod tombstones;
+mod volume_moves;
+mod volumes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_model::generic::{Stock, Taken, Wishes};
+use flotilla_model::{
+    Availability, BlobId, ClientCertificate, ClusterId, ContainerId, FileId, Name, NameHolder,
+    Network, NetworkId, Node, NodeId, NodeName, Placement, Policy, Realm, RequestId, Resources,
+    Serial, Service, ServiceFile, ServiceId, SwarmMode, Tag, Task, TaskId, Volume, VolumeMove,
+};
+use imbl::ordmap::DiffItem;
+use imbl::ordset::DiffItem as SetDiffItem;
+use imbl::{OrdMap, OrdSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+pub use audit::{Broken, audit};
+pub use certificates::Authority;
+pub use command::{
+    Command, ImageRemoval, Keep, Move, MoveReason, NewRecipe, NewVolume, Reservation, Settings,
+};
+pub use deferred::DeferredJob;
+pub use envelope::{
+    BadEnvelope, Envelope, FEATURE_LEVEL, FORMAT, MOVES, NEWER_SETTINGS, OVERLAYS, SAFE_MOVES,
+    SERVICES, TLS_FILES,
+};
+pub use files::NewFile;
+pub use format1::Format1Replay;
+pub use image_ids::ImageIds;
+pub use images::{Sighting, meant};
+pub use index::Totals;
+pub use machine::{Outcome, read_outcome};
+pub use node_numbers::{is_full_for, is_number_free};
+pub use ports::{PortBook, PortHold};
+pub use refusal::{Change, Refusal};
+pub use replaced::Replaced;
+pub use restarts::{RestartStep, why_not_twice};
+pub use services::{ServiceChange, WantedService};
+pub use stray_volumes::VolumeWatch;
+pub use tasks::TaskStep;
+pub use tombstones::{Cause, Tombstone};
+
+use index::Index;
+use tombstones::Tombstones;
+
+/// An immutable copy of the cluster's state. Cheap to keep.
+pub type View = Arc<Cluster>;
+
+/// The replicated state of the cluster. Clones share unchanged parts.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Cluster {
+    founding: Option<Founding>,
+    /// The newest timestamp of any command.
+    now: Timestamp,
+    nodes: OrdMap<NodeId, Arc<Node>>,
+    placements: OrdMap<RequestId, Arc<Placement>>,
+    networks: OrdMap<NetworkId, Arc<Network>>,
+    /// The times at which the last networks were removed. A delayed create may still bring one back on an engine.
+    removed_networks: OrdMap<NetworkId, Timestamp>,
+    /// The times at which the last services were removed. A create that is repeated at a new leader has the same id.
+    removed_services: OrdMap<ServiceId, Timestamp>,
+    /// The same for secrets and configs.
+    removed_files: OrdMap<FileId, Timestamp>,
+    /// The images of tags that the cluster has changed.
+    tags: OrdMap<(Realm, String), Arc<Tag>>,
+    volumes: OrdMap<Name, Arc<Volume>>,
+    /// The volumes that go to other nodes, and for a while those that went or could not.
+    volume_moves: OrdMap<RequestId, Arc<VolumeMove>>,
+    /// Tasks for engines once their nodes are back.
+    deferred: OrdSet<(NodeId, DeferredJob)>,
+    /// Volumes that nodes brought back after the cluster had replaced or removed them.
+    superseded_volumes: OrdSet<(NodeId, String)>,
+    /// Rescheduled containers that their former nodes keep.
+    replaced: OrdMap<(NodeId, RequestId), Replaced>,
+    /// Volumes that engines may have created for creates that were abandoned.
+    watched_volumes: OrdMap<(NodeId, String), VolumeWatch>,
+    /// Engines that an operator removed, by endpoint. The configuration alone does not add them again.
+    retired: OrdMap<String, Retired>,
+    tombstones: Tombstones,
+    /// Signs the certificates of clients and managers.
+    authority: Option<Arc<Authority>>,
+    /// The clients' certificates, revoked ones too, until some days after they expire.
+    certificates: OrdMap<Serial, Arc<ClientCertificate>>,
+    /// The generation of the tokens with which machines join as managers.
+    join_generation: u64,
+    /// Set while the cluster takes services.
+    swarm: Option<Arc<SwarmMode>>,
+    services: OrdMap<ServiceId, Arc<Service>>,
+    /// The tasks of each service, also of those that are gone while their containers are removed.
+    tasks: OrdMap<(ServiceId, TaskId), Arc<Task>>,
+    /// The specs of before, as long as tasks have them.
+    old_specs: OrdMap<(ServiceId, u64), Arc<String>>,
+    /// Secrets and configs.
+    files: OrdMap<FileId, Arc<ServiceFile>>,
+    /// Counts the changes of services and tasks. Their versions come from it.
+    changes: u64,
+    /// Follows from the nodes, placements, networks, volumes, services, tasks, secrets and configs alone.
+    index: Index,
+    /// Blobs that became unused since the store last asked.
+    released: Vec<BlobId>,
+}
+
+/// An endpoint that is not in use: an operator removed its node, gave that another endpoint, or kept its engine out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retired {
+    /// The node's name, or `None` if the engine never joined.
+    pub name: Option<NodeName>,
+    /// The time of the removal.
+    pub at: Timestamp,
+    /// Volumes that are superseded if the engine comes back: they were superseded before, or the node still had to
+    /// remove them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub superseded_volumes: Vec<String>,
+    /// Set if the node was not removed, and has another endpoint now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Founding {
+    id: ClusterId,
+    settings: Settings,
+    feature_level: u32,
+    /// The start of this log. Anything older is known from the engines only.
+    #[serde(default)]
+    at: Timestamp,
+}
+
+impl Cluster {
+    /// Returns a cluster that has not been founded.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The cluster's id, once founded.
+    pub fn id(&self) -> Option<ClusterId> {
+        self.founding.as_ref().map(|founding| founding.id)
+    }
+
+    /// The start of the log behind this state. The cluster itself may be older.
+    pub fn log_began(&self) -> Timestamp {
+        let founding = self.founding.as_ref();
+        founding.map_or(Timestamp::UNIX_EPOCH, |founding| founding.at)
+    }
+
+    /// The cluster's settings, once founded.
+    pub fn settings(&self) -> Option<&Settings> {
+        self.founding.as_ref().map(|founding| &founding.settings)
+    }
+
+    /// The settings by which the cluster decides.
+    pub fn policy(&self) -> Policy {
+        self.settings()
+            .map(|settings| settings.policy)
+            .unwrap_or_default()
+    }
+
+    /// The feature level that every manager of the cluster understands.
+    pub fn feature_level(&self) -> u32 {
+        self.founding
+            .as_ref()
+            .map_or(FEATURE_LEVEL, |founding| founding.feature_level)
+    }
+
+    /// The newest timestamp of any command.
+    pub fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    /// All nodes, by id.
+    pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes.values()
+    }
+
+    /// The node with this id.
+    pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
+        self.nodes.get(&id)
+    }
+
+    /// Returns true if the node is a member and ready.
+    pub fn is_ready(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_ready())
+    }
+
+    /// Returns true if the node is a member and down.
+    pub fn is_down(&self, id: NodeId) -> bool {
+        self.node(id).is_some_and(|node| node.is_down())
+    }
+
+    /// Returns true if an operator has the node give its containers away.
+    pub fn is_drained(&self, id: NodeId) -> bool {
+        let node = self.node(id);
+        node.is_some_and(|node| node.availability == Availability::Drain)
+    }
+
+    /// The node with this name.
+    pub fn node_named(&self, name: &NodeName) -> Option<&Arc<Node>> {
+        self.index
+            .node_names
+            .get(name)
+            .and_then(|id| self.nodes.get(id))
+    }
+
+    /// The node whose engine has this endpoint.
+    pub fn node_at(&self, endpoint: &str) -> Option<&Arc<Node>> {
+        self.index
+            .endpoints
+            .get(endpoint)
+            .and_then(|id| self.nodes.get(id))
+    }
+
+    /// The record of an engine that an operator removed and nobody has added again.
+    pub fn retired(&self, endpoint: &str) -> Option<&Retired> {
+        self.retired.get(endpoint)
+    }
+
+    /// All placements, by request id.
+    pub fn placements(&self) -> impl Iterator<Item = &Arc<Placement>> {
+        self.placements.values()
+    }
+
+    /// The placement for this request.
+    pub fn placement(&self, request: RequestId) -> Option<&Arc<Placement>> {
+        self.placements.get(&request)
+    }
+
+    /// The placement of this container.
+    pub fn placement_of(&self, container: ContainerId) -> Option<&Arc<Placement>> {
+        self.index
+            .containers
+            .get(&container)
+            .and_then(|request| self.placements.get(request))
+    }
+
+    /// The placement that replaced the one of this request, whether or not that had a container.
+    pub fn successor_of(&self, request: RequestId) -> Option<&Arc<Placement>> {
+        let stone = self.tombstone(request)?;
+        match stone.container {
+            Some(container) => self.replacement_of(container),
+            None => self
+                .placement_named(Realm::DEFAULT, &stone.name)
+                .filter(|placement| placement.is_made_by_cluster()),
+        }
+    }
+
+    /// The placement that replaced the one of this container.
+    pub fn replacement_of(&self, container: ContainerId) -> Option<&Arc<Placement>> {
+        let request = self.index.past.get(&container)?;
+        self.placements.get(request)
+    }
+
+    /// The requests of the placements that have no container yet.
+    pub fn unbound_requests(&self) -> impl Iterator<Item = RequestId> {
+        self.index.unmade.iter().copied()
+    }
+
+    /// The placements whose containers do not exist yet and take the places of earlier ones.
+    pub fn being_made(&self) -> impl Iterator<Item = &Arc<Placement>> {
+        let unmade = self.index.unmade.iter();
+        let unmade = unmade.filter_map(|request| self.placements.get(request));
+        unmade.filter(|placement| placement.is_made_anew())
+    }
+
+    /// The placement whose earlier container had an id with this prefix, if there is only one. Its node was lost.
+    pub fn placement_that_had(&self, prefix: &str) -> Option<&Arc<Placement>> {
+        let first = format!("{prefix:0<64}").parse::<ContainerId>().ok()?;
+        let earlier = self.index.past.range(first..);
+        let mut earlier = earlier.take_while(|(id, _)| id.to_string().starts_with(prefix));
+        let (_, request) = earlier.next()?;
+        earlier
+            .next()
+            .is_none()
+            .then(|| self.placements.get(request))?
+    }
+
+    /// The placements whose container id has this prefix.
+    pub fn placements_by_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Placement>> {
+        let first = format!("{prefix:0<64}").parse::<ContainerId>().ok();
+        let from = first.map(|first| self.index.containers.range(first..));
+        from.into_iter()
+            .flatten()
+            .take_while(move |(id, _)| id.to_string().starts_with(prefix))
+            .filter_map(|(_, request)| self.placements.get(request))
+    }
+
+    /// The placement that holds this container name. During a rename, both names find it.
+    pub fn placement_named(&self, realm: Realm, name: &str) -> Option<&Arc<Placement>> {
+        match self.index.names.get(&Name::container(realm, name))? {
+            NameHolder::Placement(request) => self.placements.get(request),
+            NameHolder::Network(_) => None,
+        }
+    }
+
+    /// The placements on a node.
+    pub fn placements_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Placement>> {
+        self.index
+            .requests_on(node)
+            .filter_map(|request| self.placements.get(&request))
+    }
+
+    /// The sums over the placements on a node.
+    pub fn totals(&self, node: NodeId) -> Totals {
+        self.index.totals.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The nodes that were added, changed or removed since `before`. Takes time in proportion to the changes.
+    pub fn nodes_updated_since(&self, before: &Self) -> Vec<NodeId> {
+        let nodes = before.nodes.diff(&self.nodes);
+        nodes.map(|item| key(&item)).collect()
+    }
+
+    /// The secrets and configs that differ from `before`.
+    pub fn files_changed_since(&self, before: &Self) -> Vec<FileId> {
+        let files = before.files.diff(&self.files);
+        files.map(|item| key(&item)).collect()
+    }
+
+    /// The nodes that differ from `before`, in themselves or in the resources that their placements hold. Takes time
+    /// in proportion to the changes.
+    pub fn nodes_changed_since(&self, before: &Self) -> BTreeSet<NodeId> {
+        if self.policy() != before.policy() {
+            return self
+                .nodes
+                .keys()
+                .chain(before.nodes.keys())
+                .copied()
+                .collect();
+        }
+        let nodes = before.nodes.diff(&self.nodes).map(|item| key(&item));
+        let totals = before.index.totals.diff(&self.index.totals);
+        let generic = before.index.generic.diff(&self.index.generic);
+        nodes
+            .chain(totals.map(|item| key(&item)))
+            .chain(generic.map(|item| key(&item).0))
+            .collect()
+    }
+
+    /// The placements that differ from `before`. Removed placements appear as they were. Takes time in proportion to
+    /// the changes.
+    pub fn placements_changed_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<Placement>> {
+        let changed = before.placements.diff(&self.placements);
+        changed.map(|item| match item {
+            DiffItem::Add(_, placement) | DiffItem::Remove(_, placement) => placement,
+            DiffItem::Update { new: (_, now), .. } => now,
+        })
+    }
+
+    /// The records of replaced containers that differ from `before`. Takes time in proportion to the changes.
+    pub fn replaced_changed_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a Replaced> {
+        let changed = before.replaced.diff(&self.replaced);
+        changed.map(|item| match item {
+            DiffItem::Add(_, record) | DiffItem::Remove(_, record) => record,
+            DiffItem::Update { new: (_, now), .. } => now,
+        })
+    }
+
+    /// The networks that differ from `before`. Takes time in proportion to the changes.
+    pub fn networks_changed_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a Arc<Network>> {
+        let changed = before.networks.diff(&self.networks);
+        changed.map(|item| match item {
+            DiffItem::Add(_, network) | DiffItem::Remove(_, network) => network,
+            DiffItem::Update { new: (_, now), .. } => now,
+        })
+    }
+
+    /// The nodes that may have new work since `before`: something to create, to remove or to do once they are back.
+    /// Takes time in proportion to the changes.
+    pub fn nodes_to_look_at(&self, before: &Self) -> BTreeSet<NodeId> {
+        let mut nodes: BTreeSet<_> = before
+            .nodes
+            .diff(&self.nodes)
+            .map(|item| key(&item))
+            .collect();
+        if self.policy() != before.policy() {
+            nodes.extend(self.nodes.keys());
+        }
+        let deferred = before.deferred.diff(&self.deferred);
+        nodes.extend(deferred.map(|item| match item {
+            SetDiffItem::Add((node, _)) | SetDiffItem::Remove((node, _)) => *node,
+        }));
+        let watched = before.watched_volumes.diff(&self.watched_volumes);
+        nodes.extend(watched.map(|item| key(&item).0));
+        for placement in self.placements_changed_since(before) {
+            let node = self.node(placement.node);
+            let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);
+            // A container may have to leave a drained node only now: somebody has started it, or it is known now how it was made.
+            if is_drained || !placement.networks.is_empty() || !placement.volumes.is_empty() {
+                nodes.insert(placement.node);
+            }
+        }
+        nodes.extend(self.volume_moves_changed_since(before).map(|one| one.from));
+        for item in before.networks.diff(&self.networks) {
+            let id = key(&item);
+            let bound = [before, self].map(|cluster| cluster.network(id).and_then(|n| n.node()));
+            nodes.extend(bound.into_iter().flatten());
+        }
+        nodes
+    }
+
+    /// The node's free CPU and memory. Does not subtract what unmanaged containers use.
+    pub fn free(&self, node: NodeId) -> Resources {
+        let capacity = self
+            .nodes
+            .get(&node)
+            .map_or(Resources::ZERO, |node| node.capacity());
+        capacity.saturating_sub(self.totals(node).claimed)
+    }
+
+    /// The node's generic resources, and how much of them placements hold. Does not subtract what unmanaged
+    /// containers use.
+    pub fn stock(&self, node: NodeId) -> Stock {
+        let has = self.nodes.get(&node).map(|node| node.generic());
+        Stock::new(
+            has.unwrap_or_default(),
+            Taken::counted(self.index.generic_on(node)),
+        )
+    }
+
+    /// Keeps the wishes for tracked resources. A resource that no node reports is not tracked: the engine decides.
+    pub fn tracked_resources(&self, mut wishes: Wishes) -> Wishes {
+        wishes.retain(|name| {
+            let mut nodes = self.nodes();
+            nodes.any(|node| node.generic().get(name).is_some())
+        });
+        wishes
+    }
+
+    /// The placement or network that holds a name.
+    pub fn holder(&self, name: &Name) -> Option<NameHolder> {
+        self.index.names.get(name).copied()
+    }
+
+    /// All volumes that have a record, by name.
+    pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.volumes.values()
+    }
+
+    /// The record of a volume.
+    pub fn volume(&self, realm: Realm, name: &str) -> Option<&Arc<Volume>> {
+        self.volumes.get(&Name::volume(realm, name))
+    }
+
+    /// The number of placements that mount a volume.
+    pub fn volume_users(&self, realm: Realm, name: &str) -> u32 {
+        let name = Name::volume(realm, name);
+        self.index.volume_users.get(&name).copied().unwrap_or(0)
+    }
+
+    /// The volumes that a node has or may have.
+    pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Volume>> {
+        self.index
+            .volumes_on(node)
+            .filter_map(|name| self.volumes.get(name))
+    }
+
+    /// All networks of the cluster, by id.
+    pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
+        self.networks.values()
+    }
+
+    /// The network with this id, which is the cluster's, not an engine's.
+    pub fn network(&self, id: NetworkId) -> Option<&Arc<Network>> {
+        self.networks.get(&id)
+    }
+
+    /// The aliases that a container got by connecting to overlay networks, with the name of each network.
+    pub fn connected_aliases(&self, container: ContainerId) -> Vec<(&str, &[String])> {
+        let placement = self.placement_of(container).into_iter();
+        let all = placement.flat_map(|placement| placement.aliases.iter());
+        all.filter_map(|(id, aliases)| Some((self.network(*id)?.name.as_str(), aliases.as_slice())))
+            .collect()
+    }
+
+    /// The network with this name.
+    pub fn network_named(&self, realm: Realm, name: &str) -> Option<&Arc<Network>> {
+        match self.index.names.get(&Name::network(realm, name))? {
+            NameHolder::Network(id) => self.networks.get(id),
+            NameHolder::Placement(_) => None,
+        }
+    }
+
+    /// The networks whose ids have this prefix.
+    pub fn networks_by_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Network>> {
+        let first = format!("{prefix:0<64}").parse::<NetworkId>().ok();
+        let from = first.map(|first| self.networks.range(first..));
+        from.into_iter()
+            .flatten()
+            .take_while(move |(id, _)| id.to_string().starts_with(prefix))
+            .map(|(_, network)| network)
+    }
+
+    /// The networks of a group.
+    pub fn networks_of_group<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Network>> {
+        let first = (group.to_owned(), NetworkId::from_bytes([0; 32]));
+        let from = self.index.groups.range(first..);
+        from.take_while(move |(of, _)| of == group)
+            .filter_map(|(_, id)| self.networks.get(id))
+    }
+
+    /// The number of placements that join a network.
+    pub fn network_users(&self, id: NetworkId) -> u32 {
+        self.index.network_users(id).map(|(_, users)| users).sum()
+    }
+
+    /// The nodes with placements that join a network.
+    pub fn network_nodes(&self, id: NetworkId) -> impl Iterator<Item = NodeId> {
+        self.index.network_users(id).map(|(node, _)| node)
+    }
+
+    /// The networks that cross hosts and may have changed since `before`: their records, their containers' placements, or
+    /// their nodes.
+    pub fn crossing_networks_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
+        let records = before.networks.diff(&self.networks);
+        let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
+        for placement in self.placements_changed_since(before) {
+            changed.extend(&placement.networks);
+        }
+        changed.extend(self.service_networks_changed_since(before));
+        for item in before.nodes.diff(&self.nodes) {
+            let node = key(&item);
+            let has_it = |network: &&Arc<Network>| {
+                let overlay = network.overlay.as_ref();
+                overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
+            };
+            changed.extend(self.networks().filter(has_it).map(|network| network.id));
+        }
+        changed.retain(|id| {
+            self.network(*id)
+                .is_some_and(|network| network.crosses_hosts())
+        });
+        changed
+    }
+
+    /// The record of a tag, such as `busybox:latest`, if the cluster has changed it.
+    pub fn tag(&self, realm: Realm, name: &str) -> Option<&Arc<Tag>> {
+        self.tags.get(&(realm, name.to_owned()))
+    }
+
+    /// All tags that the cluster has changed, by realm and name.
+    pub fn tags(&self) -> impl Iterator<Item = &Arc<Tag>> {
+        self.tags.values()
+    }
+
+    /// The host ports that placements hold.
+    pub fn ports(&self) -> &PortBook {
+        &self.index.ports
+    }
+
+    /// The tombstone of a request that was given up or whose container was removed.
+    pub fn tombstone(&self, request: RequestId) -> Option<&Tombstone> {
+        self.tombstones.get(request)
+    }
+
+    /// Inserts or replaces a placement. Nothing else does, so that the index stays true.
+    fn put(&mut self, mut placement: Placement) {
+        let old = self.placements.get(&placement.request).cloned();
+        if let Some(old) = &old {
+            placement.version = old.version + 1;
+            self.index.remove_placement(old);
+            let is_unused = |blob: &BlobId| placement.recipes().all(|used| used != *blob);
+            self.released.extend(old.recipes().filter(is_unused));
+        }
+        self.index.add_placement(&placement);
+        self.placements
+            .insert(placement.request, Arc::new(placement));
+        if let Some(old) = old {
+            self.unbind_unused(&old.networks);
+        }
+    }
+
+    /// Gives a placement another request id and recipe. All that it holds stays.
+    fn rename_request(&mut self, before: &Arc<Placement>, again: RequestId, recipe: BlobId) {
+        let placement = Placement {
+            request: again,
+            recipe: Some(recipe),
+            version: before.version + 1,
+            ..Placement::clone(before)
+        };
+        self.index.remove_placement(before);
+        self.placements.remove(&before.request);
+        self.released.extend(before.recipe);
+        self.index.add_placement(&placement);
+        self.placements.insert(again, Arc::new(placement));
+    }
+
+    /// Removes a placement. Nothing else does, so that the index stays true.
+    fn take(&mut self, request: RequestId) -> Option<Arc<Placement>> {
+        let placement = self.placements.remove(&request)?;
+        self.index.remove_placement(&placement);
+        self.released.extend(placement.recipes());
+        self.unbind_unused(&placement.networks);
+        Some(placement)
+    }
+
+    fn put_node(&mut self, node: Node) {
+        if let Some(old) = self.nodes.get(&node.id) {
+            self.index.remove_node(old);
+        }
+        self.index.add_node(&node);
+        self.nodes.insert(node.id, Arc::new(node));
+    }
+
+    fn put_network(&mut self, network: Network) {
+        if let Some(old) = self.networks.get(&network.id) {
+            self.index.remove_network(old);
+        }
+        self.index.add_network(&network);
+        self.networks.insert(network.id, Arc::new(network));
+    }
+
+    /// Inserts or replaces a volume's record. Nothing else does, so that the index stays true.
+    fn put_volume(&mut self, volume: Volume) {
+        let name = Name::volume(volume.realm, &volume.spec.name);
+        if let Some(old) = self.volumes.get(&name) {
+            self.index.remove_volume(old);
+        }
+        self.index.add_volume(&volume);
+        if !self.superseded_volumes.is_empty() {
+            for node in volume.residence.nodes() {
+                self.superseded_volumes
+                    .remove(&(node, volume.spec.name.clone()));
+            }
+        }
+        self.volumes.insert(name, Arc::new(volume));
+    }
+
+    /// Removes a volume's record. Nothing else does, so that the index stays true.
+    fn take_volume(&mut self, name: &Name) {
+        if let Some(old) = self.volumes.remove(name) {
+            self.index.remove_volume(&old);
+        }
+    }
+
+    /// The node's name for a message, or its id if the node is gone.
+    fn node_label(&self, id: NodeId) -> String {
+        self.nodes
+            .get(&id)
+            .map_or_else(|| id.to_string(), |node| node.name.to_string())
+    }
+}
+
+fn key<K: Clone, V>(item: &DiffItem<'_, '_, K, V>) -> K {
+    match item {
+        DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { old: (key, _), .. } => K::clone(key),
+    }
+}

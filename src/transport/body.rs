@@ -1,0 +1,63 @@
+//! HTTP bodies and their errors.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt as _, Full};
+
+/// The error of a body.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The body of a request to an engine, or of a reply to a client.
+pub type Body = UnsyncBoxBody<Bytes, BoxError>;
+
+/// Creates a body of known bytes.
+pub fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into())
+        .map_err(|never| match never {})
+        .boxed_unsync()
+}
+
+/// Creates an empty body.
+pub fn empty() -> Body {
+    full(Bytes::new())
+}
+
+/// The reason why a body could not be read whole.
+#[derive(Debug)]
+pub enum NotWhole {
+    /// The body is longer than allowed.
+    TooLong,
+    /// The body broke off.
+    Broken(BoxError),
+}
+
+/// Reads a body to its end, up to `max` bytes.
+pub async fn read_whole(mut body: Body, max: usize) -> Result<Bytes, NotWhole> {
+    let mut whole = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let Ok(data) = frame.map_err(NotWhole::Broken)?.into_data() else {
+            continue;
+        };
+        if whole.len() + data.len() > max {
+            return Err(NotWhole::TooLong);
+        }
+        whole.extend_from_slice(&data);
+    }
+    Ok(whole.freeze())
+}
+
+/// Finds the transport's own error inside hyper's, so that callers can tell "refused" from "slow".
+pub fn io_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
+    let mut next = Some(error);
+    let mut last = error;
+    while let Some(cause) = next {
+        if let Some(io) = cause.downcast_ref::<io::Error>() {
+            return io::Error::new(io.kind(), io.to_string());
+        }
+        last = cause;
+        next = cause.source();
+    }
+    io::Error::other(last.to_string())
+}

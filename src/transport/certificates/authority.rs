@@ -1,0 +1,165 @@
+//! The cluster's certificate authority.
+//!
+//! Keys are ECDSA P-256, which every TLS client knows. Times and serial numbers are arguments.
+//!
+//! **Invariant**: a certificate for a client is none for a server, and the other way round.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use flotilla_model::encryption::Unsealable;
+use flotilla_model::{ClientName, ClusterId, Serial};
+use jiff::Timestamp;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, date_time_ymd,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+/// Every certificate is valid from this long before it is signed, since clocks differ.
+const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The validity of a manager's certificate. Each connection gets a new one.
+const SERVER_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The reason why a certificate cannot be signed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The client's request cannot be used.
+    #[error(
+        "the certificate request cannot be used: {0} (it must be PEM, as `openssl req -new` writes it)"
+    )]
+    Request(rcgen::Error),
+    /// The authority's key cannot be decrypted.
+    #[error("the key of the cluster's certificate authority cannot be used: {0}")]
+    Sealed(Unsealable),
+    /// The authority's own key or certificate does not work.
+    #[error("the cluster's certificate authority cannot sign: {0}")]
+    Authority(#[from] rcgen::Error),
+}
+
+/// Signs certificates in the name of the cluster.
+#[derive(Debug)]
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    certificate: String,
+}
+
+/// The parts of a new authority that must be kept.
+pub struct NewAuthority {
+    /// Its certificate, as PEM.
+    pub certificate: String,
+    /// Its private key, as PKCS #8.
+    pub key: Vec<u8>,
+}
+
+impl Authority {
+    /// Creates the authority of a cluster. Its certificate does not expire.
+    pub fn create(
+        cluster: ClusterId,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<NewAuthority, Error> {
+        let key = KeyPair::generate()?;
+        let mut params = params(&format!("Flotilla cluster {cluster}"), serial, now);
+        // RFC 5280 has this date for certificates without an end.
+        params.not_after = date_time_ymd(9999, 12, 31) + (DAY - Duration::from_secs(1));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.use_authority_key_identifier_extension = false;
+        Ok(NewAuthority {
+            certificate: params.self_signed(&key)?.pem(),
+            key: key.serialize_der(),
+        })
+    }
+
+    /// Opens an authority that [`Authority::create`] made.
+    pub fn open(certificate: String, key: &[u8]) -> Result<Self, Error> {
+        let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::try_from(key)?)?;
+        Ok(Self {
+            issuer,
+            certificate,
+        })
+    }
+
+    /// The authority's certificate, as PEM. Clients check a manager's certificate with it.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    pub(super) fn certificate_der(&self) -> Result<CertificateDer<'static>, Error> {
+        CertificateDer::from_pem_slice(self.certificate.as_bytes())
+            .map_err(|_| Error::Authority(rcgen::Error::CouldNotParseCertificate))
+    }
+
+    /// Signs a client's certificate, and returns it as PEM. Takes only the public key from the request.
+    pub fn sign_client(
+        &self,
+        request: &str,
+        name: &ClientName,
+        serial: Serial,
+        now: Timestamp,
+        expires: Timestamp,
+    ) -> Result<String, Error> {
+        let request = CertificateSigningRequestParams::from_pem(request).map_err(Error::Request)?;
+        let mut params = params(name.as_str(), serial, now);
+        params.not_after = date_time_ymd(1970, 1, 1) + since_epoch(expires);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        Ok(params.signed_by(&request.public_key, &self.issuer)?.pem())
+    }
+
+    /// Signs a manager's certificate for these names and IP addresses.
+    pub fn sign_server(
+        &self,
+        key: &impl PublicKeyData,
+        names: &BTreeSet<String>,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<CertificateDer<'static>, Error> {
+        self.sign_names(key, names, serial, now, SERVER_VALIDITY)
+    }
+
+    /// Signs the dashboard's certificate, for a little less than the 825 days that Apple's browsers accept.
+    pub fn sign_for_browsers(
+        &self,
+        key: &impl PublicKeyData,
+        names: &BTreeSet<String>,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<CertificateDer<'static>, Error> {
+        self.sign_names(key, names, serial, now, 820 * DAY)
+    }
+
+    fn sign_names(
+        &self,
+        key: &impl PublicKeyData,
+        names: &BTreeSet<String>,
+        serial: Serial,
+        now: Timestamp,
+        validity: Duration,
+    ) -> Result<CertificateDer<'static>, Error> {
+        let named = CertificateParams::new(names.iter().cloned().collect::<Vec<_>>())?;
+        let mut params = params("Flotilla manager", serial, now);
+        params.subject_alt_names = named.subject_alt_names;
+        params.not_after = date_time_ymd(1970, 1, 1) + since_epoch(now) + validity;
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        Ok(params.signed_by(key, &self.issuer)?.into())
+    }
+}
+
+/// The parameters that all certificates share.
+fn params(name: &str, serial: Serial, now: Timestamp) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.serial_number = Some(serial.as_bytes().to_vec().into());
+    params.not_before = date_time_ymd(1970, 1, 1) + since_epoch(now) - DAY;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    // Strict clients want it, such as Python 3.13.
+    params.use_authority_key_identifier_extension = true;
+    params
+}
+
+fn since_epoch(at: Timestamp) -> Duration {
+    Duration::from_secs(u64::try_from(at.as_second()).unwrap_or_default())
+}

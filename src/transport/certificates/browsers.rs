@@ -1,0 +1,126 @@
+//! The TLS settings with which a manager meets browsers, or the proxy in front of them.
+//!
+//! **Invariant**: no browser is asked for a certificate. With a proxy, nobody else comes in.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use flotilla_model::Serial;
+use jiff::Timestamp;
+use rcgen::KeyPair;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::NoClientAuth;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, DistinguishedName, ServerConfig};
+
+use super::authority::{self, Authority};
+use super::files::{BadFile, FromFiles, TlsFiles, bad_key, certificates, private_key, read};
+use super::names::{HostNames, server_names};
+use super::server::{Error, provider, settings};
+use crate::verify_signatures;
+
+/// The server's side of the dashboard's connections.
+#[derive(Debug)]
+pub struct BrowserServer {
+    certificate: Source,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+#[derive(Debug)]
+enum Source {
+    Signed(Arc<CertifiedKey>),
+    Files(Box<FromFiles<CertifiedKey>>),
+}
+
+impl BrowserServer {
+    /// Has the cluster's authority sign one certificate for all connections: a browser asks again about each new one.
+    pub fn of_cluster(
+        authority: &Authority,
+        names: &[String],
+        address: IpAddr,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let host = HostNames::of_this_machine();
+        let outward = host.address.filter(|_| address.is_unspecified());
+        let names = server_names(&host, names, outward.unwrap_or(address));
+        let key = KeyPair::generate().map_err(authority::Error::from)?;
+        let certificate = authority.sign_for_browsers(&key, &names, serial, now)?;
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let certified = CertifiedKey::from_der(vec![certificate], key, &provider())?;
+        Ok(Self::new(Source::Signed(Arc::new(certified))))
+    }
+
+    /// Uses the `cert.pem` and `key.pem` in a folder, as they are at each connection.
+    pub fn of_files(dir: &Path) -> Result<Self, Error> {
+        let files = FromFiles::new(TlsFiles::within(dir), from_files);
+        files.current()?;
+        Ok(Self::new(Source::Files(Box::new(files))))
+    }
+
+    fn new(certificate: Source) -> Self {
+        Self {
+            certificate,
+            verifier: Arc::new(NoClientAuth),
+        }
+    }
+
+    /// Admits only clients that have one of the certificates in this file.
+    pub fn only_for(self, file: &Path) -> Result<Self, Error> {
+        let verifier = Arc::new(Pinned {
+            known: certificates(file, &read(file)?)?,
+            provider: provider(),
+        });
+        Ok(Self { verifier, ..self })
+    }
+
+    /// The settings for a connection.
+    pub fn config(&self) -> Result<Arc<ServerConfig>, Error> {
+        let certified = match &self.certificate {
+            Source::Signed(certified) => Arc::clone(certified),
+            Source::Files(files) => files.current_or_last()?,
+        };
+        let resolver = Arc::new(SingleCertAndKey::from(certified));
+        Ok(Arc::new(settings(
+            provider(),
+            Arc::clone(&self.verifier),
+            resolver,
+        )?))
+    }
+}
+
+fn from_files(files: &TlsFiles) -> Result<CertifiedKey, BadFile> {
+    let chain = certificates(&files.certificate, &read(&files.certificate)?)?;
+    let key = private_key(&files.key, &read(&files.key)?)?;
+    CertifiedKey::from_der(chain, key, &provider()).map_err(|error| bad_key(files, &error))
+}
+
+/// Accepts exactly the known certificates, whoever signed them.
+#[derive(Debug)]
+struct Pinned {
+    known: Vec<CertificateDer<'static>>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl ClientCertVerifier for Pinned {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        match self.known.iter().any(|known| known == certificate) {
+            true => Ok(ClientCertVerified::assertion()),
+            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        }
+    }
+
+    verify_signatures!();
+}

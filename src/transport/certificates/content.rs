@@ -1,0 +1,107 @@
+//! The content of the three TLS files, so that a machine without the files can use them.
+//!
+//! **Invariant**: the private key is never shown, and leaves this process only encrypted.
+
+use std::fmt;
+
+use flotilla_model::encryption::{NONCE_BYTES, Seal};
+use flotilla_model::{NodeId, Sealed};
+use jiff::Timestamp;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde::{Deserialize, Serialize};
+use x509_parser::parse_x509_certificate;
+
+/// The content of `ca.pem`, `cert.pem` and `key.pem`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", deny_unknown_fields)]
+pub struct TlsContent {
+    /// The authorities that the other side's certificate must be from.
+    pub ca: String,
+    /// The own certificate.
+    pub cert: String,
+    /// The own private key.
+    pub key: String,
+}
+
+impl fmt::Debug for TlsContent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsContent")
+    }
+}
+
+impl TlsContent {
+    /// Encrypts the files for a node. `nonce` must be random.
+    pub fn seal(&self, seal: &Seal, node: NodeId, nonce: [u8; NONCE_BYTES]) -> Sealed {
+        let plain = serde_json::to_vec(self).expect("texts");
+        Sealed::new(seal.seal(&context(node), nonce, &plain))
+    }
+
+    /// Decrypts the files of a node. `None` if they are damaged, or another node's.
+    pub fn open(seal: &Seal, node: NodeId, sealed: &Sealed) -> Option<Self> {
+        let plain = seal.open(&context(node), sealed.as_bytes()).ok()?;
+        serde_json::from_slice(&plain).ok()
+    }
+
+    /// Returns true if these files should take the place of `former` ones. An old folder on another machine must not bring
+    /// back a certificate that was renewed.
+    pub fn replace(&self, former: Option<&Self>) -> bool {
+        former.is_none_or(|former| self != former && self.valid_from() >= former.valid_from())
+    }
+
+    /// The beginning of the certificate's validity.
+    fn valid_from(&self) -> Option<Timestamp> {
+        let certificate = CertificateDer::from_pem_slice(self.cert.as_bytes()).ok()?;
+        let (_, certificate) = parse_x509_certificate(&certificate).ok()?;
+        Timestamp::from_second(certificate.validity().not_before.timestamp()).ok()
+    }
+}
+
+/// Binds sealed files to their node and purpose.
+fn context(node: NodeId) -> Vec<u8> {
+    [b"engine tls ", &node.as_bytes()[..]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_model::encryption::KEY_BYTES;
+
+    /// Files whose certificate is valid from this year on.
+    fn files(year: i32) -> TlsContent {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let cert = params.self_signed(&key).expect("a certificate").pem();
+        TlsContent {
+            ca: cert.clone(),
+            cert,
+            key: key.serialize_pem(),
+        }
+    }
+
+    #[test]
+    fn only_their_own_node_opens_them() {
+        let seal = Seal::new(&[7; KEY_BYTES]);
+        let (node, other) = (NodeId::from_bytes([1; 16]), NodeId::from_bytes([2; 16]));
+        let files = files(2027);
+        let sealed = files.seal(&seal, node, [1; NONCE_BYTES]);
+        assert_eq!(TlsContent::open(&seal, node, &sealed), Some(files.clone()));
+        assert_eq!(TlsContent::open(&seal, other, &sealed), None);
+        assert_eq!(format!("{files:?}"), "TlsContent");
+    }
+
+    #[test]
+    fn a_forgotten_folder_brings_nothing_back() {
+        let (old, new, also_new) = (files(2026), files(2027), files(2027));
+        for (found, former, expected) in [
+            (&old, None, true),
+            (&new, Some(&old), true),
+            (&also_new, Some(&new), true),
+            (&new, Some(&new), false),
+            (&old, Some(&new), false),
+        ] {
+            assert_eq!(found.replace(former), expected);
+        }
+    }
+}

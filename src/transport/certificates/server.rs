@@ -1,0 +1,220 @@
+//! The TLS settings with which a manager meets its clients.
+//!
+//! With the cluster's own authority, each connection gets a certificate that is signed for it. So none is ever out of
+//! date or lacks an address that the machine has by now. Its key lives as long as the process and is on no disk.
+//!
+//! **Invariant**: no client comes in without a certificate, and none by the session of an earlier connection, which
+//! would skip the checks.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use flotilla_model::Serial;
+use jiff::Timestamp;
+use rcgen::KeyPair;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use rustls::{CertificateError, DistinguishedName, RootCertStore, ServerConfig};
+
+use super::authority::Authority;
+use super::files::{BadFile, FromFiles, TlsFiles, bad_key, certificates, private_key, roots};
+use super::names::{HostNames, server_names};
+use super::subject::Subject;
+use crate::verify_signatures;
+
+/// Returns true if the client with this certificate may come in.
+pub type Admits = Arc<dyn Fn(Serial) -> bool + Send + Sync>;
+
+/// The reason why there are no TLS settings.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster's authority cannot sign.
+    #[error(transparent)]
+    Authority(#[from] super::authority::Error),
+    /// TLS refuses the certificates.
+    #[error("the manager's certificate cannot be used: {0}")]
+    Tls(#[from] rustls::Error),
+    /// An operator's file cannot be used.
+    #[error(transparent)]
+    File(#[from] BadFile),
+}
+
+/// The server's side of TLS connections.
+#[derive(Debug)]
+pub enum Server {
+    /// With certificates of the cluster's own authority.
+    Cluster(Box<ClusterServer>),
+    /// With an operator's own files.
+    Files(FromFiles<ServerConfig>),
+}
+
+/// Signs a certificate for each connection.
+pub struct ClusterServer {
+    authority: Authority,
+    /// Names that an operator has given.
+    names: Vec<String>,
+    key: KeyPair,
+    signing_key: Arc<dyn SigningKey>,
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl fmt::Debug for ClusterServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClusterServer")
+    }
+}
+
+impl Server {
+    /// Uses the cluster's authority. `names` are names of this manager that the machine does not know.
+    pub fn of_cluster(
+        authority: Authority,
+        names: Vec<String>,
+        admits: Admits,
+    ) -> Result<Self, Error> {
+        let key = KeyPair::generate().map_err(super::authority::Error::from)?;
+        let provider = provider();
+        let signing_key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        let signing_key = provider.key_provider.load_private_key(signing_key)?;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.certificate_der()?)?;
+        let verifier = Arc::new(Recorded {
+            signed: verifier(roots, &provider)?,
+            admits,
+            provider: Arc::clone(&provider),
+        });
+        Ok(Self::Cluster(Box::new(ClusterServer {
+            authority,
+            names,
+            key,
+            signing_key,
+            provider,
+            verifier,
+        })))
+    }
+
+    /// Uses an operator's own files, as they are at each connection.
+    pub fn of_files(files: TlsFiles) -> Self {
+        Self::Files(FromFiles::new(files, from_files))
+    }
+
+    /// Returns true if clients need certificates of the cluster.
+    pub fn is_the_clusters(&self) -> bool {
+        matches!(self, Self::Cluster(_))
+    }
+
+    /// The settings for a connection that came in by the address `local` at the time `now`.
+    pub fn config(
+        &self,
+        host: &HostNames,
+        local: IpAddr,
+        serial: Serial,
+        now: Timestamp,
+    ) -> Result<Arc<ServerConfig>, Error> {
+        match self {
+            Self::Cluster(server) => {
+                let names = server_names(host, &server.names, local);
+                let certificate = server
+                    .authority
+                    .sign_server(&server.key, &names, serial, now)?;
+                let signing_key = Arc::clone(&server.signing_key);
+                let certified = CertifiedKey::new(vec![certificate], signing_key);
+                let resolver = Arc::new(SingleCertAndKey::from(certified));
+                let (provider, verifier) = (&server.provider, &server.verifier);
+                let config = settings(Arc::clone(provider), Arc::clone(verifier), resolver)?;
+                Ok(Arc::new(config))
+            }
+            Self::Files(files) => Ok(files.current_or_last()?),
+        }
+    }
+}
+
+/// Checks that an operator's files can be used.
+pub fn check_files(files: &TlsFiles) -> Result<(), BadFile> {
+    from_files(files).map(drop)
+}
+
+fn from_files(files: &TlsFiles) -> Result<ServerConfig, BadFile> {
+    let provider = provider();
+    let content = files.read()?;
+    let roots = roots(&files.ca, &content.ca)?;
+    let certificates = certificates(&files.certificate, &content.cert)?;
+    let key = private_key(&files.key, &content.key)?;
+    let verifier = verifier(roots, &provider).map_err(|error| BadFile::new(&files.ca, error))?;
+    let certified = CertifiedKey::from_der(certificates, key, &provider)
+        .map_err(|error| bad_key(files, &error))?;
+    let resolver = Arc::new(SingleCertAndKey::from(certified));
+    settings(provider, verifier, resolver).map_err(|error| BadFile::new(&files.certificate, error))
+}
+
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Accepts certificates that one of `roots` has signed for a client.
+fn verifier(
+    roots: RootCertStore,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
+    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
+        // With hints, a client with a certificate of another authority would send none, and be told that it has none.
+        .clear_root_hint_subjects()
+        .build()
+        .map_err(|error| rustls::Error::General(error.to_string()))
+}
+
+pub(super) fn settings(
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    resolver: Arc<dyn ResolvesServerCert>,
+) -> Result<ServerConfig, rustls::Error> {
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(resolver);
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Accepts only certificates that the cluster has on record.
+struct Recorded {
+    signed: Arc<dyn ClientCertVerifier>,
+    admits: Admits,
+    provider: Arc<CryptoProvider>,
+}
+
+impl fmt::Debug for Recorded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Recorded")
+    }
+}
+
+impl ClientCertVerifier for Recorded {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.signed.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self
+            .signed
+            .verify_client_cert(certificate, intermediates, now)?;
+        let serial = Subject::of(certificate).and_then(|subject| subject.serial);
+        if serial.is_some_and(|serial| (self.admits)(serial)) {
+            Ok(verified)
+        } else {
+            Err(CertificateError::Revoked.into())
+        }
+    }
+
+    verify_signatures!();
+}

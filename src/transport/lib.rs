@@ -1,0 +1,208 @@
+//! Opens all connections to engines. The typed client, the verbatim client and every splice use [`Dial`], so a new kind
+//! of transport is one more implementation.
+//!
+//! | file | what |
+//! | --- | --- |
+//! | `plain.rs` | unix sockets, and TCP without TLS |
+//! | `tls.rs` | TLS over TCP, with the files of dockerd's `--tlsverify` |
+//! | `ssh.rs` | `docker system dial-stdio` at the other end of an `ssh` process |
+//! | `ssh_knock.rs` | whether an ssh host is running, without its engine |
+//! | `ssh_link.rs` | an ssh login to a host, shared by several such processes |
+//! | `ssh_process.rs` | the command line of `ssh`, and its messages when it ends |
+//! | `resolve.rs` | the IP addresses of a node that is known by host name |
+//! | `advice.rs` | explanations of failures, and what to do about them |
+//!
+//! **Invariant**: every attempt ends in time, and its error says what to do. Processes started for a connection end with
+//! it.
+
+pub mod certificates;
+
+mod advice;
+mod body;
+mod peer_dialer;
+mod plain;
+mod resolve;
+mod ssh;
+mod ssh_knock;
+mod ssh_link;
+mod ssh_process;
+mod tls;
+
+use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use flotilla_model::Endpoint;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+
+use crate::certificates::TlsContent;
+
+pub use plain::keep_alive;
+pub use tls::check_files as check_tls_files;
+
+pub use advice::of_refusal as advice_for_refusal;
+pub use body::{Body, BoxError, NotWhole, empty, full, io_cause, read_whole};
+pub use peer_dialer::PeerDialer;
+
+/// A byte stream to an engine.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A connection over any transport.
+pub type Connection = Box<dyn Stream>;
+
+/// The future that [`Dial::dial`] returns.
+pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
+
+/// The future that [`Dials::resolve`] returns.
+pub type Resolving = Pin<Box<dyn Future<Output = Vec<IpAddr>> + Send>>;
+
+/// The future that [`Dial::knock`] returns. It may take minutes: the caller decides how long to wait.
+pub type Knocking = Pin<Box<dyn Future<Output = Knock> + Send>>;
+
+/// A host's reply to a connection attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Knock {
+    /// Something listens on the port.
+    Accepted,
+    /// The host is running, and nothing listens on the port.
+    Refused,
+    /// The attempt failed without a reply from the host.
+    Silent,
+}
+
+impl Knock {
+    /// Classifies the result of a connection attempt.
+    pub fn of<T>(result: &io::Result<T>) -> Self {
+        use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, WouldBlock};
+        match result.as_ref().map_err(io::Error::kind) {
+            // A unix socket whose backlog is full would block.
+            Ok(_) | Err(WouldBlock) => Self::Accepted,
+            Err(ConnectionRefused | ConnectionReset | NotFound) => Self::Refused,
+            Err(_) => Self::Silent,
+        }
+    }
+}
+
+/// Opens connections to one engine.
+pub trait Dial: fmt::Debug + Send + Sync + 'static {
+    /// Opens a connection. Fails after the transport's own time limit.
+    fn dial(&self) -> Dialling;
+
+    /// Returns a separate transport for health probes, if a burst of requests can delay new connections of this one.
+    fn for_probes(&self) -> Option<Arc<dyn Dial>> {
+        None
+    }
+
+    /// Opens a connection as far as the engine's host does it by itself, and closes it.
+    fn knock(&self) -> Knocking {
+        let dialling = self.dial();
+        Box::pin(async { Knock::of(&dialling.await) })
+    }
+}
+
+/// Chooses the transport for an endpoint.
+pub trait Dials: fmt::Debug + Send + Sync + 'static {
+    /// Returns the transport to this engine.
+    fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial>;
+
+    /// Returns the IP addresses for a host name of this engine's machine. Transports without a network know none.
+    fn resolve(&self, _endpoint: &Endpoint, _name: &str) -> Resolving {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Connects to a TCP port of this engine's machine, at `address` if that is known.
+    fn knock_at_port(
+        &self,
+        _endpoint: &Endpoint,
+        _address: Option<IpAddr>,
+        _port: u16,
+    ) -> Knocking {
+        Box::pin(std::future::ready(Knock::Silent))
+    }
+}
+
+/// Finds the TLS files that managers have shared for an engine.
+pub trait SharedFiles: fmt::Debug + Send + Sync + 'static {
+    /// The files, or `None` if there are none.
+    fn files_for(&self, endpoint: &Endpoint) -> Option<TlsContent>;
+}
+
+/// The real transports: unix sockets, TCP, TLS and ssh.
+#[derive(Debug, Clone, Default)]
+pub struct Transports {
+    shared: Option<Arc<dyn SharedFiles>>,
+}
+
+impl Transports {
+    /// Uses shared files for engines whose own TLS files are not on this machine.
+    pub fn with_shared(shared: Arc<dyn SharedFiles>) -> Self {
+        Self {
+            shared: Some(shared),
+        }
+    }
+}
+
+impl Dials for Transports {
+    fn knock_at_port(&self, endpoint: &Endpoint, address: Option<IpAddr>, port: u16) -> Knocking {
+        let address = match endpoint {
+            Endpoint::Unix(_) => address.or(Some(Ipv4Addr::LOCALHOST.into())),
+            // A port on the loopback address of another machine is not the one on this machine.
+            Endpoint::Tcp { .. } | Endpoint::Ssh { .. } => address.filter(|it| !it.is_loopback()),
+        };
+        Box::pin(async move {
+            match address {
+                Some(address) => Knock::of(&TcpStream::connect((address, port)).await),
+                None => Knock::Silent,
+            }
+        })
+    }
+
+    fn resolve(&self, endpoint: &Endpoint, name: &str) -> Resolving {
+        Box::pin(resolve::resolve(endpoint.clone(), name.to_owned()))
+    }
+
+    fn dialler(&self, endpoint: &Endpoint) -> Arc<dyn Dial> {
+        match endpoint {
+            Endpoint::Unix(path) => Arc::new(plain::UnixDial::new(path.clone())),
+            Endpoint::Tcp {
+                host,
+                port,
+                tls: None,
+            } => Arc::new(plain::TcpDial::new(host.clone(), *port)),
+            Endpoint::Tcp {
+                host,
+                port,
+                tls: Some(dir),
+            } => {
+                let (endpoint, shared) = (endpoint.clone(), self.shared.clone());
+                let shared = move || shared.as_ref()?.files_for(&endpoint);
+                Arc::new(tls::TlsDial::new(host.clone(), *port, dir.clone(), shared))
+            }
+            Endpoint::Ssh { target, socket } => {
+                Arc::new(ssh::SshDial::new(target.clone(), socket.clone()))
+            }
+        }
+    }
+}
+
+/// Time limit for a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Applies the time limit to an attempt to reach `place`.
+async fn within(
+    place: &str,
+    dialling: impl Future<Output = io::Result<Connection>>,
+) -> io::Result<Connection> {
+    tokio::time::timeout(CONNECT_TIMEOUT, dialling)
+        .await
+        .unwrap_or_else(|_| {
+            let silence = advice::of_silence(place, CONNECT_TIMEOUT);
+            Err(io::Error::new(io::ErrorKind::TimedOut, silence))
+        })
+}

@@ -1,0 +1,106 @@
+//! Unix sockets, and TCP without TLS.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::resolve::LastAddresses;
+use crate::{Connection, Dial, Dialling, Knock, Knocking, advice, within};
+
+/// Connects to a unix socket.
+#[derive(Debug)]
+pub(super) struct UnixDial {
+    path: PathBuf,
+}
+
+impl UnixDial {
+    pub(super) const fn new(path: PathBuf) -> Self {
+        Self { path }
+    }
+}
+
+impl Dial for UnixDial {
+    fn dial(&self) -> Dialling {
+        let path = self.path.clone();
+        Box::pin(async move {
+            let place = path.display().to_string();
+            let connecting = async {
+                let stream = UnixStream::connect(&path).await;
+                let stream =
+                    stream.map_err(|error| told(&error, advice::of_socket(&error, &place)))?;
+                Ok(Box::new(stream) as Connection)
+            };
+            within(&place, connecting).await
+        })
+    }
+}
+
+/// Connects by TCP without TLS.
+#[derive(Debug, Clone)]
+pub(super) struct TcpDial {
+    pub(super) host: String,
+    pub(super) port: u16,
+    addresses: LastAddresses,
+}
+
+impl TcpDial {
+    pub(super) fn new(host: String, port: u16) -> Self {
+        Self {
+            host,
+            port,
+            addresses: LastAddresses::default(),
+        }
+    }
+}
+
+impl Dial for TcpDial {
+    fn knock(&self) -> Knocking {
+        let tcp = self.clone();
+        Box::pin(async move {
+            // Attempts come too quickly for a lookup each. Probes keep the addresses fresh.
+            match tcp.addresses.last().as_slice() {
+                [] => Knock::of(&connect(&tcp).await),
+                addresses => Knock::of(&TcpStream::connect(addresses).await),
+            }
+        })
+    }
+
+    fn dial(&self) -> Dialling {
+        let tcp = self.clone();
+        Box::pin(async move {
+            let connecting = async { Ok(Box::new(connect(&tcp).await?) as Connection) };
+            within(&advice::place(&tcp.host, tcp.port), connecting).await
+        })
+    }
+}
+
+/// Opens a TCP connection with the options that all connections to engines have.
+pub(super) async fn connect(tcp: &TcpDial) -> io::Result<TcpStream> {
+    let place = advice::place(&tcp.host, tcp.port);
+    let name = (tcp.host.clone(), tcp.port);
+    let lookup = async move { tokio::net::lookup_host(name).await.map(Vec::from_iter) };
+    let addresses = tcp.addresses.refresh(lookup).await;
+    let addresses =
+        addresses.map_err(|error| io::Error::other(advice::of_lookup(&error, &tcp.host)))?;
+    let stream = TcpStream::connect(&addresses[..])
+        .await
+        .map_err(|error| told(&error, advice::of_tcp(&error, &place)))?;
+    stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
+    Ok(stream)
+}
+
+/// The same error with a better message.
+fn told(error: &io::Error, words: String) -> io::Error {
+    io::Error::new(error.kind(), words)
+}
+
+/// Turns on TCP keep-alive, so that a vanished peer is noticed on idle connections.
+pub fn keep_alive(stream: &TcpStream) -> io::Result<()> {
+    let keep_alive = socket2::TcpKeepalive::new()
+        .with_time(Duration::from_secs(30))
+        .with_interval(Duration::from_secs(10));
+    socket2::SockRef::from(stream).set_tcp_keepalive(&keep_alive)
+}

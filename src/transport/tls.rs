@@ -1,0 +1,274 @@
+//! TLS to an engine that runs with `--tlsverify`. A folder as the docker CLI has it (`DOCKER_CERT_PATH`) holds the
+//! engine's CA and the manager's own certificate.
+//!
+//! The files are checked for each connection, so renewed ones take effect with the next one. A machine without the folder uses
+//! the files that another manager has shared.
+//!
+//! **Invariant**: only engines whose certificate the CA in `ca.pem` has signed are trusted, and only for the name that
+//! was dialled.
+
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::certificates::{
+    BadFile, FromFiles, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
+};
+use crate::plain::{TcpDial, connect};
+use crate::{Connection, Dial, Dialling, Knocking, advice, within};
+
+/// Checks that a folder has valid files for TLS to an engine.
+pub fn check_files(dir: &Path) -> Result<(), BadFile> {
+    read_config(&TlsFiles::within(dir)).map(drop)
+}
+
+/// Connects by TLS.
+pub(super) struct TlsDial<S> {
+    tcp: TcpDial,
+    dir: PathBuf,
+    files: FromFiles<ClientConfig>,
+    /// Finds shared files.
+    shared: S,
+}
+
+impl<S> fmt::Debug for TlsDial<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TlsDial({}:{})", self.tcp.host, self.tcp.port)
+    }
+}
+
+impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
+    pub(super) fn new(host: String, port: u16, dir: PathBuf, shared: S) -> Self {
+        // Sessions are resumed as long as the files do not change.
+        let files = FromFiles::new(TlsFiles::within(&dir), read_config);
+        Self {
+            tcp: TcpDial::new(host, port),
+            dir,
+            files,
+            shared,
+        }
+    }
+
+    fn config(&self) -> Result<Arc<ClientConfig>, BadFile> {
+        self.files.current().or_else(|missing| {
+            let shared = (self.shared)().ok_or(missing)?;
+            config(&TlsFiles::within(&self.dir), &shared).map(Arc::new)
+        })
+    }
+}
+
+impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> {
+    fn knock(&self) -> Knocking {
+        self.tcp.knock()
+    }
+
+    fn dial(&self) -> Dialling {
+        let (tcp, dir) = (self.tcp.clone(), self.dir.clone());
+        let (host, port) = (tcp.host.clone(), tcp.port);
+        let config = self.config();
+        Box::pin(async move {
+            let connecting = async {
+                let config = config.map_err(io::Error::other)?;
+                let name = ServerName::try_from(host.clone()).map_err(|_| {
+                    io::Error::other(format!(
+                        "no certificate can be for `{host}`: give a host name or an IP address"
+                    ))
+                })?;
+                let stream = connect(&tcp).await?;
+                let words = Words {
+                    host: host.clone(),
+                    dir,
+                };
+                let stream = TlsConnector::from(config)
+                    .connect(name, stream)
+                    .await
+                    .map_err(|error| words.of_handshake(error))?;
+                Ok(Box::new(TlsConnection { stream, words }) as Connection)
+            };
+            within(&advice::place(&host, port), connecting).await
+        })
+    }
+}
+
+fn read_config(files: &TlsFiles) -> Result<ClientConfig, BadFile> {
+    config(files, &files.read()?)
+}
+
+/// The settings from files with this content. Errors name the files.
+fn config(files: &TlsFiles, content: &TlsContent) -> Result<ClientConfig, BadFile> {
+    let roots = roots(&files.ca, &content.ca)?;
+    let certificates = certificates(&files.certificate, &content.cert)?;
+    let key = private_key(&files.key, &content.key)?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(|error| BadFile::new(&files.ca, error))?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(certificates, key)
+        .map_err(|error| bad_key(files, &error))
+}
+
+/// The host and folder that error messages of one connection name.
+struct Words {
+    host: String,
+    dir: PathBuf,
+}
+
+impl Words {
+    fn of_handshake(&self, error: io::Error) -> io::Error {
+        let told = self.of(error);
+        match told.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
+                io::Error::new(told.kind(), advice::of_broken_handshake(&told))
+            }
+            _ => told,
+        }
+    }
+
+    /// Explains a TLS error. Other errors stay as they are.
+    fn of(&self, error: io::Error) -> io::Error {
+        let tls = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>());
+        match tls {
+            Some(tls) => io::Error::new(error.kind(), advice::of_tls(tls, &self.host, &self.dir)),
+            None => error,
+        }
+    }
+}
+
+/// A connection by TLS. With TLS 1.3 an engine rejects a client certificate only after the handshake, so errors are
+/// explained here as well.
+struct TlsConnection {
+    stream: TlsStream<TcpStream>,
+    words: Words,
+}
+
+impl AsyncRead for TlsConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
+        Poll::Ready(match read {
+            // A killed engine sends no TLS close. Over plain TCP that would be an ordinary end as well.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            Err(error) => Err(self.words.of(error)),
+            Ok(()) => Ok(()),
+        })
+    }
+}
+
+impl AsyncWrite for TlsConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
+        Poll::Ready(written.map_err(|error| self.words.of(error)))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = std::task::ready!(Pin::new(&mut self.stream).poll_flush(cx));
+        Poll::Ready(flushed.map_err(|error| self.words.of(error)))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = std::task::ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
+        Poll::Ready(written.map_err(|error| self.words.of(error)))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CA: &str = "ca.pem";
+    const CERTIFICATE: &str = "cert.pem";
+    const KEY: &str = "key.pem";
+
+    /// A folder with a CA and a certificate of its own.
+    fn folder() -> tempfile::TempDir {
+        let folder = tempfile::tempdir().expect("a folder");
+        let made = rcgen::generate_simple_self_signed(vec!["x".to_owned()]).expect("a certificate");
+        let pem = made.cert.pem();
+        for (name, content) in [
+            (CA, &pem),
+            (CERTIFICATE, &pem),
+            (KEY, &made.signing_key.serialize_pem()),
+        ] {
+            std::fs::write(folder.path().join(name), content).expect("written");
+        }
+        folder
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_used_is_named() {
+        let whole = folder();
+        check_files(whole.path()).expect("usable");
+        let other = folder();
+        let key = std::fs::read_to_string(other.path().join(KEY)).expect("read");
+        let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
+        let broken = "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----\n";
+        let hollow = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        for (name, content, why) in [
+            (CA, Some(""), "it has no certificate"),
+            (CA, Some(broken), "it is not in PEM form"),
+            (CA, Some(hollow), "it has a certificate that cannot be read"),
+            (CA, None, "No such file"),
+            (CERTIFICATE, Some("text"), "it has no certificate"),
+            (CERTIFICATE, None, "No such file"),
+            (KEY, Some(""), "it has no private key"),
+            (KEY, Some(&locked), "one with a pass phrase cannot be used"),
+            (KEY, Some(&key), "it is not the key of cert.pem"),
+            (KEY, None, "No such file"),
+        ] {
+            let folder = folder();
+            let path = folder.path().join(name);
+            match content {
+                Some(content) => std::fs::write(&path, content).expect("written"),
+                None => std::fs::remove_file(&path).expect("removed"),
+            }
+            let error = check_files(folder.path()).expect_err(why).to_string();
+            assert!(error.starts_with(&*path.to_string_lossy()), "{error}");
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn renewed_files_count_from_the_next_connection_on() {
+        let (before, after) = (folder(), folder());
+        let files = FromFiles::new(TlsFiles::within(before.path()), read_config);
+        let first = files.current().expect("usable");
+        assert!(Arc::ptr_eq(&first, &files.current().expect("usable")));
+        for name in [CA, CERTIFICATE, KEY] {
+            std::fs::rename(after.path().join(name), before.path().join(name)).expect("renewed");
+        }
+        assert!(!Arc::ptr_eq(&first, &files.current().expect("usable")));
+        std::fs::remove_file(before.path().join(KEY)).expect("removed");
+        files.current().expect_err("a file is gone");
+    }
+}
