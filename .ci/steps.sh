@@ -1,4 +1,4 @@
-# Shared by `run` and `long`, which source it: steps whose failures are collected, and rows of steps that run at the same time.
+# Shared by `run`, `test` and `long`, which source it: steps whose failures are collected, and rows of steps that run at the same time.
 
 begun=$SECONDS
 work=$(mktemp -d)
@@ -25,7 +25,7 @@ job() {
     rm "$log"
 }
 
-# suite <package/name> [argument…]: runs a test program directly, because `cargo test` would wait for clippy's lock.
+# suite <package/name> [argument…]: runs a test program directly, because `cargo test` runs only one at a time.
 suite() {
     local name=$1 directory program
     shift
@@ -34,16 +34,18 @@ suite() {
 }
 
 # Turns cargo's messages into one line per test program: package/name, the package's directory, and the program.
+# The package is named without its prefix `flotilla-`; unit tests are named `lib` or `bin-NAME`.
 list_suites() {
-    python3 -c '
-import json, os, sys
-for message in map(json.loads, sys.stdin):
-    if message.get("executable") and message["profile"]["test"]:
-        directory, target = os.path.dirname(message["manifest_path"]), message["target"]
-        kind = target["kind"][0]
-        name = target["name"] if kind == "test" else kind + "-" + target["name"]
-        package = os.path.relpath(directory).replace(".", "flotilla")
-        print(package + "/" + name, directory, message["executable"], sep="\t")'
+    local pattern='"manifest_path":"([^"]*)/Cargo.toml".*"kind":\["([a-z]*)"\].*"name":"([^"]*)".*"test":true\},"features".*"executable":"([^"]*)"'
+    local directory kind name program package
+    sed -nE "s|.*$pattern.*|\1\t\2\t\3\t\4|p" | while IFS=$'\t' read -r directory kind name program; do
+        package=$(sed -nE '/^name = /{s/^name = "(flotilla-)?(.*)"/\2/p;q}' "$directory/Cargo.toml")
+        case $kind in
+        lib) name=lib ;;
+        bin) name=bin-$name ;;
+        esac
+        printf '%s\t%s\t%s\n' "$package/$name" "$directory" "$program"
+    done
 }
 
 build() {
@@ -53,7 +55,8 @@ build() {
 # Lets this row use only the processor time that the others leave. The kernel may first divide that time among sessions
 # (autogroups), so this session's weight is lowered as well.
 lower_priority() {
-    [[ ! -w /proc/self/autogroup ]] || echo 19 >/proc/self/autogroup
+    # Not every kernel has autogroups, and it limits how often ordinary users change them.
+    { echo 19 >/proc/self/autogroup; } 2>/dev/null || true
     chrt --idle --pid 0 $$
 }
 
@@ -95,10 +98,10 @@ finish() {
         cat "$work/failed"
         exit 1
     fi
-    printf '\n== all is well after %d s\n' $((SECONDS - begun))
+    printf '\n== passed in %d s\n' $((SECONDS - begun))
 }
 
 # A fresh machine has no package lists, and the lab installs from them.
-if command -v apt-get >/dev/null && ! ls /var/lib/apt/lists/*_Packages* >/dev/null 2>&1; then
+if ((EUID == 0)) && command -v apt-get >/dev/null && ! ls /var/lib/apt/lists/*_Packages* >/dev/null 2>&1; then
     step 'package lists' apt-get update -q
 fi

@@ -65,7 +65,7 @@ pub fn number(variable: &str, default: u64) -> Result<u64> {
     match std::env::var(variable) {
         Ok(text) => text
             .parse()
-            .with_context(|| format!("{variable}={text} is no number")),
+            .with_context(|| format!("{variable}={text} is not a number")),
         Err(_) => Ok(default),
     }
 }
@@ -85,7 +85,7 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
         spec,
         several: labs > 1,
         idle: Mutex::default(),
-        trouble: Mutex::default(),
+        start_error: Mutex::default(),
         took: Mutex::default(),
     });
     let trials = cases.into_iter().map(|case| {
@@ -97,23 +97,24 @@ pub fn side_by_side(labs: usize, spec: Spec, cases: Vec<Case>) -> ExitCode {
         } = case;
         Trial::ignorable_test(name.clone(), move || {
             let _slot = take_slot()?;
-            let begun = Instant::now();
+            let started = Instant::now();
             let outcome = shared.run(work);
-            shared.note(name, begun.elapsed());
+            shared.note(name, started.elapsed());
             outcome
         })
         .with_ignored_flag(is_long)
     });
     let conclusion = libtest_mimic::run(&arguments, trials.collect());
     shared.end();
-    shared.tell_slowest();
+    shared.print_slowest();
     conclusion.exit_code()
 }
 
-/// Waits for one of the machine's `LAB_SLOTS`, and holds it until the file is dropped. Returns `None` if there is no limit.
+/// Waits for one of the machine's `LAB_SLOTS`, and holds it until the file is dropped. Returns `None` if there is no limit,
+/// or no lab.
 fn take_slot() -> Result<Option<File>> {
     let slots = number("LAB_SLOTS", 0)?;
-    if slots == 0 {
+    if slots == 0 || lab::unavailable().is_some() {
         return Ok(None);
     }
     // Only the first in line polls, so a suite that releases a slot cannot take it back at once.
@@ -133,7 +134,7 @@ fn take_slot() -> Result<Option<File>> {
 
 /// The reason why no case can run.
 #[derive(Clone)]
-enum Trouble {
+enum StartError {
     Unavailable(Unavailable),
     Broken(String),
 }
@@ -150,7 +151,7 @@ struct Shared {
     /// The labs that no case uses now.
     idle: Mutex<Vec<Place>>,
     /// The reason why a lab did not start. No other is then tried.
-    trouble: Mutex<Option<Trouble>>,
+    start_error: Mutex<Option<StartError>>,
     /// The duration of each case.
     took: Mutex<Vec<(Duration, String)>>,
 }
@@ -159,11 +160,11 @@ impl Shared {
     fn run(&self, work: Work) -> Result<Completion, Failed> {
         let place = match self.place() {
             Ok(place) => place,
-            Err(Trouble::Broken(message)) => return Err(message.into()),
-            Err(Trouble::Unavailable(reason)) if is_required() => {
+            Err(StartError::Broken(message)) => return Err(message.into()),
+            Err(StartError::Unavailable(reason)) if is_required() => {
                 return Err(format!("FLOTILLA_LAB=required, but {reason}").into());
             }
-            Err(Trouble::Unavailable(reason)) => return Ok(Completion::ignored_with(reason)),
+            Err(StartError::Unavailable(reason)) => return Ok(Completion::ignored_with(reason)),
         };
         let lab = &place.lab;
         lab.enter();
@@ -190,7 +191,7 @@ impl Shared {
     }
 
     /// Takes an idle lab or starts a new one, and moves this thread into the lab's client network.
-    fn place(&self) -> Result<Place, Trouble> {
+    fn place(&self) -> Result<Place, StartError> {
         let idle = lock(&self.idle).pop();
         if let Some(place) = idle {
             if let Some(network) = &place.network {
@@ -198,15 +199,15 @@ impl Shared {
             }
             return Ok(place);
         }
-        if let Some(trouble) = &*lock(&self.trouble) {
-            return Err(trouble.clone());
+        if let Some(start_error) = &*lock(&self.start_error) {
+            return Err(start_error.clone());
         }
         self.start().map_err(|error| {
-            let trouble = match error.downcast_ref::<Unavailable>() {
-                Some(reason) => Trouble::Unavailable(reason.clone()),
+            let start_error = match error.downcast_ref::<Unavailable>() {
+                Some(reason) => StartError::Unavailable(reason.clone()),
                 None => broken(&error),
             };
-            lock(&self.trouble).insert(trouble).clone()
+            lock(&self.start_error).insert(start_error).clone()
         })
     }
 
@@ -227,7 +228,7 @@ impl Shared {
     }
 
     /// Prints the slowest cases, which are the ones worth shortening.
-    fn tell_slowest(&self) {
+    fn print_slowest(&self) {
         let mut all = lock(&self.took);
         if all.len() <= SLOWEST {
             return;
@@ -253,8 +254,8 @@ impl Shared {
     }
 }
 
-fn broken(error: &anyhow::Error) -> Trouble {
-    Trouble::Broken(format!("the lab does not start: {error:#}"))
+fn broken(error: &anyhow::Error) -> StartError {
+    StartError::Broken(format!("the lab does not start: {error:#}"))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

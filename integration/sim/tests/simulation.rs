@@ -1,4 +1,4 @@
-//! Seeds of the simulated world, and scenarios. `SEEDS=n` runs so many seeds, from `FIRST=k` on; `SEED=k` runs one and
+//! Seeds of the simulated world, and scenarios. `SEEDS=n` runs n seeds, starting at `FIRST=k`; `SEED=k` runs one and
 //! prints all that happened in it. `SEEDS=forever` runs until it is stopped. Each failure is printed at once.
 //! `UPDATE=1` rewrites what is expected of the scenarios. `SCRIPT=text` plays only those with that text in their name.
 
@@ -36,12 +36,12 @@ fn nothing_is_lost_doubled_or_stuck_whatever_fails() {
 }
 
 #[test]
-fn several_managers_do_as_one_does() {
+fn several_managers_behave_like_one() {
     try_seeds(3, 200);
 }
 
 /// Prints past the test harness, which keeps what a test prints until it ends.
-fn say_now(text: &str) {
+fn print_now(text: &str) {
     // If nobody reads it, the test still fails in the end.
     let _ = writeln!(std::io::stderr(), "{text}");
 }
@@ -65,7 +65,7 @@ fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
         scope.spawn(move || {
             while finished.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
                 if cpu_time(&thread) > limit {
-                    say_now(&format!("{replay}\n    the seed is in a busy loop"));
+                    print_now(&format!("{replay}\n    the seed is in a busy loop"));
                     std::process::exit(1);
                 }
             }
@@ -74,7 +74,7 @@ fn with_watchdog<T>(replay: &str, seed: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Runs the worlds of many seeds, with so many managers each.
+/// Runs the worlds of many seeds, each with the given number of managers.
 fn try_seeds(managers: usize, usual: u64) {
     if let Some(seed) = number("SEED") {
         let report = simulate(flotilla_sim::run(seed, managers));
@@ -97,14 +97,14 @@ fn try_seeds(managers: usize, usual: u64) {
                 return;
             }
             if seeds == u64::MAX && seed.is_multiple_of(1000) {
-                say_now(&format!("at seed {seed}, managers: {managers}"));
+                print_now(&format!("at seed {seed}, managers: {managers}"));
             }
             let test = match managers {
                 1 => "nothing",
                 _ => "several",
             };
             let replay =
-                format!("replay: SEED={seed} cargo test --workspace --test simulation {test}");
+                format!("replay: SEED={seed} cargo test -p flotilla-sim --test simulation {test}");
             let report = with_watchdog(&replay, || simulate(flotilla_sim::run(seed, managers)));
             crashes.fetch_add(report.crashes, Ordering::Relaxed);
             refusals.fetch_add(u64::from(report.refused.is_some()), Ordering::Relaxed);
@@ -114,7 +114,7 @@ fn try_seeds(managers: usize, usual: u64) {
             }
             if !report.broken.is_empty() {
                 let failure = format!("{replay}\n    {}", report.broken.join("\n    "));
-                say_now(&failure);
+                print_now(&failure);
                 failed.lock().expect("not poisoned").push(failure);
             }
         }
@@ -134,7 +134,7 @@ fn try_seeds(managers: usize, usual: u64) {
 }
 
 #[test]
-fn a_seed_says_all() {
+fn a_seed_is_deterministic() {
     for (seed, managers) in [(0, 1), (1, 1), (2, 1), (7, 1), (3, 3)] {
         let world = || simulate(flotilla_sim::run(seed, managers));
         let (first, second) = (world(), world());
@@ -148,14 +148,14 @@ fn a_seed_says_all() {
     }
 }
 
-/// Holds `text` against what `file` expects, or writes it there. Says what is wrong.
+/// Compares `text` with `file`, or rewrites the file. Returns a description of any mismatch.
 fn expect(file: &PathBuf, text: &str) -> Option<String> {
     let name = file.display();
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(file, text).expect("the scenario is written");
     } else if std::fs::read_to_string(file).unwrap_or_default() != text {
         return Some(format!(
-            "{name} expects another course. UPDATE=1 rewrites it; this is what happens:\n{text}"
+            "{name} expects different output. UPDATE=1 rewrites it; this is what happens:\n{text}"
         ));
     }
     let wrong = text.contains("WRONG");
@@ -167,9 +167,9 @@ fn scenarios() -> PathBuf {
     PathBuf::from("tests/scenarios")
 }
 
-/// Plays all scripts of a folder beside the scenarios.
-fn play_all(folder: &str) {
-    let mut files: Vec<_> = std::fs::read_dir(scenarios().with_file_name(folder))
+/// Plays all scripts of a directory beside the scenarios.
+fn play_all(directory: &str) {
+    let mut files: Vec<_> = std::fs::read_dir(scenarios().with_file_name(directory))
         .expect("scripts")
         .map(|file| file.expect("a file").path())
         .filter(|file| file.extension().is_some_and(|extension| extension == "txt"))
@@ -192,12 +192,12 @@ fn play_all(folder: &str) {
 }
 
 #[test]
-fn scenarios_take_the_course_they_took() {
+fn scenarios_match_their_scripts() {
     play_all("scenarios");
 }
 
 #[test]
-fn handlers_answer_as_they_did() {
+fn handlers_match_their_scripts() {
     play_all("handlers");
 }
 
