@@ -1,13 +1,12 @@
 //! Affinities: the containers and images that a container must run next to, or must avoid.
 //!
-//! The syntax is classic Swarm's: `container==web`, `image==nginx`, `com.example.tier==front`. A node matches if it
-//! has a container with that name or id, an image with that name or id, or a container with that label. `!=` asks for
-//! a node that has none. `~` before the value makes the affinity soft. Values may be globs (`web*`) or regular
-//! expressions (`/web[0-9]/`). `label==KEY` and `label==KEY=VALUE` reach labels whose keys are not valid as keys
-//! here.
+//! The syntax is classic Swarm's: `container==web`, `image==nginx`, `com.example.tier==front`. A node matches if it has
+//! a container with that name or ID, an image with that name or ID, or a container with that label. `!=` requires a
+//! node that has none. `~` before the value makes the affinity soft. Values may be globs (`web*`) or regular
+//! expressions (`/web[0-9]/`). `label==KEY` and `label==KEY=VALUE` match labels whose keys are not valid as keys here.
 //!
-//! Source: Docker Swarm 1.2.9 `scheduler/filter/affinity.go`, `expr.go`. Stricter: an affinity that cannot be parsed
-//! is refused.
+//! Source: Docker Swarm 1.2.9 `scheduler/filter/affinity.go`, `expr.go`. Unlike in Swarm, an affinity that cannot be
+//! parsed is rejected.
 //!
 //! **Invariant**: an [`Affinity`] knows nothing about nodes; the caller tests it against each name or label value.
 
@@ -15,7 +14,7 @@ use std::fmt;
 
 use crate::constraint::{self, Parts, Pattern};
 
-/// A wish to run next to something, or away from it.
+/// A rule that places a container with, or away from, another container or an image.
 #[derive(Debug, Clone)]
 pub struct Affinity {
     text: String,
@@ -25,12 +24,12 @@ pub struct Affinity {
     pattern: Pattern,
 }
 
-/// The kind of thing that an affinity refers to.
+/// The kind of object that an affinity refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
-    /// A container, by name or id.
+    /// A container, by name or ID.
     Container,
-    /// An image, by name, name without tag, or id.
+    /// An image, by name, name without tag, or ID.
     Image,
     /// A container that has this label, with a value that matches.
     Label(String),
@@ -38,7 +37,7 @@ pub enum Subject {
     HasLabel(String),
 }
 
-/// The error for a text that is not a valid affinity.
+/// The error for a string that is not a valid affinity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid affinity {}: {problem}", crate::go_text::quote(.text))]
 pub struct BadAffinity {
@@ -47,7 +46,7 @@ pub struct BadAffinity {
 }
 
 impl Affinity {
-    /// Reads `container==NAME`, `image!=NAME`, `LABEL==~VALUE`.
+    /// Parses `container==NAME`, `image!=NAME` or `LABEL==~VALUE`.
     pub fn parse(text: &str) -> Result<Self, BadAffinity> {
         let text = text.trim();
         read(text).map_err(|problem| BadAffinity {
@@ -56,7 +55,7 @@ impl Affinity {
         })
     }
 
-    /// The kind of thing that it refers to.
+    /// Returns the kind of object that the affinity refers to.
     pub fn subject(&self) -> &Subject {
         &self.subject
     }
@@ -71,8 +70,8 @@ impl Affinity {
         self.soft
     }
 
-    /// The exact text to match, or `None` for a pattern. With an exact text the caller can use an index instead of a
-    /// search.
+    /// Returns the literal value to match, or `None` for a pattern. A literal lets the caller use an index instead of a
+    /// scan.
     pub fn exact(&self) -> Option<&str> {
         match &self.pattern {
             Pattern::Text { text, .. } => Some(text),
@@ -145,20 +144,24 @@ mod tests {
     #[track_caller]
     fn check(text: &str, subject: Subject, flags: &str, exact: Option<&str>) {
         let read = Affinity::parse(text).expect(text);
-        let mut said = String::new();
+        let mut actual = String::new();
         if read.is_negated() {
-            said.push('!');
+            actual.push('!');
         }
         if read.is_soft() {
-            said.push('~');
+            actual.push('~');
         }
-        assert_eq!((read.subject(), said.as_str()), (&subject, flags), "{text}");
+        assert_eq!(
+            (read.subject(), actual.as_str()),
+            (&subject, flags),
+            "{text}"
+        );
         assert_eq!(read.exact(), exact, "{text}");
         assert_eq!(read.to_string(), text.trim());
     }
 
     #[test]
-    fn what_it_is_to_be_with_is_read() {
+    fn parses_subject_and_flags() {
         let label = |key: &str| Subject::Label(key.to_owned());
         check("container==web", Subject::Container, "", Some("web"));
         check("container!=web", Subject::Container, "!", Some("web"));
@@ -182,33 +185,33 @@ mod tests {
     }
 
     #[track_caller]
-    fn refuses(text: &str, expected: &str) {
-        let said = Affinity::parse(text).expect_err(text).to_string();
-        assert!(said.starts_with("invalid affinity \""), "{said}");
-        assert!(said.contains(expected), "{said}");
+    fn assert_rejected(text: &str, expected: &str) {
+        let actual = Affinity::parse(text).expect_err(text).to_string();
+        assert!(actual.starts_with("invalid affinity \""), "{actual}");
+        assert!(actual.contains(expected), "{actual}");
     }
 
     #[test]
-    fn what_cannot_be_understood_says_what_would_be_right() {
-        refuses(
+    fn syntax_errors_suggest_a_fix() {
+        assert_rejected(
             "container=web",
             "\"container=web\": it has neither == nor !=, as in container==web",
         );
-        refuses("web", "as in container==web");
-        refuses("container==!web", "written with !=, as in container!=web");
-        refuses(
+        assert_rejected("web", "as in container==web");
+        assert_rejected("container==!web", "written with !=, as in container!=web");
+        assert_rejected(
             "container==",
             "a value must follow the operator, as in container==b",
         );
-        refuses("node==host1", "as in constraint:node==host1");
-        refuses("container==/web[/", "/web[/ is no regular expression");
-        refuses("==web", "\"\" is no key");
-        refuses("label===x", "with no further =");
-        refuses("label==x=", "a value must follow, as in label==x=front");
+        assert_rejected("node==host1", "as in constraint:node==host1");
+        assert_rejected("container==/web[/", "/web[/ is no regular expression");
+        assert_rejected("==web", "\"\" is no key");
+        assert_rejected("label===x", "with no further =");
+        assert_rejected("label==x=", "a value must follow, as in label==x=front");
     }
 
     #[test]
-    fn names_are_compared_whole_or_by_pattern() {
+    fn names_match_exactly_or_by_pattern() {
         let check = |text: &str, name: &str, expected: bool| {
             let read = Affinity::parse(text).expect(text);
             assert_eq!(read.names(name), expected, "{text} {name}");

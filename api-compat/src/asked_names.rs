@@ -1,7 +1,9 @@
-//! Names in networks that cross hosts. An engine would answer for its own containers only, so a create goes to it without
-//! aliases and with name servers of the cluster. A label keeps what the client asked for.
+//! DNS aliases and name servers of containers on overlay networks.
 //!
-//! **Invariant**: what [`take`] takes out of a create, [`restore`] puts back into the container's inspect.
+//! An engine resolves only its own containers, so the create request is forwarded without aliases and with the
+//! cluster's name servers. A label records the requested values.
+//!
+//! **Invariant**: [`restore`] puts back into the inspect response everything that [`take`] removed from the request.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -15,29 +17,29 @@ use crate::json_view::{Malformed, View};
 use crate::labels;
 use crate::version::ApiVersion;
 
-/// The names and name servers that a client asked for.
+/// The aliases and name servers that a client requested.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AskedNames {
-    /// The aliases in each network that crosses hosts, by the network's name.
+    /// The aliases on each overlay network, by network name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<String, Vec<String>>,
     /// `HostConfig.Dns`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<Vec<String>>,
-    /// The addresses that were put before them. A container from an image that was committed from this one has the label too, and
-    /// not these.
+    /// The switch addresses prepended to `servers`. A container that inherits the label through `docker commit` does
+    /// not have these name servers.
     #[serde(default)]
     pub switches: Vec<Ipv4Addr>,
 }
 
 impl AskedNames {
-    /// Reads the label's value. `None` if there is none of ours.
+    /// Parses the label's value. Returns `None` if it is malformed.
     pub fn read(label: &str) -> Option<Self> {
         serde_json::from_str(label).ok()
     }
 
-    /// Returns true if the container has the name servers that a create got with this label.
-    fn is_of(&self, servers: &[String]) -> bool {
+    /// Returns true if `servers` starts with the switches recorded in this label.
+    fn applies_to(&self, servers: &[String]) -> bool {
         let switches: Vec<_> = self.switches.iter().map(Ipv4Addr::to_string).collect();
         servers.starts_with(&switches)
     }
@@ -53,34 +55,35 @@ pub(crate) struct Label {
 }
 
 impl Label {
-    /// The label of the container with this `Config` and these name servers. `None` if it has none, or only its image's.
+    /// Returns the label of the container with this `Config` and these name servers, or `None` if it is absent or
+    /// inherited from the image.
     pub(crate) fn of(config: View<'_>, servers: &[String]) -> Option<Self> {
         let text = config.get_folded("Labels")?.get(labels::NAMES)?.str()?;
         let label: Self = serde_json::from_str(&text).ok()?;
-        label.names.is_of(servers).then_some(label)
+        label.names.applies_to(servers).then_some(label)
     }
 }
 
-/// Takes the aliases in the networks `crossing` out of a create, and puts `servers` before the client's own name servers.
-/// Networks are called as the engine knows them.
-pub fn take(body: &mut Body<'_>, crossing: &[&str], servers: &[Ipv4Addr]) {
+/// Removes the aliases on `overlays` from a create request, and prepends `servers` to the client's name servers.
+/// `overlays` holds the engine's network names.
+pub fn take(body: &mut Body<'_>, overlays: &[&str], servers: &[Ipv4Addr]) {
     let node = NodeOptions {
         defaults: &[],
         version: ApiVersion::MAX,
     };
-    take_for_node(body, crossing, servers, &node);
+    take_for_node(body, overlays, servers, &node);
 }
 
-/// Like [`take`], with what is known about the node's resolver options. See [`crate::container_dns`].
+/// Like [`take`], but takes the node's resolver options into account. See [`crate::container_dns`].
 pub fn take_for_node(
     body: &mut Body<'_>,
-    crossing: &[&str],
+    overlays: &[&str],
     servers: &[Ipv4Addr],
     node: &NodeOptions<'_>,
 ) {
     let edit = body.edit();
     let root = edit.root();
-    let mut asked = AskedNames {
+    let mut requested = AskedNames {
         switches: servers.to_vec(),
         ..AskedNames::default()
     };
@@ -88,17 +91,17 @@ pub fn take_for_node(
     for endpoint in endpoints.iter().flat_map(View::members) {
         let aliases = endpoint.value.get_folded("Aliases");
         if let Some(aliases) = aliases.filter(View::is_array)
-            && crossing.contains(&&*endpoint.key)
+            && overlays.contains(&&*endpoint.key)
         {
             let name = endpoint.key.into_owned();
-            asked.aliases.insert(name, texts(aliases));
+            requested.aliases.insert(name, strings(aliases));
             edit.replace(aliases, "[]");
         }
     }
     let host = root.member_folded("HostConfig").map(|host| host.value);
-    let list = |key| host?.get_folded(key).filter(View::is_array).map(texts);
-    asked.servers = list("Dns");
-    let own = asked.servers.iter().flatten().cloned();
+    let list = |key| host?.get_folded(key).filter(View::is_array).map(strings);
+    requested.servers = list("Dns");
+    let own = requested.servers.iter().flatten().cloned();
     let all: Vec<_> = servers.iter().map(Ipv4Addr::to_string).chain(own).collect();
     let mut fields = BTreeMap::from([("Dns", all)]);
     let (options, replaced) = node.replace(list("DnsOptions")).unzip();
@@ -116,23 +119,23 @@ pub fn take_for_node(
         None => edit.add(root, "HostConfig", &json(&fields)),
     }
     let label = Label {
-        names: asked,
+        names: requested,
         options: replaced,
     };
     body.add_labels(&[(labels::NAMES, &json(&label))]);
 }
 
-/// The number of name servers that the client of a create chose.
+/// Returns the number of name servers in a create request.
 pub fn own_servers(body: &mut Body<'_>) -> usize {
     let host = body.edit().root().get_folded("HostConfig");
     let servers = host.and_then(|host| host.get_folded("Dns"));
     servers.map_or(0, |servers| servers.elements().count())
 }
 
-/// Shows in an inspect what the client asked for.
+/// Restores the requested values in an inspect response.
 pub fn restore(edit: &mut Edit<'_>) {
     let root = edit.root();
-    let servers = root.at(&["HostConfig", "Dns"]).map(texts);
+    let servers = root.at(&["HostConfig", "Dns"]).map(strings);
     let servers = servers.unwrap_or_default();
     let config = root.get("Config");
     let Some(label) = config.and_then(|config| Label::of(config, &servers)) else {
@@ -145,24 +148,24 @@ pub fn restore(edit: &mut Edit<'_>) {
     for (network, mut aliases) in label.names.aliases {
         let path = ["NetworkSettings", "Networks", &network];
         if let Some(endpoint) = root.at(&path) {
-            // Some engines add the container's short id.
-            let of_engine = endpoint.get("Aliases").map(texts).unwrap_or_default();
-            aliases.extend(of_engine);
+            // Some engines add the container's short ID.
+            let engine_aliases = endpoint.get("Aliases").map(strings).unwrap_or_default();
+            aliases.extend(engine_aliases);
             edit.set(&[path[0], path[1], path[2], "Aliases"], &json(&aliases));
         }
     }
 }
 
-/// An inspect with what the client asked for.
+/// Returns a copy of an inspect response with the requested values restored.
 pub fn restored(inspect: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     restore(&mut edit);
     Ok(edit.finish())
 }
 
-pub(crate) fn texts(list: View<'_>) -> Vec<String> {
-    let texts = list.elements().filter_map(|text| text.str());
-    texts.map(|text| text.into_owned()).collect()
+pub(crate) fn strings(list: View<'_>) -> Vec<String> {
+    let strings = list.elements().filter_map(|text| text.str());
+    strings.map(|text| text.into_owned()).collect()
 }
 
 fn json(value: &impl Serialize) -> String {
@@ -176,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_learns_no_alias_and_an_inspect_shows_all() {
+    fn aliases_are_hidden_from_engine_and_restored_on_inspect() {
         let check = |host: &Value, servers: &Value| {
             let body = json!({
                 "Image": "it",
@@ -189,14 +192,14 @@ mod tests {
             let body = body.to_string();
             let mut body = Body::parse(body.as_bytes()).expect("a create");
             take(&mut body, &["ov"], &[Ipv4Addr::new(10, 128, 1, 126)]);
-            let told: Value = serde_json::from_slice(&body.finish()).expect("JSON");
-            assert_eq!(told["HostConfig"]["Dns"], *servers);
-            let endpoints = &told["NetworkingConfig"]["EndpointsConfig"];
+            let forwarded: Value = serde_json::from_slice(&body.finish()).expect("JSON");
+            assert_eq!(forwarded["HostConfig"]["Dns"], *servers);
+            let endpoints = &forwarded["NetworkingConfig"]["EndpointsConfig"];
             assert_eq!(endpoints["ov"]["Aliases"], json!([]));
             assert_eq!(endpoints["local"]["Aliases"], json!(["here"]));
             let inspect = json!({
-                "Config": {"Labels": told["Labels"]},
-                "HostConfig": told["HostConfig"],
+                "Config": {"Labels": forwarded["Labels"]},
+                "HostConfig": forwarded["HostConfig"],
                 "NetworkSettings": {"Networks": {"ov": {"Aliases": ["0123456789ab"]}}},
             });
             let shown = restored(inspect.to_string().as_bytes()).expect("JSON");
@@ -205,10 +208,10 @@ mod tests {
             let aliases = &shown["NetworkSettings"]["Networks"]["ov"]["Aliases"];
             assert_eq!(*aliases, json!(["web", "www", "0123456789ab"]));
         };
-        let ours = json!(["10.128.1.126"]);
-        check(&json!({"Dns": null}), &ours);
-        check(&json!({}), &ours);
-        check(&json!({"Dns": []}), &ours);
+        let switch_only = json!(["10.128.1.126"]);
+        check(&json!({"Dns": null}), &switch_only);
+        check(&json!({}), &switch_only);
+        check(&json!({"Dns": []}), &switch_only);
         check(
             &json!({"Dns": ["1.1.1.1"]}),
             &json!(["10.128.1.126", "1.1.1.1"]),
@@ -216,13 +219,13 @@ mod tests {
     }
 
     #[test]
-    fn other_containers_are_shown_as_they_are() {
+    fn other_containers_are_unchanged() {
         let inspect = br#"{"Config":{"Labels":{"a":"b"}},"HostConfig":{"Dns":["1.1.1.1"]}}"#;
         assert_eq!(restored(inspect).expect("JSON"), inspect);
-        // Its image was committed from a container with a label of ours.
-        let asked = json!({"aliases": {}, "switches": ["10.128.1.126"]}).to_string();
+        // The label is inherited from a committed image.
+        let requested = json!({"aliases": {}, "switches": ["10.128.1.126"]}).to_string();
         let inspect =
-            json!({"Config": {"Labels": {labels::NAMES: asked}}, "HostConfig": {"Dns": []}});
+            json!({"Config": {"Labels": {labels::NAMES: requested}}, "HostConfig": {"Dns": []}});
         let inspect = inspect.to_string();
         assert_eq!(
             restored(inspect.as_bytes()).expect("JSON"),

@@ -1,7 +1,7 @@
 //! The CPU and memory that a container requests in its `HostConfig`.
 //!
-//! CPU is `NanoCpus`, else quota divided by period, else the number of CPUs in the set. Memory is
-//! `MemoryReservation`, else `Memory`. CPU shares are relative, so they do not count.
+//! CPU is `NanoCpus`, else quota divided by period, else the number of CPUs in the set. Memory is `MemoryReservation`,
+//! else `Memory`. CPU shares are relative, so they do not count.
 
 use crate::json_view::View;
 
@@ -15,17 +15,17 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Reads a `HostConfig`. Invalid values count as nothing, because the engine will refuse them.
+    /// Reads a `HostConfig`. Invalid values count as zero, because the engine will reject them.
     pub fn of_host_config(host: View<'_>) -> Self {
-        Self::of(|key| host.get_folded(key).filter(says_something))
+        Self::of(|key| host.get_folded(key).filter(is_set))
     }
 
     /// Reads a `HostConfig` as it will be after the update. Fields that the update omits or sets to zero keep their
     /// value.
     pub fn of_update(update: View<'_>, host: View<'_>) -> Self {
         Self::of(|key| {
-            let asked = update.get_folded(key).filter(says_something);
-            asked.or_else(|| host.get_folded(key))
+            let updated = update.get_folded(key).filter(is_set);
+            updated.or_else(|| host.get_folded(key))
         })
     }
 
@@ -42,12 +42,12 @@ impl Claim {
         };
         let cpus = field("CpusetCpus")
             .and_then(|set| set.str())
-            .map_or(0, |set| cpus_in(&set));
+            .map_or(0, |set| count_cpus(&set));
         Self {
             cpu_nanos: first([
                 first([
                     number("NanoCpus"),
-                    by_period(number("CpuQuota"), number("CpuPeriod")),
+                    quota_to_nanos(number("CpuQuota"), number("CpuPeriod")),
                 ]),
                 cpus.saturating_mul(1_000_000_000),
             ]),
@@ -57,21 +57,21 @@ impl Claim {
 }
 
 /// Returns true if a field differs from its default.
-fn says_something(value: &View<'_>) -> bool {
+fn is_set(value: &View<'_>) -> bool {
     value.i64().is_some_and(|number| number != 0)
         || value.str().is_some_and(|text| !text.is_empty())
 }
 
 /// Converts a quota to CPU nanoseconds per second. The kernel's default period is 100 ms.
-fn by_period(quota: u64, period: u64) -> u64 {
+fn quota_to_nanos(quota: u64, period: u64) -> u64 {
     let period = if period == 0 { 100_000 } else { period };
     let nanos = u128::from(quota) * 1_000_000_000 / u128::from(period);
     u64::try_from(nanos).unwrap_or(u64::MAX)
 }
 
-/// Counts the CPUs in a set such as `0-2,5`. An invalid set counts as 0, because engines refuse it. Source: moby
+/// Counts the CPUs in a set such as `0-2,5`. An invalid set counts as 0, because engines reject it. Source: moby
 /// `ParseUintList`.
-fn cpus_in(set: &str) -> u64 {
+fn count_cpus(set: &str) -> u64 {
     let mut seen = std::collections::BTreeSet::new();
     for part in set.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_the_first_of_the_ways_to_say_it() {
+    fn resource_fields_have_a_precedence() {
         check("{}", 0, 0);
         check(
             r#"{"NanoCpus":1500000000,"CpuQuota":1,"Memory":64}"#,
@@ -135,12 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn an_update_changes_what_it_says_and_nothing_else() {
+    fn update_changes_only_the_given_fields() {
         let check = |host: &str, update: &str, cpu_nanos: u64, memory_bytes: u64| {
             let config = View::parse(host.as_bytes()).expect("JSON");
-            let asked = View::parse(update.as_bytes()).expect("JSON");
+            let updated = View::parse(update.as_bytes()).expect("JSON");
             assert_eq!(
-                Claim::of_update(asked, config),
+                Claim::of_update(updated, config),
                 Claim {
                     cpu_nanos,
                     memory_bytes
@@ -150,7 +150,7 @@ mod tests {
         };
         let both = r#"{"NanoCpus":500000000,"Memory":400,"MemoryReservation":100}"#;
         check(both, "{}", 500_000_000, 100);
-        // The reservation is what counts, as in a create.
+        // The reservation takes precedence, as on create.
         check(
             both,
             r#"{"Memory":600,"MemoryReservation":0}"#,

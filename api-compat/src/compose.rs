@@ -1,4 +1,4 @@
-//! What the labels of a container say about its role in a Compose project.
+//! Labels that identify a container's role in a Compose project.
 //!
 //! Source: Compose 5.5 `pkg/api/labels.go` and `pkg/compose/pre_start.go`.
 
@@ -10,7 +10,8 @@ pub const ENGINE: &str = "com.docker.compose.engine";
 const SERVICE: &str = "com.docker.compose.service";
 const HOOK: &str = "com.docker.compose.hook";
 
-/// Returns true for a container that runs a lifecycle hook such as `pre_start`. It has its service's labels but is not a replica.
+/// Returns true for a container that runs a lifecycle hook such as `pre_start`. It has its service's labels but is not
+/// a replica.
 pub fn is_hook(has_label: impl Fn(&str) -> bool) -> bool {
     has_label(HOOK)
 }

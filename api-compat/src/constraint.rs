@@ -1,15 +1,15 @@
-//! Constraints: the user's conditions on the node of a container.
+//! Placement constraints: conditions that a container's node must satisfy.
 //!
 //! One language covers two dialects. Classic Swarm has `zone==b`, `zone!=b`, `zone==~b` (soft), `zone==b*` and
-//! `node==/host[12]/`, where a bare key is a label. Swarm mode has `node.labels.zone == b` and `node.hostname != x`.
-//! A value must match as a whole. For swarm mode's keys, case is ignored, as in swarm mode.
+//! `node==/host[12]/`, where a bare key is a label. Swarm mode has `node.labels.zone == b` and `node.hostname != x`. A
+//! value must match as a whole. For swarm mode's keys, case is ignored, as swarm mode does.
 //!
-//! Source: Docker Swarm 1.2.9 `scheduler/filter/expr.go`; swarmkit `manager/constraint`. Unlike theirs, patterns work
-//! for every key, a bad pattern is refused instead of never matching, and keys may contain slashes and begin with a
+//! Source: Docker Swarm 1.2.9 `scheduler/filter/expr.go`; swarmkit `manager/constraint`. Unlike in those, patterns work
+//! for every key, a bad pattern is rejected instead of never matching, and keys may contain slashes and begin with a
 //! digit, as node labels do.
 //!
-//! **Invariant**: a [`Constraint`] that exists can be met by some value or be broken by some. A text that cannot be
-//! understood is refused with a suggestion.
+//! **Invariant**: every [`Constraint`] is satisfied or violated by some value. An invalid expression is rejected with a
+//! suggestion.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -31,7 +31,7 @@ pub struct Constraint {
 /// The property of a node that is compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Key {
-    /// `node`: its name or its id.
+    /// `node`: its name or its ID.
     Node,
     /// `node.id`
     NodeId,
@@ -56,13 +56,13 @@ pub enum Key {
 /// The right-hand side of a comparison.
 #[derive(Debug, Clone)]
 pub(crate) enum Pattern {
-    Text { text: String, any_case: bool },
+    Text { text: String, ignore_case: bool },
     Regex(Regex),
     Network { address: IpAddr, prefix: u8 },
     OneOf(Vec<Self>),
 }
 
-/// The error for a text that is not a valid constraint.
+/// The error for a string that is not a valid constraint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid constraint {}: {problem}", crate::go_text::quote(.text))]
 pub struct BadConstraint {
@@ -70,11 +70,11 @@ pub struct BadConstraint {
     problem: String,
 }
 
-/// Memory limit for one compiled regular expression. No honest pattern needs more.
+/// Memory limit for one compiled regular expression. No realistic pattern needs more.
 const PATTERN_MAX_BYTES: usize = 1 << 18;
 
 impl Constraint {
-    /// Reads `KEY==VALUE` or `KEY!=VALUE`. A `~` before the value makes it soft.
+    /// Parses `KEY==VALUE` or `KEY!=VALUE`. A `~` before the value makes it soft.
     pub fn parse(text: &str) -> Result<Self, BadConstraint> {
         let text = text.trim();
         read(text).map_err(|problem| BadConstraint {
@@ -83,9 +83,9 @@ impl Constraint {
         })
     }
 
-    /// Reads a whitelist of classic Swarm, `node==host1|host2`, as a constraint on the node's name.
+    /// Reads a classic Swarm whitelist, `node==host1|host2`, as a constraint on the node's name.
     pub fn parse_whitelist(text: &str) -> Result<Self, BadConstraint> {
-        if begun(text).key.eq_ignore_ascii_case("node") {
+        if split_raw(text).key.eq_ignore_ascii_case("node") {
             return Self::parse(text);
         }
         Err(BadConstraint {
@@ -94,7 +94,7 @@ impl Constraint {
         })
     }
 
-    /// The property that is compared.
+    /// Returns the property that is compared.
     pub fn key(&self) -> &Key {
         &self.key
     }
@@ -105,7 +105,7 @@ impl Constraint {
     }
 
     /// Returns true if a node with these values for the key is allowed. A node may have several values, such as name
-    /// and id. A missing value counts as an empty one.
+    /// and ID. A missing value counts as an empty one.
     pub fn allows(&self, values: &[&str]) -> bool {
         let values = if values.is_empty() { &[""] } else { values };
         values.iter().any(|value| self.pattern.is_match(value)) != self.negated
@@ -146,8 +146,8 @@ impl fmt::Display for Key {
 
 fn read(text: &str) -> Result<Constraint, String> {
     let parts = split(text)?;
-    let key = read_key(parts.key)?;
-    let pattern = read_pattern(&key, parts.value)?;
+    let key = parse_key(parts.key)?;
+    let pattern = parse_pattern(&key, parts.value)?;
     Ok(Constraint {
         text: text.to_owned(),
         key,
@@ -166,26 +166,26 @@ pub(crate) struct Parts<'a> {
 }
 
 /// An expression split at its first operator, valid or not.
-struct Begun<'a> {
+struct RawExpression<'a> {
     key: &'a str,
     operator: &'a str,
     value: &'a str,
 }
 
-fn begun(text: &str) -> Begun<'_> {
+fn split_raw(text: &str) -> RawExpression<'_> {
     let in_operator = |c: char| "=!~<>".contains(c);
     let (key, rest) = text.split_at(text.find(in_operator).unwrap_or(text.len()));
     let value = rest.trim_start_matches(in_operator);
-    Begun {
+    RawExpression {
         key: key.trim(),
         operator: &rest[..rest.len() - value.len()],
         value: value.trim(),
     }
 }
 
-impl Begun<'_> {
+impl RawExpression<'_> {
     /// Suggests the correct expression for an unknown operator.
-    fn meant(&self) -> String {
+    fn suggestion(&self) -> String {
         let Self {
             key,
             operator,
@@ -204,8 +204,12 @@ impl Begun<'_> {
 pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
     let operators = [text.find("=="), text.find("!=")];
     let at = operators.into_iter().flatten().min();
-    let at =
-        at.ok_or_else(|| format!("it has neither == nor !=, as in {}", begun(text).meant()))?;
+    let at = at.ok_or_else(|| {
+        format!(
+            "it has neither == nor !=, as in {}",
+            split_raw(text).suggestion()
+        )
+    })?;
     let (key, rest) = text.split_at(at);
     let (operator, value) = rest.split_at(2);
     let key = key.trim_end();
@@ -241,7 +245,7 @@ pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
     })
 }
 
-/// Refuses a text that cannot be a key.
+/// Validates the syntax of a key.
 pub(crate) fn check_key(text: &str) -> Result<(), String> {
     let first = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     let rest = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
@@ -254,15 +258,15 @@ pub(crate) fn check_key(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn read_key(text: &str) -> Result<Key, String> {
+fn parse_key(text: &str) -> Result<Key, String> {
     check_key(text)?;
     if text.eq_ignore_ascii_case("node") {
         return Ok(Key::Node);
     }
-    if let Some(name) = behind(text, "node.labels.") {
+    if let Some(name) = strip_prefix_ignore_case(text, "node.labels.") {
         return Ok(Key::NodeLabel(name));
     }
-    if let Some(name) = behind(text, "engine.labels.") {
+    if let Some(name) = strip_prefix_ignore_case(text, "engine.labels.") {
         return Ok(Key::EngineLabel(name));
     }
     let lower = text.to_ascii_lowercase();
@@ -282,24 +286,24 @@ fn read_key(text: &str) -> Result<Key, String> {
     }
 }
 
-/// The rest after the prefix, which may be in any case; `None` if nothing follows.
-fn behind(text: &str, prefix: &str) -> Option<String> {
+/// Strips `prefix`, ignoring case. Returns `None` if it does not match or nothing follows.
+fn strip_prefix_ignore_case(text: &str, prefix: &str) -> Option<String> {
     let (front, name) = text.split_at_checked(prefix.len())?;
     (front.eq_ignore_ascii_case(prefix) && !name.is_empty()).then(|| name.to_owned())
 }
 
-fn read_pattern(key: &Key, value: &str) -> Result<Pattern, String> {
+fn parse_pattern(key: &Key, value: &str) -> Result<Pattern, String> {
     if *key == Key::Address {
-        return read_network(value);
+        return parse_network(value);
     }
     if *key == Key::Node {
-        return read_names(value);
+        return parse_names(value);
     }
     pattern(value, !matches!(key, Key::Bare(_)))
 }
 
 /// Reads a pattern for node names, or several separated by `|` or `,`. Node names contain neither character.
-fn read_names(value: &str) -> Result<Pattern, String> {
+fn parse_names(value: &str) -> Result<Pattern, String> {
     let is_regex = value.len() > 1 && value.starts_with('/') && value.ends_with('/');
     if is_regex || !value.contains(['|', ',']) {
         return pattern(value, false);
@@ -312,43 +316,43 @@ fn read_names(value: &str) -> Result<Pattern, String> {
     names.collect::<Result<_, _>>().map(Pattern::OneOf)
 }
 
-/// Reads a text, a glob or a regular expression.
-pub(crate) fn pattern(value: &str, any_case: bool) -> Result<Pattern, String> {
+/// Parses a literal, a glob or a regular expression.
+pub(crate) fn pattern(value: &str, ignore_case: bool) -> Result<Pattern, String> {
     let inside = value
         .strip_prefix('/')
         .and_then(|rest| rest.strip_suffix('/'));
     if let Some(regex) = inside.filter(|regex| !regex.is_empty()) {
-        return compile(regex, any_case)
+        return compile(regex, ignore_case)
             .map(Pattern::Regex)
             .map_err(|_| format!("{value} is no regular expression, as in /host[0-9]+/"));
     }
     if value.contains('*') {
         let parts: Vec<_> = value.split('*').map(regex::escape).collect();
         let glob = format!("^{}$", parts.join("(?s:.*)"));
-        return compile(&glob, any_case)
+        return compile(&glob, ignore_case)
             .map(Pattern::Regex)
             .map_err(|_| "the pattern is too long".to_owned());
     }
     Ok(Pattern::Text {
         text: value.to_owned(),
-        any_case,
+        ignore_case,
     })
 }
 
-fn compile(pattern: &str, any_case: bool) -> Result<Regex, regex::Error> {
+fn compile(pattern: &str, ignore_case: bool) -> Result<Regex, regex::Error> {
     regular_expression::builder(pattern, PATTERN_MAX_BYTES)
-        .case_insensitive(any_case)
+        .case_insensitive(ignore_case)
         .build()
 }
 
-fn read_network(value: &str) -> Result<Pattern, String> {
-    let wrong =
+fn parse_network(value: &str) -> Result<Pattern, String> {
+    let invalid =
         || format!("{value} is neither an IP address nor a network, as in 10.0.0.5 or 10.0.0.0/24");
     let (address, prefix) = match value.split_once('/') {
         Some((address, prefix)) => (address, Some(prefix)),
         None => (value, None),
     };
-    let address: IpAddr = address.parse().map_err(|_| wrong())?;
+    let address: IpAddr = address.parse().map_err(|_| invalid())?;
     let bits = if address.is_ipv4() { 32 } else { 128 };
     let prefix = match prefix {
         None => bits,
@@ -356,7 +360,7 @@ fn read_network(value: &str) -> Result<Pattern, String> {
             .parse()
             .ok()
             .filter(|prefix| *prefix <= bits)
-            .ok_or_else(wrong)?,
+            .ok_or_else(invalid)?,
     };
     Ok(Pattern::Network { address, prefix })
 }
@@ -364,7 +368,7 @@ fn read_network(value: &str) -> Result<Pattern, String> {
 impl Pattern {
     pub(crate) fn is_match(&self, value: &str) -> bool {
         match self {
-            Self::Text { text, any_case } if *any_case => text.eq_ignore_ascii_case(value),
+            Self::Text { text, ignore_case } if *ignore_case => text.eq_ignore_ascii_case(value),
             Self::Text { text, .. } => text == value,
             Self::Regex(regex) => regex.is_match(value.as_bytes()),
             Self::Network { address, prefix } => value
@@ -407,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn both_habits_are_read() {
+    fn parses_both_dialects() {
         check("zone==b", "zone", false);
         check("node!=host1", "node", false);
         check("storage==~ssd", "storage", true);
@@ -434,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_compared_whole() {
+    fn values_match_exactly() {
         allows("zone==b", &["b"], true);
         allows("zone==b", &["bb"], false);
         allows("zone==b", &["B"], false);
@@ -460,7 +464,7 @@ mod tests {
         allows("zone!=*east*", &["us-east-1"], false);
         allows("node==/host[12]/", &["host2"], true);
         allows("node==/host[12]/", &["host3"], false);
-        // As in classic Swarm, a regular expression is not anchored unless it says so.
+        // As in classic Swarm, regular expressions are not implicitly anchored.
         allows("node==/^ost/", &["host1"], false);
         allows("node==/ost/", &["host1"], true);
         allows("node!=~/ost/", &["host1"], false);
@@ -488,22 +492,22 @@ mod tests {
     }
 
     #[track_caller]
-    fn refuses(text: &str, expected: &str) {
-        let said = Constraint::parse(text).expect_err(text).to_string();
-        assert!(said.starts_with("invalid constraint \""), "{said}");
-        assert!(said.contains(expected), "{said}");
+    fn assert_rejected(text: &str, expected: &str) {
+        let actual = Constraint::parse(text).expect_err(text).to_string();
+        assert!(actual.starts_with("invalid constraint \""), "{actual}");
+        assert!(actual.contains(expected), "{actual}");
     }
 
     #[test]
-    fn what_cannot_be_understood_says_what_would_be_right() {
-        refuses(
+    fn syntax_errors_suggest_a_fix() {
+        assert_rejected(
             "zone=b",
             "\"zone=b\": it has neither == nor !=, as in zone==b",
         );
-        refuses("zone", "as in zone==b");
-        refuses("", "as in zone==b");
+        assert_rejected("zone", "as in zone==b");
+        assert_rejected("", "as in zone==b");
         // The error suggests the expression that was probably intended.
-        for (text, meant) in [
+        for (text, suggestion) in [
             ("zone~=b", "zone==b"),
             ("zone>=b", "zone==b"),
             ("zone<=b", "zone==b"),
@@ -515,40 +519,40 @@ mod tests {
             ("zone=", "zone==b"),
             ("~=b", "zone==b"),
         ] {
-            let said = Constraint::parse(text).expect_err(text).to_string();
-            let advice = format!("it has neither == nor !=, as in {meant}");
-            assert!(said.ends_with(&advice), "{said}");
+            let actual = Constraint::parse(text).expect_err(text).to_string();
+            let advice = format!("it has neither == nor !=, as in {suggestion}");
+            assert!(actual.ends_with(&advice), "{actual}");
         }
-        refuses(
+        assert_rejected(
             "==b",
             "\"\" is no key: it begins with a letter, a digit or _",
         );
-        refuses("-zone==b", "\"-zone\" is no key");
-        refuses("zo ne==b", "\"zo ne\" is no key");
-        refuses("zone==", "a value must follow the operator, as in zone==b");
-        refuses("zone!=~", "a value must follow the operator, as in zone!=b");
-        refuses("zone===b", "the operator is ==, with no further =");
-        refuses("zone==a\nb", "control character");
-        refuses("zone==!b", "written with !=, as in zone!=b");
-        refuses("zone==~!b", "written with !=, as in zone!=b");
-        refuses("zone=!b", "neither == nor !=, as in zone!=b");
-        refuses("node==host1||host2", "between the bars stands a name");
-        refuses("node.lables.zone==b", "is none of node.id, node.hostname");
-        refuses("node.labels.==b", "is none of node.id");
-        refuses(
+        assert_rejected("-zone==b", "\"-zone\" is no key");
+        assert_rejected("zo ne==b", "\"zo ne\" is no key");
+        assert_rejected("zone==", "a value must follow the operator, as in zone==b");
+        assert_rejected("zone!=~", "a value must follow the operator, as in zone!=b");
+        assert_rejected("zone===b", "the operator is ==, with no further =");
+        assert_rejected("zone==a\nb", "control character");
+        assert_rejected("zone==!b", "written with !=, as in zone!=b");
+        assert_rejected("zone==~!b", "written with !=, as in zone!=b");
+        assert_rejected("zone=!b", "neither == nor !=, as in zone!=b");
+        assert_rejected("node==host1||host2", "between the bars stands a name");
+        assert_rejected("node.lables.zone==b", "is none of node.id, node.hostname");
+        assert_rejected("node.labels.==b", "is none of node.id");
+        assert_rejected(
             "engine.version==1",
             "a label of that name is engine.labels.engine.version",
         );
-        refuses("node==/host[/", "/host[/ is no regular expression");
-        refuses(
+        assert_rejected("node==/host[/", "/host[/ is no regular expression");
+        assert_rejected(
             "node.ip==10.0.0.0/33",
             "neither an IP address nor a network",
         );
-        refuses("node.ip==host1", "neither an IP address nor a network");
+        assert_rejected("node.ip==host1", "neither an IP address nor a network");
     }
 
     #[test]
-    fn a_whitelist_names_nodes() {
+    fn whitelist_accepts_only_the_node_key() {
         let read =
             |text: &str| Constraint::parse_whitelist(text).map_err(|error| error.to_string());
         let whitelist = read("node==host1|host2").expect("a whitelist");
@@ -568,25 +572,25 @@ mod tests {
             "=host1",
             "nodes==host1",
         ] {
-            let said = read(other).expect_err(other);
+            let actual = read(other).expect_err(other);
             assert!(
-                said.ends_with(": a whitelist names nodes, as in node==host1|host2"),
-                "{said}"
+                actual.ends_with(": a whitelist names nodes, as in node==host1|host2"),
+                "{actual}"
             );
         }
-        for (slip, advice) in [
+        for (typo, advice) in [
             ("node=host1", "as in node==host1"),
             ("node!~host1", "as in node!=host1"),
         ] {
-            let said = read(slip).expect_err(slip);
-            assert!(said.ends_with(advice), "{said}");
+            let actual = read(typo).expect_err(typo);
+            assert!(actual.ends_with(advice), "{actual}");
         }
         assert!(read("node!=host1").is_ok_and(|read| !read.allows(&["host1"])));
     }
 
-    /// Examples from its documentation, `docs/scheduler/filter`.
+    /// Examples from classic Swarm's `docs/scheduler/filter`.
     #[test]
-    fn the_examples_of_classic_swarm_mean_what_they_meant() {
+    fn classic_swarm_examples_are_compatible() {
         allows("storage==ssd", &["ssd"], true);
         allows("region==us-east", &["us-east"], true);
         allows("region==us*", &["us-east"], true);
@@ -608,7 +612,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_breaks_it(text in "(node|zone|node\\.labels\\.a|node\\.ip)?[=!~]{0,3}[a-z/*\\[\\\\.0-9é ]{0,8}", value in ".{0,6}") {
+        fn arbitrary_constraints_round_trip(text in "(node|zone|node\\.labels\\.a|node\\.ip)?[=!~]{0,3}[a-z/*\\[\\\\.0-9é ]{0,8}", value in ".{0,6}") {
             if let Ok(read) = Constraint::parse(&text) {
                 let with = read.allows(&[&value]);
                 prop_assert_eq!(Constraint::parse(&read.to_string()).map(|again| again.allows(&[&value])), Ok(with));

@@ -1,17 +1,18 @@
 //! The DNS settings of a container in an overlay network, and the resolver options that its engine gets.
 //!
-//! With any `ndots` option, an engine's embedded DNS server forwards no name without a dot. Service names would never reach the
-//! switch. So the engine must not see that option, whether it comes from the client, the daemon or the host's `resolv.conf`.
+//! With any `ndots` option, an engine's embedded DNS server does not forward single-label names. Service names would
+//! never reach the switch. So the engine must not see that option, whether it comes from the client, the daemon or the
+//! host's `resolv.conf`.
 //!
 //! Source: moby `libnetwork/resolver.go` and `libnetwork/internal/resolvconf`.
 //!
-//! **Invariant**: without an `ndots` option, a container's resolver options are left alone.
+//! **Invariant**: without an `ndots` option, a container's resolver options are unchanged.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::asked_names::{Label, texts};
+use crate::asked_names::{Label, strings};
 use crate::json_view::View;
 use crate::version::ApiVersion;
 
@@ -20,23 +21,23 @@ pub const MAX_SERVERS: usize = 3;
 /// From Docker 26 on, an engine looks for `ndots` in the options as given. Older ones parse the file that they wrote.
 const READS_OPTIONS_AS_GIVEN: ApiVersion = ApiVersion::new(1, 45);
 /// The comment in a container's `resolv.conf` if the engine itself added `ndots:0`.
-const NDOTS_OF_ENGINE: &str = "# Option ndots from: internal";
+const ENGINE_NDOTS_MARKER: &str = "# Option ndots from: internal";
 
-/// What a container's list item does not say about its names and name servers.
+/// A container's DNS settings, which its list item does not include.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerDns {
-    /// Its hostname, unless that is the default.
+    /// The hostname, unless that is the default.
     pub hostname: Option<String>,
     /// The switches that its engine forwards queries to, in order.
     pub switches: Vec<Ipv4Addr>,
-    /// The name servers that its client chose. The engine tries them after the switches.
+    /// The name servers that the client requested. The engine tries them after the switches.
     pub servers: Vec<IpAddr>,
     /// True if unknown names without a dot must not be forwarded, because of an `ndots` option.
     pub has_ndots: bool,
 }
 
 impl ContainerDns {
-    /// Reads an engine's inspect. `None` if the container has only defaults.
+    /// Reads the settings from an inspect response. Returns `None` if all are defaults.
     pub fn of_inspect(inspect: View<'_>) -> Option<Self> {
         let mut dns = Self::read(inspect.get("Config")?, inspect.get("HostConfig"));
         let id = inspect.text_of("Id");
@@ -45,14 +46,14 @@ impl ContainerDns {
         dns.unless_default()
     }
 
-    /// Reads the body of a create as an engine gets it. `None` if the container has only defaults.
+    /// Reads the settings from a create request as forwarded to the engine. Returns `None` if all are defaults.
     pub fn of_create(body: &[u8]) -> Option<Self> {
         let body = View::parse(body).ok()?;
         Self::read(body, body.get_folded("HostConfig")).unless_default()
     }
 
     fn read(config: View<'_>, host: Option<View<'_>>) -> Self {
-        let list = |key| host.and_then(|host| host.get_folded(key)).map(texts);
+        let list = |key| host.and_then(|host| host.get_folded(key)).map(strings);
         let servers = list("Dns").unwrap_or_default();
         let options = list("DnsOptions").unwrap_or_default();
         let label = Label::of(config, &servers).unwrap_or_default();
@@ -74,7 +75,7 @@ impl ContainerDns {
     }
 }
 
-/// What decides about the resolver options on one node.
+/// The node properties that determine a container's resolver options.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeOptions<'a> {
     /// The options that a container gets if its client gives none. See [`default_options`].
@@ -93,11 +94,11 @@ pub(crate) struct ReplacedOptions {
 }
 
 impl NodeOptions<'_> {
-    /// The options for the engine, and their record. `None` if the requested ones can stay.
+    /// Returns the options for the engine, and their record, or `None` if the requested ones can stay.
     ///
-    /// A current engine does not recognise `ndots` after a space. It writes the option into the file and appends `ndots:0`. glibc
-    /// and Go use the last value, so they try a name as it is and then with the search domains. musl uses the first value, and
-    /// needs it: with `ndots:0` it would never use a search domain.
+    /// A current engine does not recognise `ndots` after a space. It writes the option into the file and appends
+    /// `ndots:0`. glibc and Go use the last value, so they try a name as it is and then with the search domains. musl
+    /// uses the first value, and needs it: with `ndots:0` it would never use a search domain.
     pub(crate) fn replace(
         &self,
         requested: Option<Vec<String>>,
@@ -113,7 +114,7 @@ impl NodeOptions<'_> {
             true => format!(" ndots:{dots}"),
             false => " ".to_owned(),
         });
-        // An older engine does not say whether a default of `ndots:0` is its own.
+        // Older engines do not report whether they added `ndots:0` themselves.
         let has_ndots = dots > 0 || own.is_some() || self.version >= READS_OPTIONS_AS_GIVEN;
         let replaced = ReplacedOptions {
             requested,
@@ -123,17 +124,17 @@ impl NodeOptions<'_> {
     }
 }
 
-/// The options in the `resolv.conf` of a container that was created without any: those of its daemon or host.
+/// Returns the options in the `resolv.conf` of a container that was created without any: those of its daemon or host.
 pub fn default_options(resolv_conf: &str) -> Vec<String> {
-    let is_of_engine = resolv_conf.lines().any(|line| line == NDOTS_OF_ENGINE);
+    let added_by_engine = resolv_conf.lines().any(|line| line == ENGINE_NDOTS_MARKER);
     let lines = resolv_conf.lines();
     let options = lines.filter_map(|line| line.strip_prefix("options"));
     let options = options.flat_map(str::split_whitespace);
-    let options = options.filter(|option| !is_of_engine || ndots(option).is_none());
+    let options = options.filter(|option| !added_by_engine || ndots(option).is_none());
     options.map(str::to_owned).collect()
 }
 
-/// The number in an option such as `ndots:2`.
+/// Returns the number in an option such as `ndots:2`.
 fn ndots(option: &str) -> Option<u32> {
     option.trim().strip_prefix("ndots:")?.parse().ok()
 }
@@ -149,7 +150,7 @@ mod tests {
     const SWITCH: Ipv4Addr = Ipv4Addr::new(10, 128, 1, 126);
 
     #[test]
-    fn an_engine_never_sees_ndots_and_inspect_shows_what_was_requested() {
+    fn ndots_is_hidden_from_engine_and_restored_on_inspect() {
         let check = |requested: Value, defaults: &str, minor, sent: Value, has_ndots| {
             let host = json!({"Dns": ["192.0.2.1"], "DnsOptions": requested});
             let body = json!({"Image": "it", "Hostname": "db", "HostConfig": host}).to_string();
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_and_inherited_labels_are_not_settings() {
+    fn defaults_and_inherited_labels_are_ignored() {
         let label = json!({"switches": [SWITCH]}).to_string();
         let inspect = json!({
             "Id": "0123456789abcdef",

@@ -1,9 +1,9 @@
-//! An element of `GET /containers/json`: the fields that we read, and how it is rendered without encoding it again.
+//! Parses the items of `GET /containers/json`, and renders them without re-encoding.
 //!
 //! Source: moby 28.5.2 `container.Summary` and `getContainersJSON`, which drops `HostConfig.Annotations` below API 1.46
 //! and `ImageManifestDescriptor` below 1.48.
 //!
-//! **Invariant**: every byte of an item that we have no reason to change is the engine's.
+//! **Invariant**: fields that are not rewritten keep the engine's bytes.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -17,10 +17,10 @@ use crate::json_edit::{Change, Edit, quote};
 use crate::json_view::{Malformed, View, compact};
 use crate::labels;
 use crate::published::{Row, Rows};
-use crate::shorthand::{expand, shorten};
+use crate::shorthand::{compress, decompress};
 use crate::version::ApiVersion;
 
-/// The fields that we read. Missing, `null` and unknown members are accepted.
+/// The fields of a list item that Flotilla uses. Missing, `null` and unknown members are accepted.
 #[derive(Debug, Clone, Default)]
 pub struct Head<'a> {
     /// `Id`
@@ -65,13 +65,13 @@ pub struct Port<'a> {
 /// A network that a container is attached to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Network<'a> {
-    /// The key.
+    /// The network name.
     pub name: Cow<'a, str>,
     /// `NetworkID`, empty before the first start on some engines.
     pub id: Cow<'a, str>,
-    /// `IPAddress`, empty while the container does not run.
+    /// `IPAddress`; empty unless the container is running.
     pub address: Cow<'a, str>,
-    /// `IPAMConfig.IPv4Address`: the address that its client chose, empty if it left that to the engine.
+    /// `IPAMConfig.IPv4Address`: the static address, or empty if the engine assigns one.
     pub chosen_address: Cow<'a, str>,
 }
 
@@ -89,44 +89,46 @@ pub struct Mount<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// Reads an item.
+    /// Parses a list item.
     pub fn parse(item: &'a [u8]) -> Result<Self, Malformed> {
         Ok(Self::of(View::parse(item)?))
     }
 
     /// Reads an item of a list that is already parsed.
     pub fn of(item: View<'a>) -> Self {
-        let mut head = Self::default();
+        let mut item_fields = Self::default();
         for member in item.members() {
             let value = member.value;
             let text = || value.str().unwrap_or_default();
             match &*member.key {
-                "Id" => head.id = text(),
-                "Names" => head.names = value.elements().filter_map(|name| name.str()).collect(),
-                "Image" => head.image = text(),
-                "ImageID" => head.image_id = text(),
-                "Created" => head.created = value.i64().unwrap_or_default(),
-                "State" => head.state = text(),
-                "Status" => head.status = text(),
-                "Labels" => head.labels = value.string_pairs().collect(),
-                "Ports" => head.ports = value.elements().map(Port::of).collect(),
-                "HostConfig" => head.network_mode = value.text_of("NetworkMode"),
-                "NetworkSettings" => head.networks = networks(value),
-                "Mounts" => head.mounts = value.elements().map(Mount::of).collect(),
+                "Id" => item_fields.id = text(),
+                "Names" => {
+                    item_fields.names = value.elements().filter_map(|name| name.str()).collect()
+                }
+                "Image" => item_fields.image = text(),
+                "ImageID" => item_fields.image_id = text(),
+                "Created" => item_fields.created = value.i64().unwrap_or_default(),
+                "State" => item_fields.state = text(),
+                "Status" => item_fields.status = text(),
+                "Labels" => item_fields.labels = value.string_pairs().collect(),
+                "Ports" => item_fields.ports = value.elements().map(Port::of).collect(),
+                "HostConfig" => item_fields.network_mode = value.text_of("NetworkMode"),
+                "NetworkSettings" => item_fields.networks = networks(value),
+                "Mounts" => item_fields.mounts = value.elements().map(Mount::of).collect(),
                 _ => {}
             }
         }
-        head
+        item_fields
     }
 
-    /// The container's own name without the slash. Dead containers may have none; then it is empty.
+    /// Returns the container's own name without the slash. Dead containers may have none; then it is empty.
     pub fn name(&self) -> &str {
         let own = |name: &&Cow<'_, str>| !name.get(1..).unwrap_or_default().contains('/');
         let name = self.names.iter().find(own).map_or("", |name| name);
         name.strip_prefix('/').unwrap_or(name)
     }
 
-    /// The value of a label.
+    /// Returns the value of a label.
     pub fn label(&self, name: &str) -> Option<&str> {
         self.labels
             .iter()
@@ -135,7 +137,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// The sort key of containers in lists: newest first, then by id.
+/// The sort key of containers in lists: newest first, then by ID.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Order<'a> {
     created_nanos: Reverse<i64>,
@@ -143,7 +145,7 @@ pub struct Order<'a> {
 }
 
 impl<'a> Order<'a> {
-    /// The sort key of the container with this id and creation time.
+    /// Returns the sort key of the container with this ID and creation time.
     pub fn of(created_nanos: i64, id: &'a str) -> Self {
         Self {
             created_nanos: Reverse(created_nanos),
@@ -151,7 +153,7 @@ impl<'a> Order<'a> {
         }
     }
 
-    /// A copy that does not borrow the id.
+    /// Returns a copy that does not borrow the ID.
     pub fn into_owned(self) -> Order<'static> {
         Order {
             created_nanos: self.created_nanos,
@@ -204,22 +206,22 @@ fn networks<'a>(settings: View<'a>) -> Vec<Network<'a>> {
 
 /// Values that replace the engine's in a rendered item.
 pub struct ShownAs<'a> {
-    /// The node's name.
+    /// The node name.
     pub name: &'a str,
-    /// The node's id.
+    /// The node ID.
     pub id: &'a str,
     /// The address of published ports; `None` keeps the engine's.
     pub address: Option<&'a str>,
     /// True if names are shown as `/node/name`.
     pub prefix_names: bool,
-    /// Maps the engine's id of a network to the cluster's id; `None` keeps the engine's.
+    /// Maps the engine's ID of a network to the cluster's ID; `None` keeps the engine's.
     pub network_id: &'a dyn Fn(&str) -> Option<String>,
 }
 
 /// An item that is ready to render: compact JSON without the values of `State` and `Status`, which change with time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template {
-    /// See [`crate::shorthand`]. No short form reaches over one of the offsets below.
+    /// The JSON, compressed by [`crate::shorthand`]. No dictionary entry spans one of the offsets below.
     bytes: Box<[u8]>,
     /// Offsets at which the values of `State` and `Status` are inserted.
     state: u32,
@@ -232,8 +234,8 @@ pub struct Template {
     image_id: (u32, u32),
 }
 
-/// The offset of a member that an item does not have.
-const NOWHERE: u32 = u32::MAX;
+/// The sentinel offset of an absent member.
+const ABSENT: u32 = u32::MAX;
 
 impl Template {
     /// Applies the changes that do not depend on time or client.
@@ -244,22 +246,22 @@ impl Template {
             prefix_names(&mut edit, node.name);
         }
         if let Some(address) = node.address {
-            show_address(&mut edit, address);
+            rewrite_port_addresses(&mut edit, address);
         }
-        show_networks(&mut edit, node.network_id);
-        let shown = format!(
+        rewrite_network_ids(&mut edit, node.network_id);
+        let rendered = format!(
             "{{\"Name\":{},\"ID\":{}}}",
             quote(node.name),
             quote(node.id)
         );
-        edit.set(&["Node"], &shown);
+        edit.set(&["Node"], &rendered);
         let edited = edit.finish();
         let json = compact(View::parse(&edited)?.as_json());
         Self::cut(&json)
     }
 
-    /// A copy without the networks for which `has_left` returns true. Its arguments are the network's name and the id
-    /// that clients know.
+    /// Returns a copy without the networks for which `has_left` returns true. Its arguments are the network's name and
+    /// the client-visible ID.
     pub fn without_networks(
         &self,
         has_left: impl Fn(&str, &str) -> bool,
@@ -280,7 +282,7 @@ impl Template {
         Self::cut(View::parse(&edited)?.as_json())
     }
 
-    /// A copy under another name, with `label` instead of all labels of the user.
+    /// Returns a renamed copy in which `label` replaces all user labels.
     pub fn superseded(
         &self,
         name: &str,
@@ -291,9 +293,11 @@ impl Template {
         self.render(&mut item, ApiVersion::MAX, "", "");
         let mut edit = Edit::new(&item)?;
         if let Some(names) = edit.root().get("Names") {
-            edit.elements(names, |shown| {
-                let shown = shown.str();
-                let before = shown.as_ref().and_then(|shown| shown.strip_suffix(name));
+            edit.elements(names, |rendered| {
+                let rendered = rendered.str();
+                let before = rendered
+                    .as_ref()
+                    .and_then(|rendered| rendered.strip_suffix(name));
                 match before.filter(|before| before.ends_with('/')) {
                     Some(before) => Change::Replace(quote(&format!("{before}{new_name}"))),
                     None => Change::Keep,
@@ -324,34 +328,34 @@ impl Template {
         let descriptor = with_comma(item, "ImageManifestDescriptor");
         let spans = [annotations, descriptor, value("Image"), value("ImageID")];
         let ends = |span: &Range<usize>| [span.start, span.end];
-        let mut marks: Vec<usize> = cuts
+        let mut boundaries: Vec<usize> = cuts
             .iter()
             .chain(spans.iter().flatten())
             .flat_map(ends)
             .collect();
-        marks.push(json.len());
-        marks.sort_unstable();
+        boundaries.push(json.len());
+        boundaries.sort_unstable();
         let mut bytes = Vec::with_capacity(json.len());
-        // Where each mark is in the short form.
-        let mut places = BTreeMap::new();
+        // Maps each offset in the JSON to its offset in the compressed bytes.
+        let mut offsets = BTreeMap::new();
         let mut done = 0;
-        for mark in marks {
+        for boundary in boundaries {
             if !cuts.iter().any(|cut| cut.contains(&done)) {
-                shorten(&json.as_bytes()[done..mark], &mut bytes);
+                compress(&json.as_bytes()[done..boundary], &mut bytes);
             }
-            done = mark;
-            places.insert(mark, u32::try_from(bytes.len()).unwrap_or(NOWHERE));
+            done = boundary;
+            offsets.insert(boundary, u32::try_from(bytes.len()).unwrap_or(ABSENT));
         }
-        let place = |mark: usize| places.get(&mark).copied().unwrap_or(NOWHERE);
-        let hole = |key| value(key).map_or(NOWHERE, |span| place(span.start));
+        let offset = |boundary: usize| offsets.get(&boundary).copied().unwrap_or(ABSENT);
+        let placeholder = |key| value(key).map_or(ABSENT, |span| offset(span.start));
         let [annotations, descriptor, image, image_id] = spans.map(|span| {
-            span.map_or((NOWHERE, NOWHERE), |span| {
-                (place(span.start), place(span.end))
+            span.map_or((ABSENT, ABSENT), |span| {
+                (offset(span.start), offset(span.end))
             })
         });
         Ok(Self {
-            state: hole("State"),
-            status: hole("Status"),
+            state: placeholder("State"),
+            status: placeholder("Status"),
             annotations,
             descriptor,
             image,
@@ -360,7 +364,7 @@ impl Template {
         })
     }
 
-    /// The image's name and id; `None` if the engine reports neither.
+    /// Returns the image's name and ID, or `None` if the engine reports neither.
     pub fn image(&self) -> Option<(String, String)> {
         let text = |span| {
             let mut json = Vec::new();
@@ -372,7 +376,7 @@ impl Template {
 
     fn write_part(&self, (start, end): (u32, u32), out: &mut Vec<u8>) {
         let span = start as usize..end as usize;
-        expand(self.bytes.get(span).unwrap_or_default(), out);
+        decompress(self.bytes.get(span).unwrap_or_default(), out);
     }
 
     /// Writes the item for a client with this API version.
@@ -386,7 +390,7 @@ impl Template {
         self.write(out, version, state, status, false);
     }
 
-    /// Like [`Self::render`], but writes the image's id instead of its name. Engines do so once the name refers to
+    /// Like [`Self::render`], but writes the image's ID instead of its name. Engines do so once the name refers to
     /// another image.
     pub fn render_with_image_id(
         &self,
@@ -425,7 +429,7 @@ impl Template {
         out.reserve(2 * self.bytes.len() + 64);
         let mut done = 0;
         for (start, end, step) in steps {
-            if start == NOWHERE {
+            if start == ABSENT {
                 break;
             }
             let (start, end) = (start as usize, end as usize);
@@ -437,7 +441,7 @@ impl Template {
             if is_kept {
                 continue;
             }
-            expand(self.bytes.get(done..start).unwrap_or_default(), out);
+            decompress(self.bytes.get(done..start).unwrap_or_default(), out);
             done = end;
             match step {
                 Step::State => write_text(out, state),
@@ -446,10 +450,10 @@ impl Template {
                 Step::Since(_) => {}
             }
         }
-        expand(self.bytes.get(done..).unwrap_or_default(), out);
+        decompress(self.bytes.get(done..).unwrap_or_default(), out);
     }
 
-    /// The memory that this takes in bytes, itself included.
+    /// Returns the memory usage in bytes, including the struct itself.
     pub fn size(&self) -> usize {
         size_of::<Self>() + self.bytes.len()
     }
@@ -475,12 +479,12 @@ fn write_text(out: &mut Vec<u8>, text: impl Display) {
         return;
     }
     out.truncate(start);
-    let mut told = String::new();
-    let _ = write!(told, "{text}");
-    out.extend_from_slice(quote(&told).as_bytes());
+    let mut unescaped = String::new();
+    let _ = write!(unescaped, "{text}");
+    out.extend_from_slice(quote(&unescaped).as_bytes());
 }
 
-/// The span of a member together with its comma.
+/// Returns the span of a member together with its comma.
 fn with_comma(object: View<'_>, key: &str) -> Option<Range<usize>> {
     let mut before: Option<usize> = None;
     let mut members = object.members();
@@ -499,15 +503,15 @@ fn with_comma(object: View<'_>, key: &str) -> Option<Range<usize>> {
 }
 
 fn edit_labels(edit: &mut Edit<'_>, node: &str) {
-    if let Some(shown) = edit.root().get("Labels") {
-        edit.members(shown, |name, _| {
+    if let Some(rendered) = edit.root().get("Labels") {
+        edit.members(rendered, |name, _| {
             if labels::is_hidden(name) {
                 Change::Drop
             } else {
                 Change::Keep
             }
         });
-        if compose::shows_engine_in(shown) {
+        if compose::shows_engine_in(rendered) {
             edit.set(&["Labels", compose::ENGINE], &quote(node));
         }
     }
@@ -523,14 +527,14 @@ fn prefix_names(edit: &mut Edit<'_>, node: &str) {
     }
 }
 
-fn show_address(edit: &mut Edit<'_>, address: &str) {
+fn rewrite_port_addresses(edit: &mut Edit<'_>, address: &str) {
     let Some(ports) = edit.root().get("Ports") else {
         return;
     };
     let all = ports.elements().map(Port::of);
     let all = all.map(|port| (port.ip, (port.private, port.public, port.protocol)));
     let mut rows = Rows::new(address, all);
-    let mut shown = Vec::new();
+    let mut rendered = Vec::new();
     edit.elements(ports, |row| {
         let port = Port::of(row);
         if port.public == 0 {
@@ -540,12 +544,12 @@ fn show_address(edit: &mut Edit<'_>, address: &str) {
             Row::Keep => Change::Keep,
             Row::Drop => Change::Drop,
             Row::Show(address) => {
-                shown.push((row, quote(address)));
+                rendered.push((row, quote(address)));
                 Change::Keep
             }
         }
     });
-    for (row, address) in shown {
+    for (row, address) in rendered {
         match row.get("IP") {
             Some(ip) => edit.replace(ip, address),
             None => edit.add(row, "IP", &address),
@@ -553,7 +557,7 @@ fn show_address(edit: &mut Edit<'_>, address: &str) {
     }
 }
 
-fn show_networks(edit: &mut Edit<'_>, network_id: &dyn Fn(&str) -> Option<String>) {
+fn rewrite_network_ids(edit: &mut Edit<'_>, network_id: &dyn Fn(&str) -> Option<String>) {
     let Some(networks) = edit.root().at(&["NetworkSettings", "Networks"]) else {
         return;
     };
@@ -561,8 +565,8 @@ fn show_networks(edit: &mut Edit<'_>, network_id: &dyn Fn(&str) -> Option<String
         let Some(id) = network.value.get("NetworkID") else {
             continue;
         };
-        if let Some(ours) = network_id(&id.str().unwrap_or_default()) {
-            edit.replace(id, quote(&ours));
+        if let Some(cluster_id) = network_id(&id.str().unwrap_or_default()) {
+            edit.replace(id, quote(&cluster_id));
         }
     }
 }
@@ -589,7 +593,7 @@ mod tests {
         r#""ImageManifestDescriptor":{"digest":"sha256:00"}}"#
     );
 
-    fn ours(id: &str) -> Option<String> {
+    fn cluster_id(id: &str) -> Option<String> {
         (id == "abc").then(|| "net1".to_owned())
     }
 
@@ -599,22 +603,22 @@ mod tests {
             id: "n1",
             address,
             prefix_names,
-            network_id: &ours,
+            network_id: &cluster_id,
         }
     }
 
     #[track_caller]
-    fn shown(item: &str, node: &ShownAs<'_>, version: ApiVersion) -> String {
-        let head = Head::parse(item.as_bytes()).expect("an item");
+    fn rendered(item: &str, node: &ShownAs<'_>, version: ApiVersion) -> String {
+        let item_fields = Head::parse(item.as_bytes()).expect("an item");
         let template = Template::new(item.as_bytes(), node).expect("an item");
         let mut out = Vec::new();
-        let status = ContainerStatus::parse(&head.status);
-        template.render(&mut out, version, &head.state, status.render(180));
+        let status = ContainerStatus::parse(&item_fields.status);
+        template.render(&mut out, version, &item_fields.state, status.render(180));
         String::from_utf8(out).expect("text")
     }
 
     #[test]
-    fn an_image_is_shown_by_its_id_where_its_name_means_another() {
+    fn image_id_replaces_a_retagged_name() {
         let template = Template::new(ITEM.as_bytes(), &node(None, false)).expect("an item");
         let (name, id) = template.image().expect("both are there");
         assert_eq!((&*name, &id[..12]), ("busybox", "sha256:5c1b2"));
@@ -622,12 +626,12 @@ mod tests {
         template.render(&mut named, ApiVersion::MAX, "running", "Up");
         template.render_with_image_id(&mut by_id, ApiVersion::MAX, "running", "Up");
         let named = String::from_utf8(named).expect("text");
-        let wanted = named.replace(r#""Image":"busybox""#, &format!(r#""Image":"{id}""#));
-        assert_eq!(String::from_utf8(by_id).expect("text"), wanted);
+        let expected = named.replace(r#""Image":"busybox""#, &format!(r#""Image":"{id}""#));
+        assert_eq!(String::from_utf8(by_id).expect("text"), expected);
     }
 
     #[test]
-    fn only_what_must_change_changes() {
+    fn unrelated_bytes_are_preserved() {
         let expected = ITEM
             .replace(
                 r#"{"IP":"::","PrivatePort":80,"PublicPort":8080,"Type":"tcp"},"#,
@@ -644,33 +648,33 @@ mod tests {
                 r#""sha256:00"},"Node":{"Name":"host1","ID":"n1"}}"#,
             );
         let with_address = node(Some("192.0.2.7"), false);
-        assert_eq!(shown(ITEM, &with_address, ApiVersion::MAX), expected);
+        assert_eq!(rendered(ITEM, &with_address, ApiVersion::MAX), expected);
         let without_annotations = expected.replace(r#","Annotations":{"x":"y"}"#, "");
         let without_descriptor =
             |item: &str| item.replace(r#","ImageManifestDescriptor":{"digest":"sha256:00"}"#, "");
         assert_eq!(
-            shown(ITEM, &with_address, ApiVersion::new(1, 47)),
+            rendered(ITEM, &with_address, ApiVersion::new(1, 47)),
             without_descriptor(&expected)
         );
         assert_eq!(
-            shown(ITEM, &with_address, ApiVersion::new(1, 45)),
+            rendered(ITEM, &with_address, ApiVersion::new(1, 45)),
             without_descriptor(&without_annotations)
         );
         let spaced = format!(
             " {} ",
             ITEM.replace("\":{", "\" : { ").replace(",\"", ",\n \"")
         );
-        assert_eq!(shown(&spaced, &with_address, ApiVersion::MAX), expected);
+        assert_eq!(rendered(&spaced, &with_address, ApiVersion::MAX), expected);
     }
 
     #[test]
-    fn a_network_that_was_left_is_shown_no_more() {
+    fn disconnected_networks_are_removed() {
         let both = ITEM.replace(
             r#""Networks":{"#,
             r#""Networks":{"front":{"NetworkID":"f00d"},"never-ran":{"NetworkID":""},"#,
         );
         let template = Template::new(both.as_bytes(), &node(None, true)).expect("reads");
-        let shown = |template: &Template| {
+        let rendered = |template: &Template| {
             let mut out = Vec::new();
             template.render(&mut out, ApiVersion::new(1, 45), "running", "Up 3 minutes");
             String::from_utf8(out).expect("text")
@@ -678,17 +682,17 @@ mod tests {
         let left = template
             .without_networks(|name, id| id == "f00d" || (id.is_empty() && name == "never-ran"))
             .expect("reads");
-        let without = shown(&template).replace(
+        let without = rendered(&template).replace(
             r#""front":{"NetworkID":"f00d"},"never-ran":{"NetworkID":""},"#,
             "",
         );
-        assert_eq!(shown(&left), without);
+        assert_eq!(rendered(&left), without);
         let same = template.without_networks(|_, _| false).expect("reads");
-        assert_eq!(shown(&same), shown(&template));
+        assert_eq!(rendered(&same), rendered(&template));
     }
 
     #[test]
-    fn what_is_superseded_has_another_name_and_one_label() {
+    fn superseded_item_is_renamed_and_relabelled() {
         let template = Template::new(ITEM.as_bytes(), &node(None, true)).expect("reads");
         let superseded = template
             .superseded("web", "web.superseded", (labels::SUPERSEDED, "web"))
@@ -706,23 +710,23 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_stay_if_so_wished() {
-        let shown = shown(ITEM, &node(None, true), ApiVersion::MAX);
+    fn names_are_prefixed_and_addresses_optional() {
+        let rendered = rendered(ITEM, &node(None, true), ApiVersion::MAX);
         assert!(
-            shown.contains(r#""Names":["/host1/web","/host1/db/alias"]"#),
-            "{shown}"
+            rendered.contains(r#""Names":["/host1/web","/host1/db/alias"]"#),
+            "{rendered}"
         );
-        assert!(shown.contains(r#""IP":"::""#), "{shown}");
+        assert!(rendered.contains(r#""IP":"::""#), "{rendered}");
     }
 
     #[test]
-    fn items_with_nothing_in_them_are_borne() {
+    fn empty_items_are_accepted() {
         assert_eq!(
-            shown("{}", &node(None, true), ApiVersion::MAX),
+            rendered("{}", &node(None, true), ApiVersion::MAX),
             r#"{"Labels":{"com.flotilla.node":"host1"},"Node":{"Name":"host1","ID":"n1"}}"#
         );
         assert_eq!(
-            shown(
+            rendered(
                 r#"{"Status":"\"","Labels":null,"Ports":null,"State":null}"#,
                 &node(Some("a"), true),
                 ApiVersion::MAX
@@ -732,23 +736,30 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_what_lists_and_filters_need() {
-        let head = Head::parse(ITEM.as_bytes()).expect("an item");
+    fn parses_fields_for_lists_and_filters() {
+        let item_fields = Head::parse(ITEM.as_bytes()).expect("an item");
         assert_eq!(
-            (head.name(), head.created, &*head.state),
+            (item_fields.name(), item_fields.created, &*item_fields.state),
             ("web", 1_731_000_000, "running")
         );
-        assert_eq!((head.label("a"), head.label("x")), (Some("b"), None));
         assert_eq!(
-            (head.ports.len(), head.ports[0].public, &*head.ports[3].ip),
+            (item_fields.label("a"), item_fields.label("x")),
+            (Some("b"), None)
+        );
+        assert_eq!(
+            (
+                item_fields.ports.len(),
+                item_fields.ports[0].public,
+                &*item_fields.ports[3].ip
+            ),
             (4, 8080, "10.0.0.9")
         );
         assert_eq!(
-            (&*head.networks[0].name, &*head.networks[0].id),
+            (&*item_fields.networks[0].name, &*item_fields.networks[0].id),
             ("bridge", "abc")
         );
         assert_eq!(
-            (&*head.mounts[0].name, &*head.network_mode),
+            (&*item_fields.mounts[0].name, &*item_fields.network_mode),
             ("data", "bridge")
         );
         let alias_first = Head {
@@ -759,7 +770,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_takes_less_than_its_bytes() {
+    fn template_is_smaller_than_its_json() {
         let template =
             Template::new(ITEM.as_bytes(), &node(Some("192.0.2.7"), false)).expect("an item");
         let (size, item) = (template.size(), ITEM.len());
@@ -768,7 +779,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_item_breaks_it(cut in 0..ITEM.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
+        fn mutated_items_render_valid_json(cut in 0..ITEM.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
             let mut item = ITEM.to_owned();
             item.replace_range(cut..(cut + put.len()).min(ITEM.len()), &put);
             if Head::parse(item.as_bytes()).is_ok() {

@@ -3,7 +3,7 @@
 //!
 //! Source: moby 28.5.2 `container/state.go`, `State.String`.
 //!
-//! **Invariant**: a status that does not age is rendered as the text it was read from.
+//! **Invariant**: a status without an age is rendered verbatim.
 
 use std::fmt;
 
@@ -18,14 +18,14 @@ pub enum ContainerStatus {
     Restarting(i32),
     /// `Exited (137) 2 hours ago`.
     Exited(i32),
-    /// `Created`, `Dead`, `Removal In Progress`, an empty text, or a status that we do not know.
+    /// `Created`, `Dead`, `Removal In Progress`, an empty string or an unknown status.
     Fixed(Box<str>),
 }
 
 /// The text in brackets after the age of a running container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Suffix {
-    /// Nothing: no health check.
+    /// No suffix: the container has no health check.
     None,
     /// `(Paused)`.
     Paused,
@@ -39,7 +39,7 @@ pub enum Suffix {
     Other(Box<str>),
 }
 
-/// The moment from which the age of a status counts.
+/// The timestamp that the age of a status is measured from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
     /// `State.StartedAt`.
@@ -54,8 +54,8 @@ impl ContainerStatus {
     /// Parses a status.
     pub fn parse(text: &str) -> Self {
         Self::up(text)
-            .or_else(|| Some(Self::Restarting(ended(text, "Restarting (")?)))
-            .or_else(|| Some(Self::Exited(ended(text, "Exited (")?)))
+            .or_else(|| Some(Self::Restarting(parse_exit_code(text, "Restarting (")?)))
+            .or_else(|| Some(Self::Exited(parse_exit_code(text, "Exited (")?)))
             .unwrap_or_else(|| Self::Fixed(text.into()))
     }
 
@@ -73,7 +73,7 @@ impl ContainerStatus {
         }))
     }
 
-    /// The moment from which the age given to [`Self::render`] counts.
+    /// Returns the timestamp that the age passed to [`Self::render`] is measured from.
     pub fn since(&self) -> Since {
         match self {
             Self::Up(_) => Since::Started,
@@ -90,7 +90,7 @@ impl ContainerStatus {
         }
     }
 
-    /// The exit code in the status.
+    /// Returns the exit code in the status.
     pub fn exit_code(&self) -> Option<i32> {
         match self {
             Self::Exited(code) | Self::Restarting(code) => Some(*code),
@@ -98,7 +98,7 @@ impl ContainerStatus {
         }
     }
 
-    /// The health in the status, as the `health` filter names it. A paused container does not show its health.
+    /// Returns the health in the status, as the `health` filter names it. A paused container does not show its health.
     pub fn health(&self) -> &str {
         match self {
             Self::Up(Suffix::Healthy) => "healthy",
@@ -109,8 +109,8 @@ impl ContainerStatus {
     }
 }
 
-/// The exit code in a text such as `Exited (137) 2 hours ago`.
-fn ended(text: &str, prefix: &str) -> Option<i32> {
+/// Returns the exit code in a string such as `Exited (137) 2 hours ago`.
+fn parse_exit_code(text: &str, prefix: &str) -> Option<i32> {
     let (code, age) = text.strip_prefix(prefix)?.split_once(") ")?;
     let code: i32 = code.parse().ok()?;
     (age.ends_with(" ago") && format!("{prefix}{code}) {age}") == text).then_some(code)
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_told_again_as_it_was() {
+    fn status_round_trips() {
         check("Up 3 minutes", 180, Since::Started, None, "none");
         check(
             "Up About a minute (healthy)",
@@ -222,11 +222,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_at_a_fresh_age_is_stable(text in "(Up |Exited \\(|Restarting \\(|)[0-9a-z() ]{0,20}( ago|\\)|)") {
+        fn rendering_is_idempotent(text in "(Up |Exited \\(|Restarting \\(|)[0-9a-z() ]{0,20}( ago|\\)|)") {
             let once = ContainerStatus::parse(&text);
-            let told = once.render(90).to_string();
-            let again = ContainerStatus::parse(&told);
-            prop_assert_eq!(again.render(90).to_string(), told);
+            let rendered = once.render(90).to_string();
+            let again = ContainerStatus::parse(&rendered);
+            prop_assert_eq!(again.render(90).to_string(), rendered);
         }
     }
 }

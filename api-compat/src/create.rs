@@ -1,14 +1,14 @@
 //! `POST /containers/create`: the fields of the body that placement needs, and the few changes made to its bytes.
 //!
-//! Source: moby 28.5.2 `runconfig/config.go`, `postContainersCreate`, `daemon/container.go`, `daemon/names.go`.
-//! Parsing is lenient: unknown fields go to the engine unchanged, and the engine refuses fields of a wrong type.
-//! Field names match in any case, as in Go.
+//! Source: moby 28.5.2 `runconfig/config.go`, `postContainersCreate`, `daemon/container.go`, `daemon/names.go`. Parsing
+//! is lenient: unknown fields go to the engine unchanged, and the engine rejects fields of a wrong type. Field names
+//! are case-insensitive, as in Go.
 //!
-//! Stricter than the engine: this refuses a closing brace or bracket after the value, which the engine does not read,
+//! Stricter than the engine: this rejects a closing brace or bracket after the value, which the engine does not read,
 //! and a field that occurs twice. The engine checks a name only after it has found the image.
 //!
-//! **Invariant**: the values we read are the values the engine reads. A body with a repeated field is refused,
-//! because Go might take another one of the two than we do.
+//! **Invariant**: this module and the engine read the same values. A body with a repeated field is rejected, because Go
+//! might use the other occurrence.
 
 #[cfg(test)]
 mod tests;
@@ -49,19 +49,19 @@ pub struct Create<'a> {
     pub needs: Vec<Need<'a>>,
     /// Named volumes.
     pub volumes: Vec<Volume<'a>>,
-    /// True if it asks for an anonymous volume, which no other container shares.
+    /// True if the container requests an anonymous volume, which no other container shares.
     pub anonymous_volumes: bool,
     /// Host paths that are mounted.
     pub host_paths: Vec<Cow<'a, str>>,
     /// Images that are mounted (`Mounts` of the type `image`, API 1.48).
     pub mounted_images: Vec<Cow<'a, str>>,
-    /// The source of its network.
+    /// `HostConfig.NetworkMode`
     pub network_mode: NetworkMode<'a>,
     /// The networks it joins, `network_mode` first, without the predefined ones that every host has.
     pub networks: Vec<Cow<'a, str>>,
     /// `HostConfig.RestartPolicy.Name`; empty means `no`.
     pub restart_policy: Cow<'a, str>,
-    /// The restart policy of a container that must not run twice: the cluster restarts it, not its engine.
+    /// The restart policy of an exclusive container, which the cluster restarts instead of the engine.
     pub exclusive: Option<RestartPolicy>,
     /// `HostConfig.AutoRemove`
     pub auto_remove: bool,
@@ -70,7 +70,7 @@ pub struct Create<'a> {
 /// `HostConfig.NetworkMode`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum NetworkMode<'a> {
-    /// `default`, `bridge` or nothing: no preference. An endpoint called `default` is none either.
+    /// `default`, `bridge` or unset. Like an endpoint named `default`, this does not constrain placement.
     #[default]
     Default,
     /// The host's network: exposed ports are the host's own.
@@ -79,12 +79,12 @@ pub enum NetworkMode<'a> {
     None,
     /// `container:x`
     Container(Cow<'a, str>),
-    /// A network by name or id.
+    /// A network by name or ID.
     Named(Cow<'a, str>),
 }
 
 impl NetworkMode<'_> {
-    /// Returns true for the host's own network. Nothing is published there.
+    /// Returns true for host networking, where ports are not published.
     pub fn is_the_hosts(&self) -> bool {
         *self == Self::Host
     }
@@ -108,18 +108,18 @@ pub struct HostPort<'a> {
     pub protocol: String,
     /// The host's address; empty for all addresses.
     pub address: Cow<'a, str>,
-    /// The number.
+    /// The requested host port.
     pub wanted: Wanted,
 }
 
-/// The numbers that a host port may have.
+/// The acceptable numbers for a host port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     /// Any number: none was given, or 0.
     Random,
     /// Exactly this number.
     Number(u16),
-    /// Any number in this range, both ends included.
+    /// Any number in this inclusive range.
     Range(u16, u16),
 }
 
@@ -128,11 +128,11 @@ pub enum Wanted {
 pub struct Need<'a> {
     /// The kind of dependency.
     pub kind: NeedKind,
-    /// Its name or id, as given.
+    /// The name or ID, as given.
     pub container: Cow<'a, str>,
 }
 
-/// The way in which one container depends on another.
+/// The kind of dependency between two containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NeedKind {
     /// `HostConfig.Links`
@@ -150,22 +150,22 @@ pub enum NeedKind {
 /// A named volume that is mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume<'a> {
-    /// Its name, as given.
+    /// The name, as given.
     pub name: Cow<'a, str>,
-    /// Its driver; empty for the default one.
+    /// The driver; empty for the default one.
     pub driver: Cow<'a, str>,
     /// The driver's options, used if the volume is created for this container.
     pub options: Vec<(Cow<'a, str>, Cow<'a, str>)>,
-    /// Its labels, used likewise.
+    /// The labels, used likewise.
     pub labels: Vec<(Cow<'a, str>, Cow<'a, str>)>,
 }
 
-/// A network that a container joins, as its engine knows it.
+/// A network's name and ID on the container's engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// Its name on the engine.
+    /// The name on the engine.
     pub name: String,
-    /// Its id on the engine, for endpoints that give one.
+    /// The ID on the engine, for endpoints that give one.
     pub id: String,
 }
 
@@ -173,7 +173,7 @@ pub struct Joined {
 const NAME_CHARACTERS: &str = "[a-zA-Z0-9][a-zA-Z0-9_.-]";
 
 /// The prefix of a mode that is shared with another container.
-const SHARED: &str = "container:";
+const CONTAINER_MODE_PREFIX: &str = "container:";
 
 /// The members that belong to the container's config. A body with none of them has no config.
 const CONFIG_FIELDS: [&str; 25] = [
@@ -204,8 +204,7 @@ const CONFIG_FIELDS: [&str; 25] = [
     "Shell",
 ];
 
-/// Refuses a name that the engine would refuse, with the engine's status 400 and message. One leading slash is
-/// allowed.
+/// Rejects a name that the engine would reject, with the engine's status 400 and message. One leading slash is allowed.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     let bare = name.strip_prefix('/').unwrap_or(name).as_bytes();
     let allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-');
@@ -217,7 +216,7 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
     Err(ApiError::bad_parameter(message))
 }
 
-/// Refuses a `Content-Type` that is not JSON, as the engine does on every call with a JSON body. A request without a
+/// Rejects a `Content-Type` that is not JSON, as the engine does on every call with a JSON body. A request without a
 /// body (`Content-Length: 0`) needs none.
 pub fn check_content_type(content_type: Option<&str>, has_body: bool) -> Result<(), ApiError> {
     let given = content_type.unwrap_or_default();
@@ -232,7 +231,7 @@ pub fn check_content_type(content_type: Option<&str>, has_body: bool) -> Result<
     }))
 }
 
-/// Returns true if the labels say that a container must not run twice.
+/// Returns true if the labels mark the container as exclusive.
 fn is_exclusive(labels: &[(Cow<'_, str>, Cow<'_, str>)]) -> bool {
     let mut labels = labels.iter();
     labels.any(|(key, value)| {
@@ -272,7 +271,7 @@ impl<'a> Body<'a> {
                 "config cannot be empty in order to create a container",
             ));
         }
-        if let Some(field) = repeated(root) {
+        if let Some(field) = duplicate_field(root) {
             let message = format!(
                 "invalid JSON: the field {} is given twice",
                 go_text::quote(&field)
@@ -282,23 +281,23 @@ impl<'a> Body<'a> {
         Ok(Self { edit })
     }
 
-    /// The restart policy. `None` for one that the engine has to refuse.
+    /// Returns the restart policy, or `None` if the engine would reject it.
     pub fn restart_policy(&self) -> Option<RestartPolicy> {
         let host = self.edit.root().get_folded("HostConfig");
         let policy = host.and_then(|host| host.get_folded("RestartPolicy"));
         let policy = policy.map_or(Some(RestartPolicy::No), RestartPolicy::read);
-        let is_removed = host.is_some_and(|host| switch(host, "AutoRemove"));
+        let is_removed = host.is_some_and(|host| bool_field(host, "AutoRemove"));
         policy.filter(|policy| *policy == RestartPolicy::No || !is_removed)
     }
 
-    /// Reads the fields that placement needs. Refuses ports that the engine would refuse.
+    /// Reads the fields that placement needs. Rejects ports that the engine would reject.
     pub fn read(&self) -> Result<Create<'a>, ApiError> {
         let root = self.edit.root();
         check_type(root, "Image", "string", "string")?;
         check_type(root, "Labels", "object", "map[string]string")?;
         let mut create = Create {
             image: text(root, "Image"),
-            env: texts(root, "Env").collect(),
+            env: strings(root, "Env").collect(),
             labels: root
                 .get_folded("Labels")
                 .iter()
@@ -307,12 +306,12 @@ impl<'a> Body<'a> {
             exposed: keys(root.get_folded("ExposedPorts")).collect(),
             ..Create::default()
         };
-        let is_given = |field: &str| root.get_folded(field).is_some_and(|value| !value.is_null());
-        if create.image.is_empty() && !is_given("Cmd") && !is_given("Entrypoint") {
+        let is_present = |field: &str| root.get_folded(field).is_some_and(|value| !value.is_null());
+        if create.image.is_empty() && !is_present("Cmd") && !is_present("Entrypoint") {
             return Err(ApiError::bad_parameter("no command specified"));
         }
         let host = root.get_folded("HostConfig");
-        create.anonymous_volumes = asks_for_anonymous_volume(root, host);
+        create.anonymous_volumes = has_anonymous_volume(root, host);
         create.generic = Wishes::of_create(host, create.labels.iter().cloned())?;
         if is_exclusive(&create.labels) {
             create.exclusive = self.restart_policy();
@@ -322,8 +321,8 @@ impl<'a> Body<'a> {
             return Ok(create);
         };
         create.claim = Claim::of_host_config(host);
-        create.publish_all = switch(host, "PublishAllPorts");
-        create.auto_remove = switch(host, "AutoRemove");
+        create.publish_all = bool_field(host, "PublishAllPorts");
+        create.auto_remove = bool_field(host, "AutoRemove");
         create.restart_policy = host
             .get_folded("RestartPolicy")
             .map(|policy| text(policy, "Name"))
@@ -333,7 +332,7 @@ impl<'a> Body<'a> {
         }
         create.read_network(host);
         create.join_endpoints(root);
-        create.needs.extend(needs_besides_network(host));
+        create.needs.extend(non_network_dependencies(host));
         create.read_mounts(host);
         Ok(create)
     }
@@ -363,7 +362,7 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// Has the engine never restart the container.
+    /// Sets the restart policy to `no`.
     pub fn never_restart(&mut self) {
         let host = self.edit.root().get_folded("HostConfig");
         if let Some(policy) = host.and_then(|host| host.get_folded("RestartPolicy")) {
@@ -380,8 +379,8 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// Replaces mounted images for which `known` returns another reference.
-    pub fn set_mounted_images(&mut self, known: impl Fn(&str) -> Option<String>) {
+    /// Replaces mounted images for which `resolve` returns another reference.
+    pub fn set_mounted_images(&mut self, resolve: impl Fn(&str) -> Option<String>) {
         let root = self.edit.root();
         let host = root.get_folded("HostConfig");
         let mounts = host.and_then(|host| host.get_folded("Mounts"));
@@ -389,14 +388,14 @@ impl<'a> Body<'a> {
             let source = mount.get_folded("Source");
             let named = source.filter(|_| &*text(mount, "Type") == "image");
             if let Some(source) = named
-                && let Some(known) = source.str().and_then(|name| known(&name))
+                && let Some(resolve) = source.str().and_then(|name| resolve(&name))
             {
-                self.edit.replace(source, quote(&known));
+                self.edit.replace(source, quote(&resolve));
             }
         }
     }
 
-    /// Replaces references to networks with the engine's own name and id, where `joined` knows them.
+    /// Replaces references to networks with the engine's own name and ID, where `joined` knows them.
     pub fn set_networks(&mut self, joined: impl Fn(&str) -> Option<Joined>) {
         let root = self.edit.root();
         let mode = root
@@ -417,12 +416,12 @@ impl<'a> Body<'a> {
             let Some(network) = joined(reference) else {
                 return Change::Keep;
             };
-            let told = with_network_id(endpoint, &network.id);
+            let rewritten = with_network_id(endpoint, &network.id);
             if network.name == *reference {
-                return told.map_or(Change::Keep, Change::Replace);
+                return rewritten.map_or(Change::Keep, Change::Replace);
             }
-            let told = told.unwrap_or_else(|| endpoint.as_json().to_owned());
-            renamed.push((network.name, told));
+            let rewritten = rewritten.unwrap_or_else(|| endpoint.as_json().to_owned());
+            renamed.push((network.name, rewritten));
             Change::Drop
         });
         for (name, endpoint) in renamed {
@@ -430,30 +429,33 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// Replaces references to other containers with the names that `known` returns: links, volumes-from and shared
+    /// Replaces references to other containers with the names that `resolve` returns: links, volumes-from and shared
     /// namespaces.
-    pub fn set_needs(&mut self, known: impl Fn(&str) -> Option<String>) {
+    pub fn set_needs(&mut self, resolve: impl Fn(&str) -> Option<String>) {
         let root = self.edit.root();
         let host = root.get_folded("HostConfig");
-        let of_host = |field| host.and_then(|host| host.get_folded(field));
-        for mode in ["NetworkMode", "PidMode", "IpcMode"].map(of_host) {
+        let host_field = |field| host.and_then(|host| host.get_folded(field));
+        for mode in ["NetworkMode", "PidMode", "IpcMode"].map(host_field) {
             let text = mode.and_then(|mode| mode.str());
-            let named = text.as_deref().and_then(|text| text.strip_prefix(SHARED));
-            if let (Some(mode), Some(known)) = (mode, named.and_then(&known)) {
-                self.edit.replace(mode, quote(&format!("{SHARED}{known}")));
+            let named = text
+                .as_deref()
+                .and_then(|text| text.strip_prefix(CONTAINER_MODE_PREFIX));
+            if let (Some(mode), Some(resolve)) = (mode, named.and_then(&resolve)) {
+                self.edit
+                    .replace(mode, quote(&format!("{CONTAINER_MODE_PREFIX}{resolve}")));
             }
         }
         // On user-defined networks, engines read links from the endpoints.
         let endpoints = endpoints(root);
         let endpoints = endpoints.iter().flat_map(View::members);
         let links = endpoints.filter_map(|endpoint| endpoint.value.get_folded("Links"));
-        let lists = ["Links", "VolumesFrom"].into_iter().filter_map(of_host);
+        let lists = ["Links", "VolumesFrom"].into_iter().filter_map(host_field);
         for list in lists.chain(links) {
             self.edit.elements(list, |entry| {
                 let text = entry.str().unwrap_or_default();
                 let (name, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
-                match known(name) {
-                    Some(known) => Change::Replace(quote(&format!("{known}{rest}"))),
+                match resolve(name) {
+                    Some(resolve) => Change::Replace(quote(&format!("{resolve}{rest}"))),
                     None => Change::Keep,
                 }
             });
@@ -510,19 +512,19 @@ impl<'a> Body<'a> {
         }
     }
 
-    /// The body's edit, for further changes.
+    /// Returns the underlying [`Edit`], for further changes.
     pub fn edit(&mut self) -> &mut Edit<'a> {
         &mut self.edit
     }
 
-    /// The bytes for the engine.
+    /// Returns the bytes for the engine.
     pub fn finish(self) -> Vec<u8> {
         self.edit.finish()
     }
 }
 
 impl<'a> Create<'a> {
-    /// With `PublishAllPorts`: the exposed ports without a binding, as key, number and protocol. The caller must
+    /// Returns the key, number and protocol of each unbound port that `PublishAllPorts` publishes. The caller must
     /// first add the image's exposed ports to `exposed`.
     pub fn published_besides(&self) -> impl Iterator<Item = (&str, u16, &str)> {
         let is_bound = |key: &str| self.host_ports.iter().any(|port| port.key == *key);
@@ -538,13 +540,13 @@ impl<'a> Create<'a> {
             .any(|path| sockets.contains(&&**path))
     }
 
-    /// The containers that it depends on, by name or id.
+    /// Returns the names or IDs of the containers that this one depends on.
     pub fn needed(&self) -> impl Iterator<Item = String> {
         let bare = |need: &Need<'_>| need.container.trim_start_matches('/').to_owned();
         self.needs.iter().map(bare)
     }
 
-    /// The containers that it links to, by name or id.
+    /// Returns the names or IDs of the linked containers.
     pub fn linked(&self) -> impl Iterator<Item = String> {
         let links = self.needs.iter().filter(|need| need.kind == NeedKind::Link);
         links.map(|link| link.container.trim_start_matches('/').to_owned())
@@ -556,7 +558,7 @@ impl<'a> Create<'a> {
             "" | "default" | "bridge" => NetworkMode::Default,
             "host" => NetworkMode::Host,
             "none" => NetworkMode::None,
-            _ => match after(&mode, SHARED) {
+            _ => match after(&mode, CONTAINER_MODE_PREFIX) {
                 Some(container) => {
                     self.needs.push(Need {
                         kind: NeedKind::Network,
@@ -574,8 +576,8 @@ impl<'a> Create<'a> {
 
     fn join_endpoints(&mut self, root: View<'a>) {
         for name in keys(endpoints(root)) {
-            let everywhere = matches!(&*name, "default" | "bridge" | "host" | "none" | "");
-            if !everywhere && !self.networks.contains(&name) {
+            let is_predefined = matches!(&*name, "default" | "bridge" | "host" | "none" | "");
+            if !is_predefined && !self.networks.contains(&name) {
                 self.networks.push(name);
             }
         }
@@ -583,15 +585,15 @@ impl<'a> Create<'a> {
 
     fn read_mounts(&mut self, host: View<'a>) {
         let default_driver = text(host, "VolumeDriver");
-        for bind in texts(host, "Binds") {
+        for bind in strings(host, "Binds") {
             let source = before(&bind, ':');
             match bind.split(':').nth(1) {
-                // In `Binds`, a path alone is an anonymous volume.
+                // In `Binds`, a bare path is an anonymous volume.
                 None => {}
                 Some(target) if source.starts_with('/') => {
-                    // Engines refuse a relative target, whatever the source is.
-                    let is_read = target.starts_with('/');
-                    self.host_paths.extend(is_read.then_some(source));
+                    // Engines reject a relative target, whatever the source is.
+                    let is_valid = target.starts_with('/');
+                    self.host_paths.extend(is_valid.then_some(source));
                 }
                 Some(_) => self.volumes.push(Volume {
                     name: source,
@@ -630,10 +632,13 @@ pub(crate) fn endpoints(root: View<'_>) -> Option<View<'_>> {
         .get_folded("EndpointsConfig")
 }
 
-/// Returns true for a path alone among `Binds` or `Volumes`, or a volume mount without a name. A path at which
-/// something else is mounted does not count.
-fn asks_for_anonymous_volume(root: View<'_>, host: Option<View<'_>>) -> bool {
-    let binds: Vec<_> = host.iter().flat_map(|host| texts(*host, "Binds")).collect();
+/// Returns true for a bare path in `Binds` or `Volumes`, or a volume mount without a name. Paths covered by another
+/// mount are ignored.
+fn has_anonymous_volume(root: View<'_>, host: Option<View<'_>>) -> bool {
+    let binds: Vec<_> = host
+        .iter()
+        .flat_map(|host| strings(*host, "Binds"))
+        .collect();
     let mounts = host.and_then(|host| host.get_folded("Mounts"));
     let mounts: Vec<_> = mounts.iter().flat_map(View::elements).collect();
     let mut taken: BTreeSet<String> = mounts
@@ -653,29 +658,29 @@ fn bare_path(path: &str) -> String {
     path.trim_end_matches('/').to_owned()
 }
 
-/// The containers that this `HostConfig` depends on: for a shared namespace, for volumes, or through a link.
+/// Returns the containers that this `HostConfig` depends on: for a shared namespace, for volumes, or through a link.
 pub fn needs(host: View<'_>) -> Vec<Need<'_>> {
-    let network = after(&text(host, "NetworkMode"), SHARED).map(|container| Need {
+    let network = after(&text(host, "NetworkMode"), CONTAINER_MODE_PREFIX).map(|container| Need {
         kind: NeedKind::Network,
         container,
     });
     network
         .into_iter()
-        .chain(needs_besides_network(host))
+        .chain(non_network_dependencies(host))
         .collect()
 }
 
-fn needs_besides_network(host: View<'_>) -> Vec<Need<'_>> {
+fn non_network_dependencies(host: View<'_>) -> Vec<Need<'_>> {
     let mut needs = Vec::new();
     for (kind, field) in [
         (NeedKind::Link, "Links"),
         (NeedKind::VolumesFrom, "VolumesFrom"),
     ] {
-        let named = texts(host, field).map(|entry| before(&entry, ':'));
+        let named = strings(host, field).map(|entry| before(&entry, ':'));
         needs.extend(named.map(|container| Need { kind, container }));
     }
     for (kind, field) in [(NeedKind::Pid, "PidMode"), (NeedKind::Ipc, "IpcMode")] {
-        let container = after(&text(host, field), SHARED);
+        let container = after(&text(host, field), CONTAINER_MODE_PREFIX);
         needs.extend(container.map(|container| Need { kind, container }));
     }
     needs
@@ -693,7 +698,7 @@ pub fn exposed_ports<'a>(
     })
 }
 
-/// The endpoint with the engine's own network id; `None` if the endpoint gives no id.
+/// Returns the endpoint with the engine's own network ID, or `None` if the endpoint gives no ID.
 pub fn with_network_id(endpoint: View<'_>, id: &str) -> Option<String> {
     let given = endpoint.get_folded("NetworkID")?;
     given.str().filter(|given| !given.is_empty())?;
@@ -704,11 +709,14 @@ pub fn with_network_id(endpoint: View<'_>, id: &str) -> Option<String> {
 }
 
 /// Finds a field that occurs twice in one of the objects read here.
-fn repeated<'a>(root: View<'a>) -> Option<Cow<'a, str>> {
+fn duplicate_field<'a>(root: View<'a>) -> Option<Cow<'a, str>> {
     let host = root.get_folded("HostConfig");
     let networking = root.get_folded("NetworkingConfig");
-    let of_host = |field| host.and_then(|host| host.get_folded(field));
-    let mounts: Vec<_> = of_host("Mounts").iter().flat_map(View::elements).collect();
+    let host_field = |field| host.and_then(|host| host.get_folded(field));
+    let mounts: Vec<_> = host_field("Mounts")
+        .iter()
+        .flat_map(View::elements)
+        .collect();
     let options: Vec<_> = mounts
         .iter()
         .filter_map(|mount| mount.get_folded("VolumeOptions"))
@@ -716,13 +724,13 @@ fn repeated<'a>(root: View<'a>) -> Option<Cow<'a, str>> {
     let drivers = options
         .iter()
         .filter_map(|options| options.get_folded("DriverConfig"));
-    let ports = of_host("PortBindings");
+    let ports = host_field("PortBindings");
     let bindings = ports
         .iter()
         .flat_map(View::members)
         .flat_map(|port| port.value.elements());
-    let devices = of_host("DeviceRequests");
-    let mut structs = [Some(root), host, networking, of_host("RestartPolicy")]
+    let devices = host_field("DeviceRequests");
+    let mut structs = [Some(root), host, networking, host_field("RestartPolicy")]
         .into_iter()
         .flatten()
         .chain(devices.iter().flat_map(View::elements))
@@ -800,7 +808,7 @@ fn check_type(root: View<'_>, field: &str, kind: &str, go_type: &str) -> Result<
     )))
 }
 
-/// Go's name for the type of a JSON value.
+/// Returns Go's name for the type of a JSON value.
 pub(crate) fn kind_of(value: View<'_>) -> &'static str {
     match value.as_json().as_bytes() {
         [b'[', ..] => "array",
@@ -811,7 +819,7 @@ pub(crate) fn kind_of(value: View<'_>) -> &'static str {
     }
 }
 
-/// The error message for a body that is not JSON: Go's wording in the simple cases, else serde's.
+/// Returns the error message for a body that is not JSON: Go's wording in the simple cases, else serde's.
 pub fn syntax_error(body: &[u8], malformed: &crate::json_view::Malformed) -> String {
     // Go's decoder reads one value and only then notices that more follows.
     let mut values =
@@ -838,14 +846,14 @@ fn text<'a>(object: View<'a>, field: &str) -> Cow<'a, str> {
         .unwrap_or_default()
 }
 
-fn switch(object: View<'_>, field: &str) -> bool {
+fn bool_field(object: View<'_>, field: &str) -> bool {
     object
         .get_folded(field)
         .and_then(|value| value.bool())
         .unwrap_or(false)
 }
 
-fn texts<'a>(object: View<'a>, field: &str) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
+fn strings<'a>(object: View<'a>, field: &str) -> impl Iterator<Item = Cow<'a, str>> + use<'a> {
     object
         .get_folded(field)
         .into_iter()

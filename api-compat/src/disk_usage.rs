@@ -1,9 +1,9 @@
-//! `GET /system/df` of several nodes, merged.
+//! Merges the `GET /system/df` responses of several nodes.
 //!
-//! Disk space is counted per node: an image on two nodes is two entries, because it takes the space twice. A name
-//! that would be ambiguous gets its node as a prefix.
+//! Disk space is counted per node: an image on two nodes is two entries, because it takes the space twice. A name that
+//! would be ambiguous gets its node as a prefix.
 //!
-//! **Invariant**: a kind that no engine was asked for stays `null`.
+//! **Invariant**: an object type that was not requested stays `null`.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,20 @@ use crate::json_view::{Malformed, View};
 /// The values of the query parameter `type`.
 pub const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
-/// A node's answer.
+/// A node's response.
 #[derive(Debug, Clone)]
 pub struct Usage<'a> {
-    /// The node's name.
+    /// The node name.
     pub node: &'a str,
-    /// The engine's answer.
+    /// The engine's response.
     pub body: View<'a>,
-    /// Its containers as clients see them; `None` if it was not asked for containers.
+    /// The node's containers as clients see them; `None` if they were not requested.
     pub containers: Option<Vec<String>>,
 }
 
-/// Merges the answers. `unmade` are volumes that no node had when it was asked, in the form in which a node lists
-/// them. A single answer keeps every byte except for its containers, and its volumes if there are others.
-pub fn merge(usages: &[Usage<'_>], unmade: &[View<'_>]) -> Result<Vec<u8>, Malformed> {
+/// Merges the responses. `pending` holds list items for volumes that do not exist on any node yet. A single response is
+/// unchanged except for its containers and any pending volumes.
+pub fn merge(usages: &[Usage<'_>], pending: &[View<'_>]) -> Result<Vec<u8>, Malformed> {
     let [first, rest @ ..] = usages else {
         return Ok(b"{}".to_vec());
     };
@@ -41,11 +41,11 @@ pub fn merge(usages: &[Usage<'_>], unmade: &[View<'_>]) -> Result<Vec<u8>, Malfo
     if usages.iter().any(|usage| usage.containers.is_some()) {
         edit.set(&["Containers"], &format!("[{}]", containers.join(",")));
     }
-    if !rest.is_empty() || !unmade.is_empty() {
+    if !rest.is_empty() || !pending.is_empty() {
         set_list(
             &mut edit,
             "Volumes",
-            concatenated(usages, "Volumes", "Name", unmade)?,
+            concatenated(usages, "Volumes", "Name", pending)?,
         );
     }
     if rest.is_empty() {
@@ -71,44 +71,44 @@ fn set_list(edit: &mut Edit<'_>, list: &str, items: Option<String>) {
     }
 }
 
-/// All elements of the member `list`. Elements of several nodes with the same `key` get their node as a prefix.
-/// Elements of `besides` follow if no other has their key.
+/// Concatenates the `list` arrays of all nodes. Items whose `key` is ambiguous are prefixed with their node. Items of
+/// `extra` are appended unless their key is already present.
 fn concatenated(
     usages: &[Usage<'_>],
     list: &str,
     key: &str,
-    besides: &[View<'_>],
+    extra: &[View<'_>],
 ) -> Result<Option<String>, Malformed> {
-    let mut known = !besides.is_empty();
+    let mut is_present = !extra.is_empty();
     let mut items: Vec<(&str, View<'_>)> = Vec::new();
     for usage in usages {
         let Some(array) = usage.body.get(list) else {
             continue;
         };
-        known = true;
-        let shown = array.elements().filter(|item| !is_switch_image(*item));
-        items.extend(shown.map(|item| (usage.node, item)));
+        is_present = true;
+        let listed = array.elements().filter(|item| !is_switch_image(*item));
+        items.extend(listed.map(|item| (usage.node, item)));
     }
-    let mut holders: BTreeMap<_, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     for (_, item) in items.iter().filter(|_| !key.is_empty()) {
-        *holders.entry(item.text_of(key)).or_default() += 1;
+        *counts.entry(item.text_of(key)).or_default() += 1;
     }
-    let mut shown = Vec::with_capacity(items.len());
+    let mut listed = Vec::with_capacity(items.len());
     for (node, item) in items {
         let json = item.as_json();
         let name = item.text_of(key);
-        if holders.get(&name).is_none_or(|count| *count < 2) {
-            shown.push(json.to_owned());
+        if counts.get(&name).is_none_or(|count| *count < 2) {
+            listed.push(json.to_owned());
             continue;
         }
         let mut edit = Edit::new(json.as_bytes())?;
         edit.set(&[key], &quote(&format!("{node}/{name}")));
-        shown.push(String::from_utf8_lossy(&edit.finish()).into_owned());
+        listed.push(String::from_utf8_lossy(&edit.finish()).into_owned());
     }
-    let besides = besides.iter();
-    let besides = besides.filter(|item| !holders.contains_key(&item.text_of(key)));
-    shown.extend(besides.map(|item| item.as_json().to_owned()));
-    Ok(known.then(|| format!("[{}]", shown.join(","))))
+    let extra = extra.iter();
+    let extra = extra.filter(|item| !counts.contains_key(&item.text_of(key)));
+    listed.extend(extra.map(|item| item.as_json().to_owned()));
+    Ok(is_present.then(|| format!("[{}]", listed.join(","))))
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_with(bodies: &[(&str, Option<&str>)], unmade: &[&str], expected: &str) {
+    fn check_with(bodies: &[(&str, Option<&str>)], pending: &[&str], expected: &str) {
         let names = ["n1", "n2", "n3"];
         let usages: Vec<_> = bodies
             .iter()
@@ -132,14 +132,14 @@ mod tests {
                 containers: containers.map(|item| vec![item.to_owned()]),
             })
             .collect();
-        let unmade = unmade.iter().map(|item| View::parse(item.as_bytes()));
-        let unmade: Vec<_> = unmade.map(|item| item.expect("a volume")).collect();
-        let merged = merge(&usages, &unmade).expect("well-formed");
+        let pending = pending.iter().map(|item| View::parse(item.as_bytes()));
+        let pending: Vec<_> = pending.map(|item| item.expect("a volume")).collect();
+        let merged = merge(&usages, &pending).expect("well-formed");
         assert_eq!(String::from_utf8(merged).expect("text"), expected);
     }
 
     #[test]
-    fn sizes_add_up_and_names_stay_apart() {
+    fn sums_sizes_and_qualifies_duplicate_names() {
         check(
             &[
                 (
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_and_what_was_not_asked_for_stay() {
+    fn single_response_and_null_lists_are_preserved() {
         let one = r#"{"LayersSize":5, "Images":null,"Containers":null}"#;
         check(&[(one, None)], one);
         check(
@@ -166,7 +166,7 @@ mod tests {
         check(&[], "{}");
     }
     #[test]
-    fn volumes_that_are_on_no_node_yet_are_listed_too() {
+    fn pending_volumes_are_listed() {
         let one = r#"{"LayersSize":5, "Images":[{"Id": "a"}],"Volumes":[{"Name":"v"}]}"#;
         let new = r#"{"Name":"new"}"#;
         check_with(

@@ -1,24 +1,24 @@
-//! `GET /distribution/{name}/json`, answered from an engine's own inspect of the image. Needs containerd's image
-//! store.
+//! `GET /distribution/{name}/json`, served from an engine's image inspect response. Needs containerd's image store.
 //!
-//! Source: moby 28.5.2 `daemon/server/router/distribution` and `daemon/containerd/image_inspect.go` (`Descriptor`
-//! since API 1.48). Docker's own image store keeps only the digest of a manifest, so its inspect has no `Descriptor`.
+//! Source: moby 28.5.2 `daemon/server/router/distribution` and `daemon/containerd/image_inspect.go` (`Descriptor` since
+//! API 1.48). Docker's own image store keeps only the digest of a manifest, so its inspect response has no
+//! `Descriptor`.
 //!
-//! **Invariant**: nothing is made up: without a digest, a media type and a size there is no answer.
+//! **Invariant**: no response is built unless the digest, media type and size are known.
 
 use crate::json_edit::quote;
 use crate::json_view::View;
 
-/// An answer about an image.
+/// A distribution inspect response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Described {
     /// The digest that the name refers to.
     pub digest: String,
-    /// The body of the answer.
+    /// The body of the response.
     pub body: String,
 }
 
-/// Builds the answer from `GET /images/{name}/json?manifests=1`.
+/// Builds the response from `GET /images/{name}/json?manifests=1`.
 pub fn of_image(image: View<'_>) -> Option<Described> {
     let descriptor = image.get("Descriptor")?;
     let (media_type, digest) = (
@@ -49,15 +49,15 @@ pub fn of_image(image: View<'_>) -> Option<Described> {
     })
 }
 
-/// The digest that a registry has for a name, from an engine's answer.
-pub fn digest(answer: View<'_>) -> Option<String> {
-    let descriptor = answer.get("Descriptor")?;
+/// Returns the registry digest in an engine's response.
+pub fn digest(response: View<'_>) -> Option<String> {
+    let descriptor = response.get("Descriptor")?;
     Some(descriptor.text_of("digest").into_owned())
 }
 
-/// The platforms that an answer names, each as operating system and architecture.
-pub fn platforms(answer: View<'_>) -> Vec<(String, String)> {
-    let all = answer.get("Platforms").into_iter();
+/// Returns the operating system and architecture of each platform in a response.
+pub fn platforms(response: View<'_>) -> Vec<(String, String)> {
+    let all = response.get("Platforms").into_iter();
     let all = all.flat_map(|all| all.elements());
     let pairs = all.map(|one| (one.text_of("os"), one.text_of("architecture")));
     pairs
@@ -66,7 +66,7 @@ pub fn platforms(answer: View<'_>) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The platform of an image whose manifests do not state one.
+/// Returns the platform of an image whose manifests do not state one.
 fn platform(image: View<'_>) -> Option<String> {
     let (arch, os) = (image.text_of("Architecture"), image.text_of("Os"));
     let known = !arch.is_empty() && !os.is_empty();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     /// An image inspect of Engine 28.5.2 with containerd's store, shortened.
-    const OF_CONTAINERD: &str = r#"{"Id":"sha256:e5","RepoDigests":["it@sha256:e5"],"Architecture":"amd64","Os":"linux",
+    const CONTAINERD_INSPECT: &str = r#"{"Id":"sha256:e5","RepoDigests":["it@sha256:e5"],"Architecture":"amd64","Os":"linux",
         "Descriptor":{"mediaType":"application/vnd.oci.image.index.v1+json","digest":"sha256:e5","size":422,
         "annotations":{"io.containerd.image.name":"docker.io/library/it:1"}},
         "Manifests":[{"ID":"sha256:e6","Available":true,"Kind":"image","ImageData":{"Platform":{"architecture":"amd64","os":"linux"}}},
@@ -99,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn what_containerd_keeps_is_what_a_registry_says() {
+    fn containerd_inspect_yields_a_registry_response() {
         check(
-            OF_CONTAINERD,
+            CONTAINERD_INSPECT,
             Some(concat!(
                 r#"{"Descriptor":{"mediaType":"application/vnd.oci.image.index.v1+json","digest":"sha256:e5","size":422},"#,
                 r#""Platforms":[{"architecture":"amd64","os":"linux"},{"architecture":"arm","os":"linux","variant":"v7"}]}"#
@@ -116,19 +116,22 @@ mod tests {
     }
 
     #[test]
-    fn a_registrys_answer_has_a_digest_and_platforms() {
-        let answer = r#"{"Descriptor":{"digest":"sha256:aa"},
+    fn reads_digest_and_platforms() {
+        let response = r#"{"Descriptor":{"digest":"sha256:aa"},
             "Platforms":[{"architecture":"arm64","os":"linux","variant":"v8"},{"os":"linux"},{}]}"#;
-        let answer = View::parse(answer.as_bytes()).expect("JSON");
-        assert_eq!(digest(answer).as_deref(), Some("sha256:aa"));
+        let response = View::parse(response.as_bytes()).expect("JSON");
+        assert_eq!(digest(response).as_deref(), Some("sha256:aa"));
         let arm = ("linux".to_owned(), "arm64".to_owned());
-        assert_eq!(platforms(answer), [arm]);
-        let refusal = View::parse(br#"{"message":"no"}"#).expect("JSON");
-        assert_eq!((digest(refusal), platforms(refusal)), (None, Vec::new()));
+        assert_eq!(platforms(response), [arm]);
+        let rejection = View::parse(br#"{"message":"no"}"#).expect("JSON");
+        assert_eq!(
+            (digest(rejection), platforms(rejection)),
+            (None, Vec::new())
+        );
     }
 
     #[test]
-    fn what_an_engines_own_store_keeps_is_not_enough() {
+    fn inspect_without_full_descriptor_yields_none() {
         check(
             r#"{"Id":"sha256:1f","RepoDigests":["it@sha256:b9"],"Architecture":"amd64","Os":"linux"}"#,
             None,

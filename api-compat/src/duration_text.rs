@@ -1,4 +1,4 @@
-//! Ages in the engine's words: `About a minute`, `47 hours`, `2 days`.
+//! Formats durations as the engine does: `About a minute`, `47 hours`, `2 days`.
 //!
 //! Source: docker/go-units `HumanDuration`. Hours are rounded to the nearest before they become days, weeks and months;
 //! years are not.
@@ -8,7 +8,7 @@ use std::fmt;
 /// A duration in whole seconds (rounded towards zero) that prints as the engine prints it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HumanDuration(
-    /// Seconds; negative ones are less than a second.
+    /// Seconds. Negative values print as `Less than a second`.
     pub i64,
 );
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_threshold_is_where_the_engine_has_it() {
+    fn thresholds_match_the_engine() {
         const HOUR: i64 = 3600;
         const DAY: i64 = 24 * HOUR;
         for (seconds, text) in [

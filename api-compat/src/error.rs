@@ -1,13 +1,13 @@
 //! Errors as the engine writes them: a status, a message, and the three forms in which they reach a client.
 //!
 //! Source: moby 28.5.2 `httputils.WriteJSON` (no HTML escaping, a newline at the end), `http.Error` for clients below
-//! API 1.24, the raw reply of a failed attach, and `streamformatter.FormatError` for a stream that has begun.
+//! API 1.24, the raw response of a failed attach, and `streamformatter.FormatError` for a stream that has begun.
 //!
-//! **Invariant**: every error body is made here, so none can have another form.
+//! **Invariant**: every error body is built here, so the formats cannot diverge.
 
 use http::StatusCode;
 
-/// The error that a client gets.
+/// An error returned to a client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
@@ -35,7 +35,7 @@ impl ApiError {
     kinds! {
         /// 400: the request is invalid.
         bad_parameter => BAD_REQUEST;
-        /// 401: a registry or the cluster does not know the caller.
+        /// 401: a registry or the cluster could not authenticate the caller.
         unauthorized => UNAUTHORIZED;
         /// 403: forbidden for everyone, such as changing a predefined network.
         forbidden => FORBIDDEN;
@@ -47,29 +47,29 @@ impl ApiError {
         too_large => PAYLOAD_TOO_LARGE;
         /// 500: an internal error.
         internal => INTERNAL_SERVER_ERROR;
-        /// 501: a cluster does not offer this.
+        /// 501: not supported by a cluster.
         not_implemented => NOT_IMPLEMENTED;
         /// 503: try again later.
         unavailable => SERVICE_UNAVAILABLE;
     }
 
-    /// The answer for a path or method without a route: always 404, never 405.
+    /// Returns the response for a path or method without a route: always 404, never 405.
     pub fn page_not_found() -> Self {
         Self::not_found("page not found")
     }
 
-    /// The body `{"message":"…"}` and a newline.
+    /// Returns the body `{"message":"…"}` and a newline.
     pub fn json_body(&self) -> Vec<u8> {
         format!("{{\"message\":{}}}\n", quote(&self.message, Html::Verbatim)).into_bytes()
     }
 
-    /// The body for clients below API 1.24: the sentence and a newline.
+    /// Returns the body for clients below API 1.24: the message and a newline.
     pub fn plain_body(&self) -> Vec<u8> {
         format!("{}\n", self.message).into_bytes()
     }
 
-    /// The complete reply to a failed attach or exec start, written to the hijacked connection. It has no length; the
-    /// end of the connection ends it. `content_type` is that of the expected stream.
+    /// Returns the complete response to a failed attach or exec start, written to the hijacked connection. It has no
+    /// length; the end of the connection ends it. `content_type` is that of the expected stream.
     pub fn hijacked_reply(&self, content_type: &str) -> Vec<u8> {
         let reason = self.status.canonical_reason().unwrap_or_default();
         let status = self.status.as_u16();
@@ -80,7 +80,7 @@ impl ApiError {
         .into_bytes()
     }
 
-    /// The line that ends a stream of JSON progress messages if an error occurs after the 200.
+    /// Returns the line that ends a stream of JSON progress messages if an error occurs after the 200.
     pub fn stream_error_line(&self) -> Vec<u8> {
         let message = quote(&self.message, Html::Escaped);
         format!("{{\"errorDetail\":{{\"message\":{message}}},\"error\":{message}}}\r\n")
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_has_one_sentence_and_four_shapes() {
+    fn error_encodings_match_the_engine() {
         let error = ApiError::not_found("No such container: \"zzz\" <&>\n\u{1}\u{2028}");
         check(
             error.json_body(),

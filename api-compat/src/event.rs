@@ -1,4 +1,4 @@
-//! An event of an engine: parsed, filtered, and rendered with the node it came from.
+//! Parses and filters engine events, and annotates them with their node.
 //!
 //! Source: moby 28.5.2 `daemon/events/filter.go` and `getEvents`, which hides `create` events of images from clients
 //! below API 1.46.
@@ -48,12 +48,11 @@ pub struct Origin<'a> {
     pub ip: &'a str,
 }
 
-/// The event that an engine would send about a container, made from the container's item in a list. For containers whose
-/// engine is lost and cannot send it.
+/// Synthesises a container event from a list item, for containers whose engine is unreachable.
 pub fn about_container(
     item: &[u8],
     action: &str,
-    more: &[(&str, &str)],
+    extra: &[(&str, &str)],
     time_nanos: i64,
 ) -> Result<Vec<u8>, Malformed> {
     let item = View::parse(item)?;
@@ -67,7 +66,7 @@ pub fn about_container(
     let mut attributes: BTreeMap<&str, &str> = BTreeMap::new();
     attributes.extend(labels.iter().map(|(name, value)| (&**name, &**value)));
     attributes.extend([("image", &*image), ("name", name.trim_start_matches('/'))]);
-    attributes.extend(more.iter().copied());
+    attributes.extend(extra.iter().copied());
     let id = item.text_of("Id");
     let event = serde_json::json!({
         "status": action,
@@ -109,7 +108,7 @@ impl<'a> Event<'a> {
         })
     }
 
-    /// The value of an attribute.
+    /// Returns the value of an attribute.
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes
             .iter()
@@ -117,8 +116,8 @@ impl<'a> Event<'a> {
             .map(|(_, value)| &**value)
     }
 
-    /// The id of the request that created the event's container, if it came through a cluster. Clients must not see
-    /// this label.
+    /// Returns the ID of the request that created the event's container, if it came through a cluster. Clients must not
+    /// see this label.
     pub fn request(&self) -> Option<Cow<'a, str>> {
         View::parse(self.line)
             .ok()?
@@ -132,7 +131,7 @@ impl<'a> Event<'a> {
     }
 
     /// Returns true if the event passes the filters. As on an engine, a filter for one type of object applies to all
-    /// events: `container=x` hides image events unless their id or name begins with `x`.
+    /// events: `container=x` hides image events unless their ID or name begins with `x`.
     pub fn is_wanted(&self, filters: &Filters, origin: &Origin<'_>) -> bool {
         const OBJECTS: [&str; 8] = [
             "daemon",
@@ -154,10 +153,10 @@ impl<'a> Event<'a> {
             && (self.matches_object(filters, "node")
                 || filters.exact_match("node", origin.name)
                 || filters.exact_match("node", origin.id))
-            && filters.match_labels("label", |name| self.attribute_shown(name, origin))
+            && filters.match_labels("label", |name| self.visible_attribute(name, origin))
     }
 
-    fn attribute_shown<'s>(&'s self, name: &str, origin: &'s Origin<'_>) -> Option<&'s str> {
+    fn visible_attribute<'s>(&'s self, name: &str, origin: &'s Origin<'_>) -> Option<&'s str> {
         match name {
             "node.name" => Some(origin.name),
             "node.id" => Some(origin.id),
@@ -167,8 +166,7 @@ impl<'a> Event<'a> {
         }
     }
 
-    /// Compares the whole action. If the filter asks for an action that carries more text, such as `exec_create`,
-    /// compares its beginning.
+    /// Matches the action exactly, or by prefix if the filter names an action that has a suffix, such as `exec_create`.
     fn matches_action(&self, filters: &Filters) -> bool {
         let by_prefix = filters
             .get("event")
@@ -204,8 +202,9 @@ impl<'a> Event<'a> {
         })
     }
 
-    /// Renders the line for clients, with a line feed: without our labels, and with the node's attributes. `actor`
-    /// replaces an id that only the engine knows. It also replaces `id`, which repeats the actor for old clients.
+    /// Renders the line for clients, with a line feed: without the hidden labels, and with the node's attributes.
+    /// `actor` replaces an ID that only the engine knows. It also replaces `id`, which repeats the actor for old
+    /// clients.
     pub fn render(&self, origin: &Origin<'_>, actor: Option<&str>) -> Result<Vec<u8>, Malformed> {
         let mut edit = Edit::new(self.line)?;
         let root = edit.root();
@@ -217,11 +216,11 @@ impl<'a> Event<'a> {
         ];
         match root.at(&["Actor", "Attributes"]).filter(View::is_object) {
             Some(attributes) => {
-                let taken = |name: &str| {
+                let is_reserved = |name: &str| {
                     labels::is_hidden(name) || added.iter().any(|(added, _)| *added == name)
                 };
                 edit.members(attributes, |name, _| {
-                    if taken(name) {
+                    if is_reserved(name) {
                         Change::Drop
                     } else {
                         Change::Keep
@@ -283,14 +282,14 @@ mod tests {
     };
 
     #[test]
-    fn only_an_object_is_an_event() {
+    fn non_objects_are_rejected() {
         for line in ["0", "null", "[]"] {
             assert!(Event::parse(line.as_bytes()).is_err(), "{line}");
         }
     }
 
     #[test]
-    fn an_event_is_made_for_an_engine_that_is_lost() {
+    fn synthesises_event_from_list_item() {
         let item = r#"{"Id":"8dfa","Names":["/web"],"Image":"busybox:1","Labels":{"tier":"a","com.flotilla.id":"i"}}"#;
         let line = about_container(
             item.as_bytes(),
@@ -327,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_have_the_engines_rules() {
+    fn filters_match_the_engine() {
         check(START, "", true);
         check(
             START,
@@ -356,16 +355,16 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_told_again_with_its_node() {
+    fn rendered_event_includes_its_node() {
         let event = Event::parse(START.as_bytes()).expect("an event");
-        let told =
+        let rendered =
             |actor| String::from_utf8(event.render(&ORIGIN, actor).expect("JSON")).expect("text");
         let expected = START.replace("\"com.flotilla.id\":\"i\",", "").replace(
             r#""tier":"a"}"#,
             r#""tier":"a","node.name":"host1","node.id":"n1","node.addr":"192.0.2.7:2375","node.ip":"192.0.2.7"}"#,
         );
-        assert_eq!(told(None), expected);
-        assert_eq!(told(Some("ours")), expected.replace("8dfa", "ours"));
+        assert_eq!(rendered(None), expected);
+        assert_eq!(rendered(Some("ours")), expected.replace("8dfa", "ours"));
         assert_eq!(event.time_nanos, 1_731_000_000_123_456_789);
         let bare = Event::parse(EXEC.as_bytes())
             .and_then(|event| event.render(&ORIGIN, None))
@@ -378,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn old_clients_do_not_know_that_images_are_created() {
+    fn image_create_is_hidden_from_old_clients() {
         let created = PULL.replace("pull", "create");
         let event = Event::parse(created.as_bytes()).expect("an event");
         assert!(
@@ -391,12 +390,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_line_breaks_it(cut in 0..START.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
+        fn mutated_events_render_valid_json(cut in 0..START.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
             let mut line = START.to_owned();
             line.replace_range(cut..(cut + put.len()).min(START.len()), &put);
             if let Ok(event) = Event::parse(line.as_bytes()) {
-                let told = event.render(&ORIGIN, Some("x")).expect("well-formed");
-                prop_assert!(View::parse(&told).is_ok());
+                let rendered = event.render(&ORIGIN, Some("x")).expect("well-formed");
+                prop_assert!(View::parse(&rendered).is_ok());
             }
         }
     }

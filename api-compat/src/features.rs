@@ -1,16 +1,16 @@
-//! Fields of a create request that older engines do not know and would silently ignore.
+//! Fields of a create request that older engines do not support and would silently ignore.
 //!
-//! A request that uses such a field must not go to an engine that is too old for it. Otherwise the container would
-//! run without its health check's interval, or with the wrong path of a volume.
+//! A request that uses such a field must not go to an engine that is too old for it. Otherwise the container would run
+//! without its health check's interval, or with the wrong path of a volume.
 //!
 //! Source: the version history of the API. Only fields after API 1.41 matter, because older engines cannot join.
 //!
-//! **Invariant**: a field with its default value (null, zero, false, empty) asks for nothing.
+//! **Invariant**: a field with its default value (null, zero, false, empty) requires no feature.
 
 use crate::json_view::View;
 use crate::version::ApiVersion;
 
-/// A field that some engines do not know.
+/// A field that some engines do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Feature {
     /// The field's name in the API.
@@ -19,7 +19,7 @@ pub struct Feature {
     pub since: ApiVersion,
 }
 
-/// The place of a field: member names, and `*` for each element of a list or each value of an object.
+/// The path of a field: member names, and `*` for each element of a list or each value of an object.
 type Path = &'static [&'static str];
 
 const FIELDS: [(Path, &str, ApiVersion); 11] = [
@@ -104,12 +104,12 @@ const FIELDS: [(Path, &str, ApiVersion); 11] = [
     ),
 ];
 
-/// The fields in a create body that the oldest supported engine does not know. Fields newer than the client's API
-/// version do not count, because an engine ignores them at that version.
+/// Returns the fields in a create body that the oldest supported engine does not support. Fields newer than the
+/// client's API version do not count, because an engine ignores them at that version.
 pub fn needed(body: View<'_>, client: ApiVersion) -> Vec<Feature> {
     let mut needed: Vec<Feature> = FIELDS
         .iter()
-        .filter(|(path, _, since)| *since <= client && says_something(body, path))
+        .filter(|(path, _, since)| *since <= client && is_set(body, path))
         .map(|&(_, field, since)| Feature { field, since })
         .collect();
     let image_mounts = body
@@ -130,18 +130,16 @@ pub fn needed(body: View<'_>, client: ApiVersion) -> Vec<Feature> {
     needed
 }
 
-fn says_something(value: View<'_>, path: &[&str]) -> bool {
+fn is_set(value: View<'_>, path: &[&str]) -> bool {
     match path {
         [] => !is_default(value),
-        ["*", rest @ ..] if value.is_array() => value
-            .elements()
-            .any(|element| says_something(element, rest)),
-        ["*", rest @ ..] => value
-            .members()
-            .any(|member| says_something(member.value, rest)),
+        ["*", rest @ ..] if value.is_array() => {
+            value.elements().any(|element| is_set(element, rest))
+        }
+        ["*", rest @ ..] => value.members().any(|member| is_set(member.value, rest)),
         [name, rest @ ..] => value
             .get_folded(name)
-            .is_some_and(|value| says_something(value, rest)),
+            .is_some_and(|value| is_set(value, rest)),
     }
 }
 
@@ -170,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_says_something_asks_for_something() {
+    fn only_non_default_fields_require_a_feature() {
         check(r#"{"Image":"a"}"#, 51, &[]);
         check(
             r#"{"HostConfig":{"Annotations":{"a":"b"}}}"#,

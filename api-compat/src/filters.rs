@@ -3,7 +3,7 @@
 //! Source: moby 28.5.2 `api/types/filters/parse.go`; the accepted keys from the lists and prunes of `daemon`, `volume`,
 //! `plugin`, `registry`, `builder` and `daemon/cluster`.
 //!
-//! **Invariant**: an unknown key is refused, never ignored: a prune with a misread filter would delete too much.
+//! **Invariant**: an unknown key is rejected, never ignored: a prune with a misread filter would delete too much.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use crate::regular_expression;
 
 /// Parsed filters: the requested values for each key.
 ///
-/// The map form of the JSON gives each value a truth value. No known client sends `false`. The engine keeps it, and
-/// so do we: an exact match fails on it, a pattern does not.
+/// The map form of the JSON gives each value a boolean. No known client sends `false`. It is preserved, as in the
+/// engine: an exact match fails on it, a pattern does not.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filters {
     fields: BTreeMap<String, BTreeMap<String, bool>>,
@@ -24,7 +24,7 @@ pub struct Filters {
 /// Memory limit for the compiled patterns of one key together. A dozen bytes of a pattern can take a megabyte.
 const PATTERNS_MAX_BYTES: usize = 16 << 20;
 
-/// Keys of `GET /containers/json`, with our `node`.
+/// Keys of `GET /containers/json`, including Flotilla's `node`.
 pub const CONTAINERS: &[&str] = &[
     "ancestor",
     "before",
@@ -43,7 +43,7 @@ pub const CONTAINERS: &[&str] = &[
     "volume",
     "node",
 ];
-/// Keys of `GET /images/json`, with our `node`. `label!` only works with the containerd image store.
+/// Keys of `GET /images/json`, including Flotilla's `node`. `label!` only works with the containerd image store.
 pub const IMAGES: &[&str] = &[
     "before",
     "dangling",
@@ -56,23 +56,23 @@ pub const IMAGES: &[&str] = &[
 ];
 /// Keys of `GET /images/search`.
 pub const IMAGE_SEARCH: &[&str] = &["is-automated", "is-official", "stars"];
-/// Keys of `GET /networks`, with our `node`.
+/// Keys of `GET /networks`, including Flotilla's `node`.
 pub const NETWORKS: &[&str] = &[
     "dangling", "driver", "id", "label", "name", "scope", "type", "node",
 ];
-/// Keys of `GET /volumes`, with our `node`.
+/// Keys of `GET /volumes`, including Flotilla's `node`.
 pub const VOLUMES: &[&str] = &["dangling", "driver", "label", "name", "node"];
-/// Keys of `GET /plugins`, with our `node`.
+/// Keys of `GET /plugins`, including Flotilla's `node`.
 pub const PLUGINS: &[&str] = &["capability", "enabled", "node"];
-/// Keys of `POST /containers/prune`, with our `node`.
+/// Keys of `POST /containers/prune`, including Flotilla's `node`.
 pub const CONTAINER_PRUNE: &[&str] = &["label", "label!", "until", "node"];
-/// Keys of `POST /networks/prune`, with our `node`.
+/// Keys of `POST /networks/prune`, including Flotilla's `node`.
 pub const NETWORK_PRUNE: &[&str] = &["label", "label!", "until", "node"];
-/// Keys of `POST /images/prune`, with our `node`.
+/// Keys of `POST /images/prune`, including Flotilla's `node`.
 pub const IMAGE_PRUNE: &[&str] = &["dangling", "label", "label!", "until", "node"];
-/// Keys of `POST /volumes/prune`, with our `node`.
+/// Keys of `POST /volumes/prune`, including Flotilla's `node`.
 pub const VOLUME_PRUNE: &[&str] = &["all", "label", "label!", "node"];
-/// Keys of `POST /build/prune`, with our `node`.
+/// Keys of `POST /build/prune`, including Flotilla's `node`.
 pub const BUILD_PRUNE: &[&str] = &[
     "description",
     "id",
@@ -108,7 +108,7 @@ pub const SECRETS: &[&str] = &["id", "label", "name", "names"];
 pub const CONFIGS: &[&str] = &["id", "label", "name"];
 
 impl Filters {
-    /// Parses the parameter. An empty text and `null` mean no filters. Anything else that is not JSON of one of the
+    /// Parses the parameter. An empty string and `null` mean no filters. Anything else that is not JSON of one of the
     /// two forms is the engine's 400 `invalid filter`.
     pub fn parse(json: &str) -> Result<Self, ApiError> {
         if json.is_empty() {
@@ -145,7 +145,7 @@ impl Filters {
         }
     }
 
-    /// Refuses keys that are not `accepted`: `invalid filter 'x'`.
+    /// Rejects keys that are not `accepted`: `invalid filter 'x'`.
     pub fn validate(&self, accepted: &[&str]) -> Result<(), ApiError> {
         match self
             .fields
@@ -167,7 +167,7 @@ impl Filters {
         self.fields.contains_key(key)
     }
 
-    /// The values of `key`, sorted.
+    /// Returns the values of `key`, sorted.
     pub fn get<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.fields
             .get(key)
@@ -184,12 +184,12 @@ impl Filters {
             .insert(value.to_owned(), true);
     }
 
-    /// Removes a key and its values. Used for our own keys, which an engine would refuse.
+    /// Removes a key and its values. Used for Flotilla's own keys, which an engine would reject.
     pub fn remove(&mut self, key: &str) {
         self.fields.remove(key);
     }
 
-    /// The parameter for an engine, in the form that every version understands; empty if there are no filters.
+    /// Returns the parameter for an engine, in the form that every version understands; empty if there are no filters.
     pub fn to_json(&self) -> String {
         if self.is_empty() {
             String::new()
@@ -198,7 +198,7 @@ impl Filters {
         }
     }
 
-    /// True if `key` has no values or `source` is one of them.
+    /// Returns true if `key` has no values or `source` is one of them.
     pub fn exact_match(&self, key: &str, source: &str) -> bool {
         match self.values(key) {
             Some(values) => values.get(source).copied().unwrap_or(false),
@@ -206,44 +206,44 @@ impl Filters {
         }
     }
 
-    /// True if `key` has no values or `source` begins with one of them.
+    /// Returns true if `key` has no values or `source` begins with one of them.
     pub fn fuzzy_match(&self, key: &str, source: &str) -> bool {
         self.exact_match(key, source) || self.get(key).any(|prefix| source.starts_with(prefix))
     }
 
-    /// True if `key` has no values or one of them equals `source` or, as a regular expression, occurs in it.
+    /// Returns true if `key` has no values or one of them equals `source` or, as a regular expression, occurs in it.
     ///
     /// Compiles the patterns on every call. For many sources use [`Self::patterns`].
     pub fn pattern_match(&self, key: &str, source: &str) -> bool {
         self.patterns(key).is_match(source)
     }
 
-    /// The values of `key` as compiled patterns.
+    /// Returns the values of `key` as compiled patterns.
     pub fn patterns(&self, key: &str) -> Patterns {
         let share = PATTERNS_MAX_BYTES / self.get(key).count().max(16);
         let compile = |value| Pattern::new(value, share);
         Patterns {
             exact: self.values(key).cloned(),
-            inside: self.get(key).filter_map(compile).collect(),
+            compiled: self.get(key).filter_map(compile).collect(),
         }
     }
 
-    /// True if every value of `key` (`name` or `name=value`) holds for the labels that `label` looks up.
+    /// Returns true if every value of `key` (`name` or `name=value`) holds for the labels that `label` looks up.
     pub fn match_labels<'l>(&self, key: &str, label: impl Fn(&str) -> Option<&'l str>) -> bool {
-        self.get(key).all(|wanted| match wanted.split_once('=') {
+        self.get(key).all(|filter| match filter.split_once('=') {
             Some((name, value)) => label(name) == Some(value),
-            None => label(wanted).is_some(),
+            None => label(filter).is_some(),
         })
     }
 
-    /// The rule of the prune calls: all of `label` hold, and not all of `label!`.
+    /// Matches labels for prune requests: all of `label` must match, and not all of `label!`.
     pub fn match_labels_and_not<'l>(&self, label: impl Fn(&str) -> Option<&'l str>) -> bool {
         self.match_labels("label", &label)
             && !(self.contains("label!") && self.match_labels("label!", &label))
     }
 
-    /// The switch `key`: exactly one of true (`1`, `true`) and false (`0`, `false`), or `absent` if there is no such
-    /// key. The error is the engine's `invalid filter 'dangling=[x]'`.
+    /// Returns the boolean filter `key`, which must be either true (`1`, `true`) or false (`0`, `false`), or `absent`
+    /// if the key is missing. The error is the engine's `invalid filter 'dangling=[x]'`.
     pub fn bool_or(&self, key: &str, absent: bool) -> Result<bool, ApiError> {
         let Some(values) = self.fields.get(key) else {
             return Ok(absent);
@@ -264,7 +264,7 @@ impl Filters {
         }
     }
 
-    /// The values of a key; `None` if it has none.
+    /// Returns the values of a key, or `None` if it has none.
     fn values(&self, key: &str) -> Option<&BTreeMap<String, bool>> {
         self.fields.get(key).filter(|values| !values.is_empty())
     }
@@ -274,7 +274,7 @@ impl Filters {
 #[derive(Debug, Clone, Default)]
 pub struct Patterns {
     exact: Option<BTreeMap<String, bool>>,
-    inside: Vec<Pattern>,
+    compiled: Vec<Pattern>,
 }
 
 #[derive(Debug, Clone)]
@@ -296,7 +296,7 @@ impl Patterns {
             return true;
         };
         exact.get(source).copied().unwrap_or(false)
-            || self.inside.iter().any(|pattern| match pattern {
+            || self.compiled.iter().any(|pattern| match pattern {
                 Pattern::Literal(text) => source.contains(text.as_str()),
                 Pattern::Regex(regex) => regex.is_match(source.as_bytes()),
             })
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn many_patterns_share_the_memory_of_a_few() {
+    fn patterns_share_one_memory_limit() {
         let long = "a".repeat(5000);
         let mut filters = filters(r#"{"name":["a{5000}", "^/web$"]}"#);
         assert!(filters.pattern_match("name", &long));
@@ -338,13 +338,13 @@ mod tests {
 
     #[track_caller]
     fn check(json: &str, expected: &str) {
-        let said = Filters::parse(json)
+        let actual = Filters::parse(json)
             .map_or_else(|error| error.to_string(), |filters| filters.to_json());
-        assert_eq!(said, expected, "{json}");
+        assert_eq!(actual, expected, "{json}");
     }
 
     #[test]
-    fn both_forms_are_read() {
+    fn parses_both_json_forms() {
         check("", "");
         check("null", "");
         check("{}", "");
@@ -373,10 +373,10 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_are_refused() {
-        let refused = filters(r#"{"name":["a"],"foo":["b"]}"#).validate(CONTAINERS);
+    fn unknown_keys_are_rejected() {
+        let rejected = filters(r#"{"name":["a"],"foo":["b"]}"#).validate(CONTAINERS);
         assert_eq!(
-            refused.map_err(|error| error.message),
+            rejected.map_err(|error| error.message),
             Err("invalid filter 'foo'".to_owned())
         );
         assert_eq!(filters(r#"{"name":["a"]}"#).validate(CONTAINERS), Ok(()));
@@ -391,15 +391,15 @@ mod tests {
         for found in ["my-web-1", "/x", "abba", "("] {
             assert!(some.pattern_match("n", found), "{found}");
         }
-        for lost in ["we", "/xx", "x"] {
-            assert!(!some.pattern_match("n", lost), "{lost}");
+        for unmatched in ["we", "/xx", "x"] {
+            assert!(!some.pattern_match("n", unmatched), "{unmatched}");
         }
         let off = filters(r#"{"off":{"a":false}}"#);
         assert!(!off.exact_match("off", "a") && off.pattern_match("off", "a"));
     }
 
     #[test]
-    fn all_labels_must_hold() {
+    fn all_labels_must_match() {
         let labels = |name: &str| match name {
             "a" => Some("1"),
             "b" => Some("x=y"),
@@ -422,29 +422,29 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_is_one_of_four_words() {
-        let switch = |json| {
+    fn boolean_filters_accept_four_spellings() {
+        let boolean = |json| {
             filters(json)
                 .bool_or("d", true)
                 .map_err(|error| error.message)
         };
-        assert_eq!(switch("{}"), Ok(true));
-        assert_eq!(switch(r#"{"d":["0"]}"#), Ok(false));
-        assert_eq!(switch(r#"{"d":["true","1"]}"#), Ok(true));
+        assert_eq!(boolean("{}"), Ok(true));
+        assert_eq!(boolean(r#"{"d":["0"]}"#), Ok(false));
+        assert_eq!(boolean(r#"{"d":["true","1"]}"#), Ok(true));
         assert_eq!(
-            switch(r#"{"d":["x","0","1"]}"#),
+            boolean(r#"{"d":["x","0","1"]}"#),
             Err("invalid filter 'd=[0 1 x]'".to_owned())
         );
         assert_eq!(
-            switch(r#"{"d":["yes"]}"#),
+            boolean(r#"{"d":["yes"]}"#),
             Err("invalid filter 'd=[yes]'".to_owned())
         );
-        assert_eq!(switch(r#"{"d":[]}"#), Err("invalid filter 'd'".to_owned()));
+        assert_eq!(boolean(r#"{"d":[]}"#), Err("invalid filter 'd'".to_owned()));
     }
 
     proptest! {
         #[test]
-        fn no_filter_breaks_it(json in r#"[\[\]{}:,"a()*\\|true]{0,30}"#, source in ".{0,8}") {
+        fn arbitrary_filters_round_trip(json in r#"[\[\]{}:,"a()*\\|true]{0,30}"#, source in ".{0,8}") {
             if let Ok(filters) = Filters::parse(&json) {
                 let _ = filters.pattern_match("a", &source);
                 let _ = filters.bool_or("a", false);

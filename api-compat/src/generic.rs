@@ -1,14 +1,14 @@
-//! Generic resources: countable things of a host beside CPU and memory, such as GPUs.
+//! Generic resources: countable host resources other than CPU and memory, such as GPUs.
 //!
-//! Docker has two notations. `docker run --gpus` sends `DeviceRequests`, which name capabilities and a count. An
-//! engine that was started with `--node-generic-resource gpu=2` reports `GenericResources`, by kind. Both are read as
-//! a number per name. A label with [`PREFIX`] and a name also states a number: on a container the amount it requests,
-//! on a node the amount it has.
+//! Docker has two notations. `docker run --gpus` sends `DeviceRequests`, which name capabilities and a count. An engine
+//! that was started with `--node-generic-resource gpu=2` reports `GenericResources`, by kind. Both are read as a number
+//! per name. A label with [`PREFIX`] and a name also declares an amount: on a container the amount it requests, on a
+//! node the amount it has.
 //!
-//! Source: moby 28.5.2 `daemon/devices.go`, `daemon/nvidia_linux.go`, `daemon/cdi.go`, `api/types/swarm/task.go`; docker/cli
-//! `opts/gpus.go`.
+//! Source: moby 28.5.2 `daemon/devices.go`, `daemon/nvidia_linux.go`, `daemon/cdi.go`, `api/types/swarm/task.go`;
+//! docker/cli `opts/gpus.go`.
 //!
-//! **Invariant**: amounts are at most `u32::MAX`, so that sums of many of them fit.
+//! **Invariant**: amounts are at most `u32::MAX`, so that their sums do not overflow.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,22 +20,22 @@ use crate::error::ApiError;
 use crate::json_view::View;
 use crate::lenient;
 
-/// The prefix of such labels; the resource's name follows.
+/// The prefix of resource labels; the resource name follows.
 pub const PREFIX: &str = "com.flotilla.resource.";
-/// The resource that `--gpus` asks for.
+/// The resource that `--gpus` requests.
 pub const GPU: &str = "gpu";
-/// The driver whose device ids are names such as `nvidia.com/gpu=0`.
+/// The driver whose device IDs are names such as `nvidia.com/gpu=0`.
 const CDI: &str = "cdi";
-/// The user's word for everything that a node has.
+/// The keyword that requests a node's entire capacity.
 const ALL: &str = "all";
 
 /// The amount of a resource that a container requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Amount {
-    /// This number.
+    /// A fixed number.
     Count(u32),
-    /// Everything that the node has.
+    /// The node's entire capacity.
     All,
 }
 
@@ -70,12 +70,12 @@ impl fmt::Display for Amount {
 pub struct Wishes(BTreeMap<String, Amount>);
 
 impl Wishes {
-    /// Reads a create request: the labels, else the `HostConfig`. Fails if a label does not state an amount.
+    /// Reads a create request. Labels override `HostConfig`. Fails if a label's amount is invalid.
     pub fn of_create<'a>(
         host: Option<View<'_>>,
         labels: impl IntoIterator<Item = (Cow<'a, str>, Cow<'a, str>)>,
     ) -> Result<Self, ApiError> {
-        let mut wishes = host.map(Self::of_devices).unwrap_or_default();
+        let mut requested = host.map(Self::from_device_requests).unwrap_or_default();
         for (key, value) in labels {
             let Some(name) = resource(&key) else { continue };
             let amount = Amount::read(&value).ok_or_else(|| {
@@ -84,29 +84,29 @@ impl Wishes {
                     crate::go_text::quote(&value)
                 ))
             })?;
-            wishes.set(name, amount);
+            requested.set(name, amount);
         }
-        Ok(wishes)
+        Ok(requested)
     }
 
-    /// Reads an existing container from its inspect. A label without a valid amount is ignored.
+    /// Reads an existing container from its inspect response. A label without a valid amount is ignored.
     pub fn of_inspect(inspect: View<'_>) -> Self {
-        let mut wishes = inspect
+        let mut requested = inspect
             .get("HostConfig")
-            .map(Self::of_devices)
+            .map(Self::from_device_requests)
             .unwrap_or_default();
         let labels = inspect.at(&["Config", "Labels"]);
         for (key, value) in labels.iter().flat_map(View::string_pairs) {
             if let (Some(name), Some(amount)) = (resource(&key), Amount::read(&value)) {
-                wishes.set(name, amount);
+                requested.set(name, amount);
             }
         }
-        wishes
+        requested
     }
 
-    /// Reads `HostConfig.DeviceRequests`. Ignores requests that are neither for GPUs nor for named devices.
-    fn of_devices(host: View<'_>) -> Self {
-        let mut wishes = Self::default();
+    /// Parses `HostConfig.DeviceRequests`. Ignores requests that are neither for GPUs nor for named devices.
+    fn from_device_requests(host: View<'_>) -> Self {
+        let mut requested = Self::default();
         let requests = host.get_folded("DeviceRequests");
         for request in requests.iter().flat_map(View::elements) {
             let ids = request.get_folded("DeviceIDs");
@@ -114,20 +114,23 @@ impl Wishes {
             let ids: BTreeSet<_> = ids.filter_map(|id| id.str()).collect();
             let driver = request.get_folded("Driver").and_then(|it| it.str());
             if driver.is_some_and(|driver| driver == CDI) {
-                for (name, amount) in ids.iter().filter_map(|id| of_cdi(id)) {
-                    wishes.add(name, amount);
+                for (name, amount) in ids.iter().filter_map(|id| parse_cdi(id)) {
+                    requested.add(name, amount);
                 }
             } else if is_for_gpus(request) {
                 let count = request.get_folded("Count").and_then(|count| count.i64());
-                wishes.add(GPU, counted(ids.len(), count.unwrap_or_default()));
+                requested.add(GPU, device_amount(ids.len(), count.unwrap_or_default()));
             }
         }
-        wishes
+        requested
     }
 
     /// Adds to the requested amount of a resource.
     pub fn add(&mut self, name: &str, amount: Amount) {
-        let sum = self.0.get(name).map_or(amount, |was| was.plus(amount));
+        let sum = self
+            .0
+            .get(name)
+            .map_or(amount, |previous| previous.plus(amount));
         self.set(name, sum);
     }
 
@@ -144,12 +147,12 @@ impl Wishes {
         self.0.contains_key(name)
     }
 
-    /// Keeps only the resources whose name passes the test.
-    pub fn retain(&mut self, will_do: impl Fn(&str) -> bool) {
-        self.0.retain(|name, _| will_do(name));
+    /// Keeps only the resources whose name satisfies the predicate.
+    pub fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| predicate(name));
     }
 
-    /// Names and amounts, by name.
+    /// Iterates over the names and amounts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Amount)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
@@ -160,7 +163,7 @@ impl Wishes {
     }
 }
 
-/// The resource's name in a label; `None` for other labels.
+/// Returns the resource's name in a label, or `None` for other labels.
 pub fn resource(label: &str) -> Option<&str> {
     label.strip_prefix(PREFIX).filter(|name| !name.is_empty())
 }
@@ -168,15 +171,15 @@ pub fn resource(label: &str) -> Option<&str> {
 /// Returns true if one of the alternative sets of capabilities contains GPUs.
 fn is_for_gpus(request: View<'_>) -> bool {
     let sets = request.get_folded("Capabilities");
-    let mut wanted = sets
+    let mut capabilities = sets
         .iter()
         .flat_map(View::elements)
         .flat_map(|set| set.elements());
-    wanted.any(|capability| capability.str().is_some_and(|it| it == GPU))
+    capabilities.any(|capability| capability.str().is_some_and(|it| it == GPU))
 }
 
-/// The amount of a device request. Each named device counts one; without names, a negative count means all.
-fn counted(ids: usize, count: i64) -> Amount {
+/// Returns the amount of a device request. Each named device counts one; without names, a negative count means all.
+fn device_amount(ids: usize, count: i64) -> Amount {
     if ids > 0 {
         return Amount::Count(u32::try_from(ids).unwrap_or(u32::MAX));
     }
@@ -187,7 +190,7 @@ fn counted(ids: usize, count: i64) -> Amount {
 }
 
 /// Parses a CDI device: `nvidia.com/gpu=0` is one `gpu`.
-fn of_cdi(id: &str) -> Option<(&str, Amount)> {
+fn parse_cdi(id: &str) -> Option<(&str, Amount)> {
     let (kind, device) = id.split_once('=')?;
     let (_, class) = kind.rsplit_once('/')?;
     let amount = match device {
@@ -197,7 +200,7 @@ fn of_cdi(id: &str) -> Option<(&str, Amount)> {
     Some((class, amount))
 }
 
-/// The resources that an engine reports in `GenericResources` of its `/info`. Each named one counts one.
+/// Returns the resources that an engine reports in `GenericResources` of its `/info`. Each named one counts one.
 pub fn offered(info: View<'_>) -> BTreeMap<String, u32> {
     let mut offered: BTreeMap<String, u32> = BTreeMap::new();
     let resources = info.get("GenericResources");
@@ -217,14 +220,15 @@ pub fn offered(info: View<'_>) -> BTreeMap<String, u32> {
     offered
 }
 
-/// The resources that a node's labels state. Labels without a number are ignored.
+/// Returns the resources that a node's labels declare. Non-numeric values are ignored.
 pub fn stated(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u32)> {
-    let ours = labels.range(PREFIX.to_owned()..);
-    ours.take_while(|(key, _)| key.starts_with(PREFIX))
+    let candidates = labels.range(PREFIX.to_owned()..);
+    candidates
+        .take_while(|(key, _)| key.starts_with(PREFIX))
         .filter_map(|(key, value)| Some((resource(key)?, lenient::parse(value)?)))
 }
 
-/// Refuses a node's resource label whose value is not a number.
+/// Rejects a node's resource label whose value is not a number.
 pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
     let is_number = || lenient::parse::<u32>(value).is_some();
     if resource(key).is_none() || is_number() {
@@ -240,8 +244,8 @@ pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
 mod tests {
     use super::*;
 
-    fn shown(wishes: &Wishes) -> String {
-        let all = wishes
+    fn describe(requested: &Wishes) -> String {
+        let all = requested
             .iter()
             .map(|(name, amount)| format!("{name} {amount}"));
         all.collect::<Vec<_>>().join(", ")
@@ -254,11 +258,11 @@ mod tests {
         let labels = labels
             .iter()
             .map(|(key, value)| ((*key).into(), (*value).into()));
-        let said = match Wishes::of_create(Some(view), labels) {
-            Ok(wishes) => shown(&wishes),
+        let message = match Wishes::of_create(Some(view), labels) {
+            Ok(requested) => describe(&requested),
             Err(error) => error.message,
         };
-        assert_eq!(said, expected, "{requests}");
+        assert_eq!(message, expected, "{requests}");
     }
 
     #[test]
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_goes_before_a_device_request() {
+    fn label_overrides_device_request() {
         let all = r#"[{"Count":-1,"Capabilities":[["gpu"]]}]"#;
         let label = |value| [("com.flotilla.resource.gpu", value)];
         check(all, &label("1"), "gpu 1");
@@ -312,18 +316,18 @@ mod tests {
             ],
             "fpga 3",
         );
-        for wrong in ["", "-1", "1.5", "many", "4294967296"] {
-            let said = format!(
-                "label com.flotilla.resource.gpu: \"{wrong}\" is no amount: give a number, or all"
+        for invalid in ["", "-1", "1.5", "many", "4294967296"] {
+            let message = format!(
+                "label com.flotilla.resource.gpu: \"{invalid}\" is no amount: give a number, or all"
             );
-            check("[]", &label(wrong), &said);
+            check("[]", &label(invalid), &message);
         }
     }
 
     #[test]
-    fn what_exists_is_read_leniently() {
+    fn inspect_ignores_invalid_labels() {
         let read = |json: &str| {
-            shown(&Wishes::of_inspect(
+            describe(&Wishes::of_inspect(
                 View::parse(json.as_bytes()).expect("JSON"),
             ))
         };
@@ -338,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_offers_numbers_and_names() {
+    fn engine_advertises_discrete_and_named_resources() {
         let read =
             |json: &str| format!("{:?}", offered(View::parse(json.as_bytes()).expect("JSON")));
         assert_eq!(read(r#"{"GenericResources":null}"#), "{}");
@@ -353,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_a_node_state_numbers() {
+    fn node_labels_declare_capacity() {
         let labels = [
             ("com.flotilla.resource.fpga", "2"),
             ("com.flotilla.resource.gpu", "none"),
@@ -368,9 +372,10 @@ mod tests {
             stated(&labels).collect::<Vec<_>>(),
             [("fpga", 2), ("ssd", 0)]
         );
-        let said = check_stated("com.flotilla.resource.gpu", "all").map_err(|error| error.message);
+        let message =
+            check_stated("com.flotilla.resource.gpu", "all").map_err(|error| error.message);
         assert_eq!(
-            said,
+            message,
             Err(
                 "label com.flotilla.resource.gpu says how many of them a node has, and \"all\" is no number"
                     .to_owned()

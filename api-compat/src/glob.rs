@@ -1,6 +1,7 @@
-//! Patterns as Go's `path.Match` reads them: `*` and `?` stop at slashes, `[a-z]` and `[^a]` are classes, `\` escapes.
+//! Glob patterns with the syntax of Go's `path.Match`: `*` and `?` stop at slashes, `[a-z]` and `[^a]` are classes, `\`
+//! escapes.
 //!
-//! **Invariant**: matching takes no longer than the product of both lengths.
+//! **Invariant**: matching takes O(pattern length × input length) time.
 
 /// The error for a malformed pattern; the message is Go's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -9,13 +10,13 @@ pub struct BadPattern;
 
 /// A parsed pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Glob(Vec<Piece>);
+pub struct Glob(Vec<Token>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum Token {
     Star,
     Any,
-    One(char),
+    Literal(char),
     Class {
         negated: bool,
         ranges: Vec<(char, char)>,
@@ -23,15 +24,15 @@ enum Piece {
 }
 
 impl Glob {
-    /// Reads a pattern.
+    /// Parses a pattern.
     pub fn new(pattern: &str) -> Result<Self, BadPattern> {
         let mut chars = pattern.chars().peekable();
-        let mut pieces = Vec::new();
+        let mut tokens = Vec::new();
         while let Some(c) = chars.next() {
-            pieces.push(match c {
-                '*' => Piece::Star,
-                '?' => Piece::Any,
-                '\\' => Piece::One(chars.next().ok_or(BadPattern)?),
+            tokens.push(match c {
+                '*' => Token::Star,
+                '?' => Token::Any,
+                '\\' => Token::Literal(chars.next().ok_or(BadPattern)?),
                 '[' => {
                     let negated = chars.next_if_eq(&'^').is_some();
                     let mut ranges = Vec::new();
@@ -43,30 +44,29 @@ impl Glob {
                         };
                         ranges.push((low, high));
                     }
-                    Piece::Class { negated, ranges }
+                    Token::Class { negated, ranges }
                 }
-                other => Piece::One(other),
+                other => Token::Literal(other),
             });
         }
-        Ok(Self(pieces))
+        Ok(Self(tokens))
     }
 
     /// Returns true if the pattern matches the whole of `text`.
     pub fn is_match(&self, text: &str) -> bool {
         let text: Vec<char> = text.chars().collect();
-        let (mut piece, mut at) = (0, 0);
-        // The position to continue from if the text after the last star does not match: the star takes one more
-        // character.
+        let (mut token, mut at) = (0, 0);
+        // The backtracking point: on a mismatch, the last star consumes one more character.
         let mut retry: Option<(usize, usize)> = None;
         loop {
-            match self.0.get(piece) {
-                Some(Piece::Star) => {
-                    retry = Some((piece, at));
-                    piece += 1;
+            match self.0.get(token) {
+                Some(Token::Star) => {
+                    retry = Some((token, at));
+                    token += 1;
                     continue;
                 }
-                Some(other) if text.get(at).is_some_and(|c| other.takes(*c)) => {
-                    piece += 1;
+                Some(other) if text.get(at).is_some_and(|c| other.accepts(*c)) => {
+                    token += 1;
                     at += 1;
                     continue;
                 }
@@ -74,9 +74,9 @@ impl Glob {
                 _ => {}
             }
             match retry {
-                Some((star, taken)) if text.get(taken).is_some_and(|c| *c != '/') => {
-                    retry = Some((star, taken + 1));
-                    (piece, at) = (star + 1, taken + 1);
+                Some((star, consumed)) if text.get(consumed).is_some_and(|c| *c != '/') => {
+                    retry = Some((star, consumed + 1));
+                    (token, at) = (star + 1, consumed + 1);
                 }
                 _ => return false,
             }
@@ -84,12 +84,12 @@ impl Glob {
     }
 }
 
-impl Piece {
-    fn takes(&self, c: char) -> bool {
+impl Token {
+    fn accepts(&self, c: char) -> bool {
         match self {
             Self::Star => false,
             Self::Any => c != '/',
-            Self::One(one) => *one == c,
+            Self::Literal(one) => *one == c,
             Self::Class { negated, ranges } => {
                 ranges.iter().any(|(low, high)| (*low..=*high).contains(&c)) != *negated
             }
@@ -113,8 +113,8 @@ mod tests {
 
     #[track_caller]
     fn check(pattern: &str, text: &str, expected: Result<bool, BadPattern>) {
-        let said = Glob::new(pattern).map(|glob| glob.is_match(text));
-        assert_eq!(said, expected, "{pattern} {text}");
+        let actual = Glob::new(pattern).map(|glob| glob.is_match(text));
+        assert_eq!(actual, expected, "{pattern} {text}");
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_pattern_breaks_it(pattern in "[a*?\\[\\]^\\\\/-]{0,12}", text in "[ab/-]{0,12}") {
+        fn arbitrary_patterns_do_not_panic(pattern in "[a*?\\[\\]^\\\\/-]{0,12}", text in "[ab/-]{0,12}") {
             let _ = Glob::new(&pattern).map(|glob| glob.is_match(&text));
         }
     }

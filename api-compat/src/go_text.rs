@@ -1,9 +1,8 @@
-//! Go's way to read and print small values: quoted strings, integers, booleans. The engine's error messages contain
-//! them.
+//! Parses and formats strings, integers and booleans as Go does, to reproduce the engine's error messages.
 //!
 //! Source: Go `strconv`; moby 28.5.2 `httputils.BoolValue`.
 
-/// `text` as Go's `%q` prints it.
+/// Quotes `text` like Go's `%q`.
 pub(crate) fn quote(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
@@ -26,7 +25,7 @@ pub(crate) fn quote(text: &str) -> String {
     out
 }
 
-/// Returns true if a query value switches an option on.
+/// Returns true if a query value enables an option.
 pub(crate) fn is_true(value: &str) -> bool {
     !matches!(
         value.trim().to_lowercase().as_str(),
@@ -34,15 +33,15 @@ pub(crate) fn is_true(value: &str) -> bool {
     )
 }
 
-/// The error for a text that is not a number or not a boolean.
+/// The error for an invalid number or boolean.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BadText {
+pub(crate) struct ParseError {
     text: String,
     out_of_range: bool,
 }
 
-impl BadText {
-    /// The error as the Go function `name` words it.
+impl ParseError {
+    /// Formats the error as the Go function `name` does.
     pub(crate) fn with_function(&self, name: &str) -> String {
         let problem = if self.out_of_range {
             "value out of range"
@@ -54,21 +53,21 @@ impl BadText {
 }
 
 /// Go's `strconv.ParseInt(text, 10, 64)`: an optional sign, then digits only.
-pub(crate) fn parse_int(text: &str) -> Result<i64, BadText> {
+pub(crate) fn parse_int(text: &str) -> Result<i64, ParseError> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     text.parse()
-        .map_err(|error: std::num::ParseIntError| BadText {
+        .map_err(|error: std::num::ParseIntError| ParseError {
             text: text.to_owned(),
             out_of_range: matches!(error.kind(), PosOverflow | NegOverflow),
         })
 }
 
 /// Go's `strconv.ParseBool`.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, BadText> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, ParseError> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => Err(BadText {
+        _ => Err(ParseError {
             text: text.to_owned(),
             out_of_range: false,
         }),
@@ -76,12 +75,15 @@ pub(crate) fn parse_bool(text: &str) -> Result<bool, BadText> {
 }
 
 /// Go's `strconv.ParseUint(text, 10, 16)`: digits only, no sign.
-pub(crate) fn parse_port(text: &str) -> Result<u16, BadText> {
+pub(crate) fn parse_port(text: &str) -> Result<u16, ParseError> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| digits).ok_or_else(|| BadText {
-        text: text.to_owned(),
-        out_of_range: digits,
-    })
+    text.parse()
+        .ok()
+        .filter(|_| digits)
+        .ok_or_else(|| ParseError {
+            text: text.to_owned(),
+            out_of_range: digits,
+        })
 }
 
 #[cfg(test)]
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_quoted_as_go_quotes() {
+    fn quoting_matches_go() {
         for (text, quoted) in [
             ("a\"b\\", r#""a\"b\\""#),
             ("\n\0\u{7f}ü", r#""\n\x00\x7fü""#),
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_a_sign_or_none() {
+    fn integers_accept_a_sign_and_ports_do_not() {
         assert_eq!(parse_int("+5"), Ok(5));
         assert_eq!(parse_port("80"), Ok(80));
         let port =

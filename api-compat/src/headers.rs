@@ -1,4 +1,4 @@
-//! Headers: those that a proxy must not forward, and those that an engine puts on its answers.
+//! Hop-by-hop headers, and the headers that an engine adds to its responses.
 //!
 //! Source: RFC 9110 7.6.1; moby 28.5.2 version and experimental middleware and `pingHandler`. The 404 of an unknown
 //! path, redirects and the 101 of a hijacked connection have none of the engine's headers.
@@ -32,24 +32,24 @@ pub fn is_hop_by_hop(name: &HeaderName, connection: Option<&HeaderValue>) -> boo
     HOP_BY_HOP.contains(&name.as_str()) || connection.is_some_and(named)
 }
 
-/// Media type of a stream without frames, as a terminal sends it.
+/// The media type of an unframed TTY stream.
 pub const RAW_STREAM: &str = "application/vnd.docker.raw-stream";
 /// Media type of a stream in frames (see [`crate::stream`]), announced from API 1.42 on.
 pub const MULTIPLEXED_STREAM: &str = "application/vnd.docker.multiplexed-stream";
 
-/// The server's identity, sent with every routed answer.
+/// The server's identity, sent with every routed response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The newest version we advertise.
+    /// The newest API version advertised.
     pub api_version: ApiVersion,
-    /// The engine version we answer as, such as `28.5.2`.
+    /// The engine version reported to clients, such as `28.5.2`.
     pub engine_version: String,
     /// True if every engine has its experimental features on.
     pub experimental: bool,
 }
 
 impl Identity {
-    /// Adds `Api-Version`, `Ostype`, `Server` and `Docker-Experimental` to an answer.
+    /// Adds `Api-Version`, `Ostype`, `Server` and `Docker-Experimental` to a response.
     pub fn put(&self, headers: &mut HeaderMap) {
         put(headers, "api-version", &self.api_version.to_string());
         put(
@@ -65,7 +65,7 @@ impl Identity {
         );
     }
 
-    /// Adds the headers of an answer that refuses the client's API version. The engine refuses it before it adds
+    /// Adds the headers of a response that rejects the client's API version. The engine rejects it before it adds
     /// `Docker-Experimental`.
     pub fn put_on_refused_version(&self, headers: &mut HeaderMap) {
         self.put(headers);
@@ -87,7 +87,8 @@ impl Identity {
     }
 }
 
-/// Adds one header. Skips a value that is not valid in a header; such values come only from our own configuration.
+/// Adds one header. Skips a value that is not valid in a header; such values come only from the manager's
+/// configuration.
 fn put(headers: &mut HeaderMap, name: &'static str, value: &str) {
     if let Ok(value) = HeaderValue::from_str(value) {
         headers.insert(HeaderName::from_static(name), value);
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ping_has_all_that_clients_look_for() {
+    fn ping_has_all_expected_headers() {
         let identity = Identity {
             api_version: ApiVersion::new(1, 51),
             engine_version: "28.5.2".to_owned(),
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_connection_ends_there() {
+    fn detects_hop_by_hop_headers() {
         let connection = HeaderValue::from_static("Upgrade, X-Mine");
         for (name, expected) in [
             ("upgrade", true),

@@ -1,19 +1,19 @@
-//! `GET /images/{name}/json`: the facts in an engine's answer that lists of images lack.
+//! Reads the fields of `GET /images/{name}/json` that image lists do not include.
 //!
-//! **Invariant**: an answer that cannot be read has no facts. Nothing here fails.
+//! **Invariant**: a malformed response yields empty values, never an error.
 
 use jiff::Timestamp;
 
 use crate::json_view::View;
 
-/// The image's id, and its build time in seconds since 1970.
+/// Returns the image's ID, and its build time in Unix seconds.
 pub fn identity(inspected: &[u8]) -> Option<(String, i64)> {
     let id = View::parse(inspected).ok()?.text_of("Id").into_owned();
     let created = created(inspected).map_or(0, Timestamp::as_second);
     id.starts_with("sha256:").then_some((id, created))
 }
 
-/// The nanoseconds within the second in which the image was built, or 0 if they are not known.
+/// Returns the sub-second part of the build time in nanoseconds, or 0 if unknown.
 pub fn built_nanos(inspected: &[u8]) -> i32 {
     created(inspected).map_or(0, Timestamp::subsec_nanosecond)
 }
@@ -23,8 +23,8 @@ fn created(inspected: &[u8]) -> Option<Timestamp> {
     view.text_of("Created").parse().ok()
 }
 
-/// The image's operating system and architecture. `None` if the image may have several platforms, as in containerd's
-/// image store.
+/// Returns the image's operating system and architecture, or `None` if the image may have several platforms, as in
+/// containerd's image store.
 pub fn sole_platform(inspected: &[u8]) -> Option<(String, String)> {
     let view = View::parse(inspected).ok()?;
     let (os, arch) = (view.text_of("Os"), view.text_of("Architecture"));
@@ -32,7 +32,7 @@ pub fn sole_platform(inspected: &[u8]) -> Option<(String, String)> {
     is_known.then(|| (os.into_owned(), arch.into_owned()))
 }
 
-/// The ports that the image exposes, such as `80/tcp`.
+/// Returns the ports that the image exposes, such as `80/tcp`.
 pub fn exposed_ports(inspected: &[u8]) -> Vec<String> {
     let view = View::parse(inspected).ok();
     let exposed = view.and_then(|view| view.at(&["Config", "ExposedPorts"]));
@@ -48,7 +48,7 @@ mod tests {
         "Architecture":"arm64","Config":{"ExposedPorts":{"80/tcp":{},"53/udp":{}}}}"#;
 
     #[test]
-    fn an_inspect_has_what_lists_lack() {
+    fn reads_fields_missing_from_lists() {
         let inspected = BUILT.as_bytes();
         assert_eq!(identity(inspected), Some(("sha256:aa".to_owned(), 7)));
         assert_eq!(built_nanos(inspected), 5);
@@ -58,24 +58,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_stated_is_not_known() {
-        let of_several =
+    fn missing_fields_yield_defaults() {
+        let multi_platform =
             r#"{"Id":"sha256:aa","Os":"linux","Architecture":"arm64","Descriptor":{}}"#;
-        assert_eq!(sole_platform(of_several.as_bytes()), None);
+        assert_eq!(sole_platform(multi_platform.as_bytes()), None);
         assert_eq!(
-            identity(of_several.as_bytes()),
+            identity(multi_platform.as_bytes()),
             Some(("sha256:aa".to_owned(), 0))
         );
-        for answer in [
+        for response in [
             "",
             "[]",
             r#"{"message":"No such image"}"#,
             r#"{"Config":null}"#,
         ] {
-            let answer = answer.as_bytes();
-            assert_eq!((identity(answer), sole_platform(answer)), (None, None));
+            let response = response.as_bytes();
+            assert_eq!((identity(response), sole_platform(response)), (None, None));
             assert_eq!(
-                (built_nanos(answer), exposed_ports(answer)),
+                (built_nanos(response), exposed_ports(response)),
                 (0, Vec::new())
             );
         }

@@ -1,10 +1,10 @@
-//! `GET /images/json` over several nodes: the images that are shown, their names, and their form.
+//! Merges, filters and renders the `GET /images/json` responses of several nodes.
 //!
 //! Source: moby 28.5.2 `daemon/images/image_list.go` and the version gates of `getImagesJSON`. Consequences: a
-//! `reference` filter also hides the names that do not match. With several values, `before` and `until` use the
-//! oldest and `since` the newest. An image without any name is shown unless the filter asks for names.
+//! `reference` filter also hides the names that do not match. With several values, `before` and `until` use the oldest
+//! and `since` the newest. An image without any name is shown unless a filter requires one.
 //!
-//! **Invariant**: an image is one row, on however many nodes it is; a tag is shown on one row only.
+//! **Invariant**: each image has one row, however many nodes hold it, and each tag appears on one row only.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -67,14 +67,14 @@ pub struct Row<'a> {
     /// The tags, each with the number of healthy nodes on which it refers to this image.
     tags: BTreeMap<String, usize>,
     digests: BTreeSet<String>,
-    /// Number of containers made from it; -1 if they were not counted.
+    /// Number of containers that use the image; -1 if they were not counted.
     pub containers: i64,
     size: i64,
     shared_size: i64,
     /// Number of healthy nodes that have it.
     healthy: usize,
     /// True if some nodes have it under a tag that refers to another image in the cluster.
-    is_tagged_there: bool,
+    has_stale_tag: bool,
 }
 
 impl ImageQuery {
@@ -113,22 +113,22 @@ impl ImageQuery {
         })
     }
 
-    /// The filters as parsed.
+    /// Returns the filters as parsed.
     pub fn filters(&self) -> &Filters {
         &self.filters
     }
 
-    /// Returns true if cached lists cannot answer: for intermediate images, shared sizes and manifests.
+    /// Returns true if cached lists cannot serve the request: for intermediate images, shared sizes and manifests.
     pub fn asks_for_more(&self) -> bool {
         self.live
     }
 
-    /// The values of `before`.
+    /// Returns the values of `before`.
     pub fn before(&self) -> impl Iterator<Item = &str> {
         self.filters.get("before")
     }
 
-    /// The values of `since`.
+    /// Returns the values of `since`.
     pub fn since(&self) -> impl Iterator<Item = &str> {
         self.filters.get("since")
     }
@@ -160,9 +160,9 @@ impl ImageQuery {
             return false;
         }
         let labels = row.base.get("Labels");
-        if !labels::all_hold(&self.filters, "label", labels)
+        if !labels::all_match(&self.filters, "label", labels)
             || (self.filters.contains("label!")
-                && labels::all_hold(&self.filters, "label!", labels))
+                && labels::all_match(&self.filters, "label!", labels))
         {
             return false;
         }
@@ -171,7 +171,7 @@ impl ImageQuery {
             row.digests.retain(|name| self.matches_reference(name));
         }
         // A client that removes dangling images must not remove an image that has a name on its engine.
-        if self.dangling == Some(true) && row.is_tagged_there {
+        if self.dangling == Some(true) && row.has_stale_tag {
             return false;
         }
         if row.tags.is_empty() && row.digests.is_empty() {
@@ -187,7 +187,7 @@ impl ImageQuery {
     }
 }
 
-/// A familiar reference without tag and digest.
+/// Strips the tag and digest from a familiar reference.
 fn repository(name: &str) -> &str {
     let name = name.split_once('@').map_or(name, |(name, _)| name);
     match name.rsplit_once(':') {
@@ -199,27 +199,27 @@ fn repository(name: &str) -> &str {
 /// A node's list.
 #[derive(Debug, Clone)]
 pub struct Source<'a> {
-    /// The node's name.
+    /// The node name.
     pub node: &'a str,
-    /// False if the node does not answer. Its images are listed, but have no say in what a tag refers to.
+    /// False if the node is unreachable. Its images are listed, but do not affect tag resolution.
     pub healthy: bool,
     /// The elements of its list.
     pub images: Vec<View<'a>>,
 }
 
-/// Facts about tags and ids that the lists do not contain.
+/// Tag assignments and ID aliases, which the engines' lists do not include.
 #[derive(Debug, Clone, Default)]
 pub struct Known<'a> {
     /// The image that each tag was last assigned to.
     pub tags: BTreeMap<&'a str, &'a str>,
-    /// Alternate ids: an engine with another kind of image store has its own id for an image. Maps it to the id that
-    /// is shown.
+    /// Alternate IDs: an engine with another kind of image store has its own ID for an image. Maps it to the ID that is
+    /// shown.
     pub twins: BTreeMap<&'a str, &'a str>,
 }
 
 /// Merges the lists into one row per image, newest first. A tag goes to the image that it was last assigned to, if a
 /// healthy node has that image. Otherwise it goes to the image that most healthy nodes hold under it, then to the
-/// newest, then to the one with the smallest id. A container created now would get the same image.
+/// newest, then to the one with the smallest ID. A container created now would get the same image.
 pub fn merge<'a>(sources: &[Source<'a>], known: &Known<'a>) -> Vec<Row<'a>> {
     let mut rows: BTreeMap<Cow<'a, str>, Row<'a>> = BTreeMap::new();
     for source in sources {
@@ -229,50 +229,53 @@ pub fn merge<'a>(sources: &[Source<'a>], known: &Known<'a>) -> Vec<Row<'a>> {
                 row.id = Cow::Borrowed(shown);
             }
             match rows.entry(row.id.clone()) {
-                std::collections::btree_map::Entry::Vacant(place) => drop(place.insert(row)),
-                std::collections::btree_map::Entry::Occupied(mut place) => {
-                    place.get_mut().join(row)
+                std::collections::btree_map::Entry::Vacant(entry) => drop(entry.insert(row)),
+                std::collections::btree_map::Entry::Occupied(mut entry) => {
+                    entry.get_mut().join(row)
                 }
             }
         }
     }
     let mut rows: Vec<_> = rows.into_values().collect();
     rows.sort_by_key(|row| Reverse(row.created));
-    part_tags(&mut rows, known);
+    assign_tags(&mut rows, known);
     rows
 }
 
-/// Leaves each tag on one row only.
-fn part_tags(rows: &mut [Row<'_>], known: &Known<'_>) {
+/// Assigns each tag to a single row.
+fn assign_tags(rows: &mut [Row<'_>], known: &Known<'_>) {
     let mut holders: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
         for tag in row.tags.keys() {
             holders.entry(tag.clone()).or_default().push(index);
         }
     }
-    for (tag, rivals) in holders {
-        let pointed = known.tags.get(&*tag).and_then(|id| {
-            let meant = |row: &Row<'_>| row.id == *id && row.healthy > 0;
-            rows.iter().position(meant)
+    for (tag, candidates) in holders {
+        let assigned = known.tags.get(&*tag).and_then(|id| {
+            let is_assigned = |row: &Row<'_>| row.id == *id && row.healthy > 0;
+            rows.iter().position(is_assigned)
         });
-        let is_seen = rivals
+        let is_seen = candidates
             .iter()
             .any(|index| rows[*index].tags.get(&tag) > Some(&0));
-        if let Some(pointed) = pointed.filter(|_| is_seen) {
-            for index in rivals.into_iter().filter(|index| *index != pointed) {
-                rows[index].part_with(&tag);
+        if let Some(assigned) = assigned.filter(|_| is_seen) {
+            for index in candidates.into_iter().filter(|index| *index != assigned) {
+                rows[index].remove_tag(&tag);
             }
-            rows[pointed].tags.entry(tag).or_default();
+            rows[assigned].tags.entry(tag).or_default();
             continue;
         }
-        // Rows are sorted by age, then by id, so the first of several equal rows wins.
+        // Rows are sorted by age, then by ID, so the first of several equal rows wins.
         let votes = |index: usize| rows[index].tags.get(&tag).copied().unwrap_or_default();
-        let chosen = rivals
+        let chosen = candidates
             .iter()
             .copied()
             .max_by_key(|index| (votes(*index), Reverse(*index)));
-        for index in rivals.into_iter().filter(|index| Some(*index) != chosen) {
-            rows[index].part_with(&tag);
+        for index in candidates
+            .into_iter()
+            .filter(|index| Some(*index) != chosen)
+        {
+            rows[index].remove_tag(&tag);
         }
     }
 }
@@ -308,12 +311,12 @@ impl<'a> Row<'a> {
             shared_size: number("SharedSize"),
             containers: number("Containers"),
             healthy: votes,
-            is_tagged_there: false,
+            has_stale_tag: false,
         }
     }
 
-    fn part_with(&mut self, tag: &str) {
-        self.is_tagged_there |= self.tags.remove(tag).is_some();
+    fn remove_tag(&mut self, tag: &str) {
+        self.has_stale_tag |= self.tags.remove(tag).is_some();
     }
 
     fn join(&mut self, other: Self) {
@@ -380,8 +383,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Builds a list item from an inspect with manifests, for an engine with containerd's image store. `listed` is the
-/// previous list item; members that only a list contains are kept from it.
+/// Builds a list item from an inspect response with manifests, for an engine with containerd's image store. `listed` is
+/// the previous list item; members that only a list contains are kept from it.
 pub fn item(inspected: &[u8], listed: Option<&[u8]>) -> Result<String, Malformed> {
     let image = View::parse(inspected)?;
     let mut edit = Edit::new(listed.unwrap_or(b"{}"))?;
@@ -393,7 +396,7 @@ pub fn item(inspected: &[u8], listed: Option<&[u8]>) -> Result<String, Malformed
     let size = if size > 0 { size } else { image.int_of("Size") };
     let created: Option<Timestamp> = image.text_of("Created").parse().ok();
     let created = created.map(Timestamp::as_second).unwrap_or_default();
-    let as_it_is = |value: Option<View<'_>>, absent: &str| {
+    let raw_or = |value: Option<View<'_>>, absent: &str| {
         value.map_or(absent.to_owned(), |value| value.as_json().to_owned())
     };
     edit.set(&["Id"], &quote(&image.text_of("Id")));
@@ -403,11 +406,11 @@ pub fn item(inspected: &[u8], listed: Option<&[u8]>) -> Result<String, Malformed
     edit.set(&["SharedSize"], "-1");
     edit.set(&["Containers"], "-1");
     for names in ["RepoTags", "RepoDigests"] {
-        edit.set(&[names], &as_it_is(image.get(names), "[]"));
+        edit.set(&[names], &raw_or(image.get(names), "[]"));
     }
     edit.set(
         &["Labels"],
-        &as_it_is(image.at(&["Config", "Labels"]), "null"),
+        &raw_or(image.at(&["Config", "Labels"]), "null"),
     );
     if let Some(descriptor) = image.get("Descriptor") {
         edit.set(&["Descriptor"], descriptor.as_json());
@@ -415,8 +418,11 @@ pub fn item(inspected: &[u8], listed: Option<&[u8]>) -> Result<String, Malformed
     Ok(String::from_utf8_lossy(&edit.finish()).into_owned())
 }
 
-fn array(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let quoted: Vec<_> = texts.into_iter().map(|text| quote(text.as_ref())).collect();
+fn array(strings: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let quoted: Vec<_> = strings
+        .into_iter()
+        .map(|text| quote(text.as_ref()))
+        .collect();
     format!("[{}]", quoted.join(","))
 }
 
@@ -435,8 +441,8 @@ mod tests {
         {"Id":"sha256:dd","Created":25,"RepoTags":["web:latest","host:5000/x:1"],"RepoDigests":[],"Size":6,"SharedSize":-1,"Containers":1}]"#;
 
     #[test]
-    fn an_inspect_says_what_a_list_does() {
-        // Both answers are from Engine 28.5.2 with containerd's image store.
+    fn builds_list_item_from_inspect() {
+        // Both responses are from Engine 28.5.2 with containerd's image store.
         let inspected = r#"{"Id":"sha256:aa","RepoTags":["many:7"],"RepoDigests":["many@sha256:aa"],"Parent":"","Comment":"",
             "Created":"2026-12-17T09:00:31.21077948Z","Size":2896,"Descriptor":{"digest":"sha256:aa","size":402},
             "Manifests":[{"Available":true,"Size":{"Content":2896,"Total":11088}}],"Config":{"Labels":{"a":"b"}}}"#;
@@ -444,15 +450,15 @@ mod tests {
             "Descriptor":{"digest":"sha256:aa","size":402},"RepoDigests":["many@sha256:aa"],"RepoTags":["many:7"],"SharedSize":-1,
             "Size":11088}"#;
         let read = |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("JSON");
-        let made = item(inspected.as_bytes(), None).expect("JSON");
+        let built_item = item(inspected.as_bytes(), None).expect("JSON");
         let mut wanted = read(listed);
         // The caller counts containers.
         wanted["Containers"] = (-1).into();
-        assert_eq!(read(&made), wanted);
+        assert_eq!(read(&built_item), wanted);
         let before = r#"{"Id":"sha256:aa","RepoTags":["old:1"],"New":1}"#;
-        let made = item(inspected.as_bytes(), Some(before.as_bytes())).expect("JSON");
+        let built_item = item(inspected.as_bytes(), Some(before.as_bytes())).expect("JSON");
         wanted["New"] = 1.into();
-        assert_eq!(read(&made), wanted);
+        assert_eq!(read(&built_item), wanted);
     }
 
     fn sources(healthy: bool) -> Vec<Source<'static>> {
@@ -476,14 +482,14 @@ mod tests {
         ]
     }
 
-    fn asked(query: &str, filters: &str) -> Result<String, ApiError> {
+    fn run_query(query: &str, filters: &str) -> Result<String, ApiError> {
         let mut parsed = Query::parse(query)?;
         if !filters.is_empty() {
             parsed.set("filters", filters);
         }
         let query = ImageQuery::parse(&parsed, ApiVersion::MAX, Timestamp::UNIX_EPOCH)?;
-        let number = |texts: Vec<&str>| {
-            texts
+        let number = |strings: Vec<&str>| {
+            strings
                 .iter()
                 .filter_map(|text| Some((text.parse().ok()?, 0)))
                 .collect::<Vec<Built>>()
@@ -509,12 +515,12 @@ mod tests {
 
     #[track_caller]
     fn check(filters: &str, expected: &str) {
-        let said = asked("", filters).unwrap_or_else(|error| error.to_string());
-        assert_eq!(said, expected, "{filters}");
+        let actual = run_query("", filters).unwrap_or_else(|error| error.to_string());
+        assert_eq!(actual, expected, "{filters}");
     }
 
     #[test]
-    fn within_a_second_nanoseconds_decide() {
+    fn time_filters_compare_nanoseconds() {
         let check = |until: &str, before: Option<Built>, since: Option<Built>, wanted: &[i32]| {
             let mut query = Query::default();
             if !until.is_empty() {
@@ -547,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_one_row_and_a_tag_is_on_one() {
+    fn images_and_tags_are_deduplicated() {
         check(
             "",
             "aa[web:1,web:latest]n1+n2 dd[host:5000/x:1]n2 bb[db:1]n1 cc[]n1",
@@ -560,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_on_the_image_that_it_was_pointed_at() {
+    fn tag_follows_its_assignment() {
         let check = |tags: &[(&'static str, &'static str)],
                      twins: &[(&'static str, &'static str)],
                      expected: &str| {
@@ -588,7 +594,7 @@ mod tests {
             &[],
             "aa[web:1]n1+n2 dd[host:5000/x:1,web:latest]n2 bb[db:1]n1 cc[]n1",
         );
-        // An image that no node has decides nothing, and neither does a tag that no node has.
+        // An assignment is ignored if no node has the image or the tag.
         check(
             &[("web:latest", "sha256:ee"), ("gone:1", "sha256:aa")],
             &[],
@@ -602,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn each_filter_has_the_engines_rule() {
+    fn filters_match_the_engine() {
         check(r#"{"dangling":["true"]}"#, "cc[]n1");
         check(
             r#"{"dangling":["0"]}"#,
@@ -626,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_keeps_what_it_does_not_merge() {
+    fn unmerged_fields_are_preserved() {
         let rows = merge(&sources(true), &Known::default());
         let shown = |index: usize, version| {
             let mut out = Vec::new();

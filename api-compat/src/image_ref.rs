@@ -1,15 +1,15 @@
-//! Image references: the long form for comparing, the familiar form for showing, and the recognition of ids.
+//! Parses image references and IDs. References are compared in fully qualified form and displayed in familiar form.
 //!
 //! Source: distribution/reference as vendored by moby 28.5.2, and its error texts.
 
 use std::fmt;
 
-/// A reference in its long form: `docker.io/library/busybox:latest`.
+/// A fully qualified reference: `docker.io/library/busybox:latest`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ImageRef {
     /// The registry's host, `docker.io` if none was given.
     pub domain: String,
-    /// The repository in it, `library/…` for official images.
+    /// The repository path; `library/…` for official images.
     pub path: String,
     /// The tag, if one was given.
     pub tag: Option<String>,
@@ -17,19 +17,19 @@ pub struct ImageRef {
     pub digest: Option<String>,
 }
 
-/// The possible meanings of an image name from a client.
+/// An image name from a client: an ID or a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Named {
-    /// A complete id or digest: `sha256:…`.
+    /// A complete ID or digest: `sha256:…`.
     Id(String),
-    /// A reference, which may also be a prefix of an id: see [`is_id_prefix`].
+    /// A reference, which may also be a prefix of an ID: see [`is_id_prefix`].
     Reference(ImageRef),
 }
 
 const DEFAULT_DOMAIN: &str = "docker.io";
 const OFFICIAL: &str = "library/";
 
-/// The error for an invalid reference, in the engine's words.
+/// The error for an invalid reference, with the engine's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(String);
@@ -50,8 +50,7 @@ impl Named {
     }
 }
 
-/// Returns true if a name may be the beginning of an id: 1 to 64 lower-case hexadecimal digits, with or without
-/// `sha256:`.
+/// Returns true if a name may be an ID prefix: 1 to 64 lower-case hexadecimal digits, with or without `sha256:`.
 pub fn is_id_prefix(text: &str) -> bool {
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     (1..=64).contains(&hex.len()) && is_hex(hex, hex.len())
@@ -113,7 +112,7 @@ impl ImageRef {
         })
     }
 
-    /// The reference with the tag `latest` if it has neither tag nor digest.
+    /// Returns the reference with the tag `latest` if it has neither tag nor digest.
     pub fn or_latest(mut self) -> Self {
         if self.tag.is_none() && self.digest.is_none() {
             self.tag = Some("latest".to_owned());
@@ -121,8 +120,8 @@ impl ImageRef {
         self
     }
 
-    /// The familiar reference that an engine looks up: `busybox` becomes `busybox:latest`. With a digest, the tag is
-    /// ignored.
+    /// Returns the familiar reference that an engine looks up: `busybox` becomes `busybox:latest`. With a digest, the
+    /// tag is ignored.
     pub fn looked_up(mut self) -> String {
         if self.digest.is_some() {
             self.tag = None;
@@ -130,12 +129,12 @@ impl ImageRef {
         self.or_latest().familiar()
     }
 
-    /// The repository without tag and digest, in its long form.
+    /// Returns the fully qualified repository, without tag and digest.
     pub fn repository(&self) -> String {
         format!("{}/{}", self.domain, self.path)
     }
 
-    /// The repository as clients know it: `busybox`.
+    /// Returns the familiar repository name: `busybox`.
     pub fn familiar_name(&self) -> String {
         if self.domain != DEFAULT_DOMAIN {
             return self.repository();
@@ -147,7 +146,7 @@ impl ImageRef {
         short.unwrap_or(&self.path).to_owned()
     }
 
-    /// The reference as clients know it: `busybox:latest`.
+    /// Returns the familiar reference: `busybox:latest`.
     pub fn familiar(&self) -> String {
         self.with_suffix(self.familiar_name())
     }
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn references_have_a_long_and_a_familiar_form() {
+    fn references_have_qualified_and_familiar_forms() {
         let digest = format!("sha256:{}", "a".repeat(64));
         check(
             "busybox",
@@ -326,10 +325,10 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_looked_up_without_its_tag() {
-        let check = |text: &str, wanted: &str| {
+    fn digest_lookup_ignores_the_tag() {
+        let check = |text: &str, expected: &str| {
             let parsed = ImageRef::parse(text).expect("a reference");
-            assert_eq!(parsed.looked_up(), wanted, "{text}");
+            assert_eq!(parsed.looked_up(), expected, "{text}");
         };
         let digest = format!("sha256:{}", "a".repeat(64));
         let pinned = format!("reg:5000/some/it@{digest}");
@@ -344,9 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn bad_references_are_refused_in_the_engines_words() {
+    fn errors_match_the_engine() {
         let hex = "a".repeat(64);
-        for (text, said) in [
+        for (text, expected) in [
             ("", "invalid reference format"),
             (
                 "Busybox",
@@ -373,14 +372,14 @@ mod tests {
         ] {
             assert_eq!(
                 ImageRef::parse(text).map_err(|error| error.to_string()),
-                Err(said.to_owned()),
+                Err(expected.to_owned()),
                 "{text}"
             );
         }
     }
 
     #[test]
-    fn ids_are_told_from_names() {
+    fn distinguishes_ids_from_names() {
         let hex = "0a".repeat(32);
         assert_eq!(Named::parse(&hex), Ok(Named::Id(format!("sha256:{hex}"))));
         assert_eq!(
@@ -398,7 +397,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_long_form_means_the_same(text in "[a-zA-Z0-9./:@_\\[\\]-]{0,24}") {
+        fn qualified_form_round_trips(text in "[a-zA-Z0-9./:@_\\[\\]-]{0,24}") {
             if let Ok(parsed) = ImageRef::parse(&text) {
                 prop_assert_eq!(ImageRef::parse(&parsed.to_string()), Ok(parsed));
             }

@@ -1,11 +1,12 @@
-//! `GET /info` of several engines, merged into one answer.
+//! Merges the `GET /info` responses of several engines.
 //!
-//! Numbers are summed. A feature counts only if every engine has it. Where settings differ, the answer says so. The
-//! table of nodes goes into `SystemStatus`, where classic Swarm put it; see [`for_cli`] for the exception.
+//! Numbers are summed. A feature counts only if every engine has it. Settings that differ are reported as `mixed` or
+//! left empty. The table of nodes goes into `SystemStatus`, where classic Swarm put it; see [`for_cli`] for the
+//! exception.
 //!
 //! Source: moby 28.5.2 `system.Info` and the version gates of `getInfo`.
 //!
-//! **Invariant**: a member that no rule names is the first engine's, byte for byte.
+//! **Invariant**: a member without a merge rule is copied verbatim from the first engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +20,13 @@ use crate::version::ApiVersion;
 /// The member `Swarm` of an engine that is not in a swarm.
 const NO_SWARM: &str = r#"{"NodeID":"","NodeAddr":"","LocalNodeState":"inactive","ControlAvailable":false,"Error":"","RemoteManagers":null}"#;
 
-/// What a manager says about the swarm that it answers as.
+/// The `Swarm` section that a manager reports.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Swarm {
-    /// The id of the manager's own entry in the list of nodes. Clients use it for `self`.
+    /// The ID of the manager's own entry in the list of nodes. Clients use it for `self`.
     #[serde(rename = "NodeID")]
     pub node: String,
-    /// Its address.
+    /// The address.
     #[serde(rename = "NodeAddr")]
     pub address: String,
     /// All managers.
@@ -34,7 +35,7 @@ pub struct Swarm {
     /// The number of nodes.
     #[serde(rename = "Nodes")]
     pub nodes: usize,
-    /// The swarm as `GET /swarm` has it, without the tokens.
+    /// The body of `GET /swarm`, without the join tokens.
     #[serde(rename = "Cluster")]
     pub cluster: Box<RawValue>,
 }
@@ -42,16 +43,16 @@ pub struct Swarm {
 /// A manager, as [`Swarm`] lists it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct RemoteManager {
-    /// The id of its entry in the list of nodes.
+    /// The ID of its entry in the list of nodes.
     #[serde(rename = "NodeID")]
     pub node: String,
-    /// Its address and port.
+    /// The address and port.
     #[serde(rename = "Addr")]
     pub address: String,
 }
 
 impl Swarm {
-    /// The member `Swarm`.
+    /// Returns the member `Swarm`.
     fn json(&self) -> String {
         let fixed = [
             ("LocalNodeState", serde_json::json!("active")),
@@ -71,7 +72,7 @@ fn swarm_member(swarm: Option<&Swarm>) -> String {
     swarm.map_or_else(|| NO_SWARM.to_owned(), Swarm::json)
 }
 
-/// The cluster's own values, which no single engine knows.
+/// Cluster-wide values, which no single engine can report.
 #[derive(Debug, Clone, Default)]
 pub struct Pool {
     /// `ID`
@@ -90,7 +91,7 @@ pub struct Pool {
     pub running: usize,
     /// `ContainersPaused`
     pub paused: usize,
-    /// `Images`; images with the same id count once.
+    /// `Images`; images with the same ID count once.
     pub images: usize,
     /// `NCPU`
     pub cpus: u64,
@@ -102,24 +103,24 @@ pub struct Pool {
     pub rows: Vec<(String, String)>,
     /// Warnings that precede those of the engines.
     pub warnings: Vec<String>,
-    /// Set once the cluster answers as a swarm.
+    /// Set once swarm mode is enabled.
     pub swarm: Option<Swarm>,
 }
 
 /// A node's rows in the table.
 #[derive(Debug, Clone, Default)]
 pub struct NodeRow {
-    /// Its name, or its endpoint while the name is unknown.
+    /// The name, or its endpoint while the name is unknown.
     pub name: String,
     /// The address on which its engine listens.
     pub endpoint: String,
-    /// Its status in words.
+    /// The human-readable status.
     pub status: String,
     /// The remaining rows. Without them, only the status is shown.
     pub details: Option<NodeDetails>,
 }
 
-/// Details of a node that has answered at least once.
+/// Details of a node that has responded at least once.
 #[derive(Debug, Clone, Default)]
 pub struct NodeDetails {
     /// Number of containers.
@@ -138,11 +139,11 @@ pub struct NodeDetails {
     pub memory_bytes: u64,
     /// Generic resources by name: the amount requested by containers, and the capacity.
     pub generic: BTreeMap<String, (u64, u64)>,
-    /// Its labels.
+    /// The labels.
     pub labels: BTreeMap<String, String>,
-    /// The time of its last answer.
+    /// The time of its last response.
     pub updated_at: String,
-    /// Its engine's version.
+    /// The engine's version.
     pub server_version: String,
 }
 
@@ -179,10 +180,10 @@ impl NodeRow {
                 bytes_size(details.memory_bytes)
             ),
         );
-        for (name, (reserved, has)) in &details.generic {
+        for (name, (reserved, capacity)) in &details.generic {
             row(
                 &format!("  └ Reserved {name}"),
-                format!("{reserved} / {has}"),
+                format!("{reserved} / {capacity}"),
             );
         }
         let labels: Vec<_> = details
@@ -229,7 +230,7 @@ pub fn bytes_size(bytes: u64) -> String {
     format!("{text}{}", UNITS[unit])
 }
 
-/// The answer of a cluster of one engine: the engine's own, but with the cluster's `Swarm`, not the engine's.
+/// Returns the response for a single-engine cluster: the engine's own, with the cluster's `Swarm` section.
 pub fn of_one(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(info)?;
     if let Some(engines) = edit.root().get("Swarm")
@@ -240,7 +241,7 @@ pub fn of_one(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, Malformed> 
     Ok(edit.finish())
 }
 
-/// An engine's response with these warnings before its own.
+/// Prepends warnings to those in an engine's response.
 pub fn with_warnings(info: &[u8], warnings: &[String]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(info)?;
     if !warnings.is_empty() {
@@ -255,18 +256,17 @@ pub fn with_warnings(info: &[u8], warnings: &[String]) -> Result<Vec<u8>, Malfor
     Ok(edit.finish())
 }
 
-/// The answer of a cluster. `infos` are the engines' last answers and may be empty. The first one supplies the
-/// settings that are not merged.
-pub fn merge(infos: &[View<'_>], pool: &Pool) -> Result<Vec<u8>, Malformed> {
+/// Returns the response of a cluster. `infos` are the engines' last responses and may be empty. The first one supplies
+/// the settings that are not merged.
+pub fn merge(infos: &[View<'_>], totals: &Pool) -> Result<Vec<u8>, Malformed> {
     let base = infos.first().map_or("{}", View::as_json);
     let mut edit = Edit::new(base.as_bytes())?;
     let root = edit.root();
-    edit.members(root, |key, value| match merged(key, value, infos, pool) {
+    edit.members(root, |key, value| match merged(key, value, infos, totals) {
         Some(json) => crate::json_edit::Change::Replace(json),
         None => crate::json_edit::Change::Keep,
     });
-    // Members that an engine always sends must be present even if none has answered. `SystemStatus` is never among
-    // them.
+    // Mandatory members must be present even if no engine has responded. Engines never send `SystemStatus`.
     let always = [
         "ID",
         "Name",
@@ -288,15 +288,15 @@ pub fn merge(infos: &[View<'_>], pool: &Pool) -> Result<Vec<u8>, Malformed> {
         .into_iter()
         .filter(|key| !root.members().any(|member| member.key == *key))
     {
-        if let Some(json) = merged(key, root, infos, pool) {
+        if let Some(json) = merged(key, root, infos, totals) {
             edit.set(&[key], &json);
         }
     }
     Ok(edit.finish())
 }
 
-/// The merged value of a member; `None` keeps the first engine's.
-fn merged(key: &str, value: View<'_>, infos: &[View<'_>], pool: &Pool) -> Option<String> {
+/// Returns the merged value of a member; `None` keeps the first engine's.
+fn merged(key: &str, value: View<'_>, infos: &[View<'_>], totals: &Pool) -> Option<String> {
     let differs = || {
         infos.iter().any(|info| {
             info.get(key)
@@ -304,29 +304,29 @@ fn merged(key: &str, value: View<'_>, infos: &[View<'_>], pool: &Pool) -> Option
         })
     };
     Some(match key {
-        "ID" => quote(&pool.id),
-        "Name" => quote(&pool.name),
-        "ServerVersion" => quote(&pool.server_version),
-        "OperatingSystem" => quote(&pool.operating_system),
-        "SystemTime" => quote(&pool.system_time),
+        "ID" => quote(&totals.id),
+        "Name" => quote(&totals.name),
+        "ServerVersion" => quote(&totals.server_version),
+        "OperatingSystem" => quote(&totals.operating_system),
+        "SystemTime" => quote(&totals.system_time),
         "DockerRootDir" => quote(""),
-        "Containers" => pool.containers.to_string(),
-        "ContainersRunning" => pool.running.to_string(),
-        "ContainersPaused" => pool.paused.to_string(),
-        "ContainersStopped" => pool
+        "Containers" => totals.containers.to_string(),
+        "ContainersRunning" => totals.running.to_string(),
+        "ContainersPaused" => totals.paused.to_string(),
+        "ContainersStopped" => totals
             .containers
-            .saturating_sub(pool.running + pool.paused)
+            .saturating_sub(totals.running + totals.paused)
             .to_string(),
-        "Images" => pool.images.to_string(),
-        "NCPU" => pool.cpus.to_string(),
-        "MemTotal" => pool.memory_bytes.to_string(),
+        "Images" => totals.images.to_string(),
+        "NCPU" => totals.cpus.to_string(),
+        "MemTotal" => totals.memory_bytes.to_string(),
         "NFd" | "NGoroutines" | "NEventsListener" => infos
             .iter()
             .fold(0, |sum: i64, info| sum.saturating_add(info.int_of(key)))
             .to_string(),
-        "Swarm" => swarm_member(pool.swarm.as_ref()),
+        "Swarm" => swarm_member(totals.swarm.as_ref()),
         "SystemStatus" => {
-            let rows: Vec<_> = pool
+            let rows: Vec<_> = totals
                 .rows
                 .iter()
                 .map(|(key, value)| format!("[{},{}]", quote(key), quote(value)))
@@ -334,10 +334,10 @@ fn merged(key: &str, value: View<'_>, infos: &[View<'_>], pool: &Pool) -> Option
             format!("[{}]", rows.join(","))
         }
         "Warnings" => {
-            let mut all = pool.warnings.clone();
+            let mut all = totals.warnings.clone();
             for info in infos {
-                let said = info.get(key).into_iter().flat_map(|list| list.elements());
-                for warning in said.filter_map(|warning| warning.str()) {
+                let reported = info.get(key).into_iter().flat_map(|list| list.elements());
+                for warning in reported.filter_map(|warning| warning.str()) {
                     if !all.iter().any(|known| *known == warning) {
                         all.push(warning.into_owned());
                     }
@@ -366,16 +366,16 @@ fn merged(key: &str, value: View<'_>, infos: &[View<'_>], pool: &Pool) -> Option
         }
         "Runtimes" => {
             let everywhere = |name: &str| infos.iter().all(|info| info.at(&[key, name]).is_some());
-            let kept: Vec<_> = value
+            let shared: Vec<_> = value
                 .members()
                 .filter(|member| everywhere(&member.key))
                 .map(|member| format!("{}:{}", quote(&member.key), member.value.as_json()))
                 .collect();
-            format!("{{{}}}", kept.join(","))
+            format!("{{{}}}", shared.join(","))
         }
-        "GenericResources" if pool.generic.is_empty() => "null".to_owned(),
+        "GenericResources" if totals.generic.is_empty() => "null".to_owned(),
         "GenericResources" => {
-            let kinds = pool.generic.iter();
+            let kinds = totals.generic.iter();
             let kinds: Vec<_> = kinds
                 .map(|(kind, count)| {
                     let kind = quote(kind);
@@ -403,7 +403,7 @@ fn merged(key: &str, value: View<'_>, infos: &[View<'_>], pool: &Pool) -> Option
     })
 }
 
-/// The elements of `value` that every engine has in the member `path`; `None` if that is all of them.
+/// Returns the elements of `value` that every engine has in the member `path`, or `None` if that is all of them.
 fn common_elements(value: View<'_>, infos: &[View<'_>], path: &[&str]) -> Option<String> {
     let others: Vec<BTreeSet<&str>> = infos
         .iter()
@@ -426,16 +426,16 @@ fn common_elements(value: View<'_>, infos: &[View<'_>], path: &[&str]) -> Option
 
 /// Moves the table of nodes from `SystemStatus` to the end of `DriverStatus`, for the docker CLI.
 ///
-/// The CLI prints both. Libraries that parse its JSON output, such as python-on-whales, reject rows in `SystemStatus`, which
-/// engines never send and the API no longer documents.
+/// The CLI prints both. Libraries that parse its JSON output, such as python-on-whales, reject rows in `SystemStatus`,
+/// which engines never send and the API no longer documents.
 pub fn for_cli(info: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(info)?;
     let root = edit.root();
     if let Some(table) = root.get("SystemStatus") {
         let heading = format!(r#"["Cluster",{}]"#, quote(&root.text_of("Name")));
-        let of_driver = root.get("DriverStatus");
-        let of_driver = of_driver.iter().flat_map(View::elements);
-        let mut rows: Vec<_> = of_driver.map(|row| row.as_json()).collect();
+        let driver_rows = root.get("DriverStatus");
+        let driver_rows = driver_rows.iter().flat_map(View::elements);
+        let mut rows: Vec<_> = driver_rows.map(|row| row.as_json()).collect();
         rows.push(&heading);
         for row in table.elements() {
             rows.push(row.as_json());
@@ -446,7 +446,7 @@ pub fn for_cli(info: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(edit.finish())
 }
 
-/// Converts an answer made for [`ApiVersion::MAX`] for clients with an older version.
+/// Converts a response built for [`ApiVersion::MAX`] for clients with an older version.
 pub fn for_version(info: &[u8], version: ApiVersion) -> Result<Vec<u8>, Malformed> {
     let below = |minor| version < ApiVersion::new(1, minor);
     let mut edit = Edit::new(info)?;
@@ -516,8 +516,8 @@ mod tests {
     }
 
     #[test]
-    fn several_engines_are_as_able_as_the_least() {
-        let pool = Pool {
+    fn merged_features_are_the_intersection() {
+        let totals = Pool {
             name: "fleet".to_owned(),
             containers: 5,
             running: 2,
@@ -528,7 +528,7 @@ mod tests {
             rows: vec![("Nodes".to_owned(), "2".to_owned())],
             ..Pool::default()
         };
-        let merged = merge(&[view(ONE), view(TWO)], &pool).expect("well-formed");
+        let merged = merge(&[view(ONE), view(TWO)], &totals).expect("well-formed");
         let text = String::from_utf8(merged).expect("text");
         let merged = view(&text);
         for (path, expected) in [
@@ -559,27 +559,27 @@ mod tests {
                 "{path:?}"
             );
         }
-        let nobody = merge(&[], &pool).expect("well-formed");
+        let no_engines = merge(&[], &totals).expect("well-formed");
         assert!(
-            String::from_utf8(nobody)
+            String::from_utf8(no_engines)
                 .expect("text")
                 .contains("\"Containers\":5")
         );
     }
 
     #[test]
-    fn one_engine_keeps_its_words() {
-        let quiet = ONE.replace("active", "inactive");
+    fn single_engine_info_is_preserved() {
+        let inactive = ONE.replace("active", "inactive");
         assert_eq!(
-            of_one(quiet.as_bytes(), None).expect("well-formed"),
-            quiet.as_bytes()
+            of_one(inactive.as_bytes(), None).expect("well-formed"),
+            inactive.as_bytes()
         );
         let swarm = of_one(ONE.as_bytes(), None).expect("well-formed");
         assert!(String::from_utf8(swarm).expect("text").contains(NO_SWARM));
     }
 
     #[test]
-    fn a_cluster_with_services_is_a_swarm_that_the_client_may_control() {
+    fn swarm_mode_reports_an_active_manager() {
         let manager = |node: &str| RemoteManager {
             node: node.to_owned(),
             address: "10.0.0.1:2380".to_owned(),
@@ -591,7 +591,7 @@ mod tests {
             cluster: RawValue::from_string(r#"{"ID":"c"}"#.to_owned()).expect("JSON"),
             ..Swarm::default()
         };
-        let shown = |info: Vec<u8>| {
+        let render = |info: Vec<u8>| {
             let text = String::from_utf8(info).expect("text");
             let swarm = view(&text);
             let member = |path: &[&str]| swarm.at(path).map(|value| value.as_json().to_owned());
@@ -609,32 +609,32 @@ mod tests {
                 Some("\"c\"")
             );
         };
-        let quiet = ONE.replace("active", "inactive");
-        shown(of_one(quiet.as_bytes(), Some(&swarm)).expect("well-formed"));
-        let pool = Pool {
+        let inactive = ONE.replace("active", "inactive");
+        render(of_one(inactive.as_bytes(), Some(&swarm)).expect("well-formed"));
+        let totals = Pool {
             swarm: Some(swarm),
             ..Pool::default()
         };
-        shown(merge(&[view(ONE), view(TWO)], &pool).expect("well-formed"));
+        render(merge(&[view(ONE), view(TWO)], &totals).expect("well-formed"));
     }
 
     #[test]
-    fn older_clients_get_what_they_know() {
+    fn adapts_info_for_older_clients() {
         let info = r#"{"SecurityOptions":["name=seccomp,profile=builtin","name=cgroupns"],"Runtimes":{"runc":{"path":"r","status":{"a":"b"}}},"RegistryConfig":{"Mirrors":[]},"RuncCommit":{"ID":"r1"},"FirewallBackend":{},"Containerd":{}}"#;
-        let shown = |minor| {
+        let render = |minor| {
             let bytes =
                 for_version(info.as_bytes(), ApiVersion::new(1, minor)).expect("well-formed");
             String::from_utf8(bytes).expect("text")
         };
-        assert_eq!(shown(51), info);
+        assert_eq!(render(51), info);
         assert_eq!(
-            shown(24),
+            render(24),
             r#"{"SecurityOptions":["seccomp","cgroupns"],"Runtimes":{"runc":{"path":"r"}},"RegistryConfig":{"Mirrors":[],"AllowNondistributableArtifactsCIDRs":null,"AllowNondistributableArtifactsHostnames":null},"RuncCommit":{"ID":"r1","Expected":"r1"},"BridgeNfIptables":false,"BridgeNfIp6tables":false}"#
         );
     }
 
     #[test]
-    fn a_node_has_classic_rows() {
+    fn node_rows_match_classic_swarm() {
         let mut rows = Vec::new();
         let details = NodeDetails {
             containers: 4,
@@ -654,12 +654,12 @@ mod tests {
             details: Some(details),
         };
         node.rows(&mut rows);
-        let shown: Vec<_> = rows
+        let render: Vec<_> = rows
             .iter()
             .map(|(key, value)| format!("{key}: {value}"))
             .collect();
         assert_eq!(
-            shown[..6].join("\n"),
+            render[..6].join("\n"),
             " host1: tcp://10.0.0.1:2375\n  └ Status: Ready\n  └ Containers: 4 (2 Running, 1 Paused, 1 Stopped)\n  \
              └ Reserved CPUs: 1.5 / 4\n  └ Reserved Memory: 0B / 2GiB\n  └ Reserved gpu: 1 / 4"
         );

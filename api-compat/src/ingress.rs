@@ -1,14 +1,14 @@
-//! The label by which a task's container says on which ports of its service it answers.
+//! The label that records which ingress ports a task's container serves.
 //!
-//! A service's port is open at the managers. On its node, a task has another port, which the engine chooses at each start. The
-//! label has the service's ports with the container's: `8080:80/tcp 8443:443/tcp`.
+//! The managers listen on a service's published ports. On its node, each task has a different host port, which the
+//! engine assigns at every start. The label maps published ports to container ports: `8080:80/tcp 8443:443/tcp`.
 //!
-//! **Invariant**: what the entry point needs to know of a task is on its container, so that no look-up can be out of date.
+//! **Invariant**: everything that ingress needs to know about a task is on its container, so no lookup can be stale.
 
-/// A port of a service, and the port of its containers behind it.
+/// A published service port and the container port it routes to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressPort {
-    /// The port at the managers.
+    /// The port that the managers listen on.
     pub published: u16,
     /// The container's port.
     pub target: u16,
@@ -16,7 +16,7 @@ pub struct IngressPort {
     pub protocol: String,
 }
 
-/// The label's value. Tasks of services without such ports have the label too, and it is empty.
+/// Formats the label's value. Tasks without ingress ports have an empty label.
 pub fn write(ports: &[IngressPort]) -> String {
     let ports = ports.iter().map(|port| {
         let IngressPort {
@@ -29,7 +29,7 @@ pub fn write(ports: &[IngressPort]) -> String {
     ports.collect::<Vec<_>>().join(" ")
 }
 
-/// Reads the label. What is no port is left out.
+/// Parses the label, skipping invalid entries.
 pub fn read(label: &str) -> Vec<IngressPort> {
     let read = |port: &str| {
         let (published, target) = port.split_once(':')?;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_read_back_as_they_were_written() {
+    fn ports_round_trip() {
         let port = |published, target, protocol: &str| IngressPort {
             published,
             target,

@@ -1,6 +1,6 @@
-//! `GET /containers/{id}/json`: adapts an engine's answer to the cluster, and reads the fields that we need.
+//! `GET /containers/{id}/json`: adapts an engine's response to the cluster, and reads the fields that Flotilla uses.
 //!
-//! **Invariant**: the bytes of an inspect are the engine's except for the members named in [`edit`].
+//! **Invariant**: the bytes of an inspect response are the engine's except for the members named in [`edit`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::list_filter::split_port;
 use crate::published::{Row, Rows};
 use crate::requested::Requested;
 
-/// Values that replace or extend the engine's in a rendered inspect.
+/// Values that replace or extend the engine's in a rendered inspect response.
 pub struct ShownAs<'a> {
     /// The member `Node`.
     pub node: Node<'a>,
@@ -28,26 +28,26 @@ pub struct ShownAs<'a> {
     pub address: Option<&'a str>,
     /// True if the name is shown as `/node/name`.
     pub prefix_name: bool,
-    /// Maps the engine's id of a network to the cluster's id; `None` keeps the engine's.
+    /// Maps the engine's ID of a network to the cluster's ID; `None` keeps the engine's.
     pub network_id: &'a dyn Fn(&str) -> Option<String>,
 }
 
-/// The member `Node` of classic Swarm. Docker's SDKs of that time know it.
+/// Classic Swarm's `Node` member, which older Docker SDKs recognise.
 #[derive(Debug, Clone, Default)]
 pub struct Node<'a> {
-    /// The node's id.
+    /// The node ID.
     pub id: &'a str,
-    /// Its address.
+    /// The address.
     pub ip: &'a str,
-    /// Its address and port.
+    /// The address and port.
     pub addr: &'a str,
-    /// Its name.
+    /// The name.
     pub name: &'a str,
-    /// Its number of CPUs.
+    /// The number of CPUs.
     pub cpus: u64,
-    /// Its memory in bytes.
+    /// The memory in bytes.
     pub memory_bytes: u64,
-    /// Its labels.
+    /// The labels.
     pub labels: &'a [(String, String)],
 }
 
@@ -82,9 +82,10 @@ struct NodeFields<'a> {
     labels: BTreeMap<&'a str, &'a str>,
 }
 
-/// Removes our labels, adds `Node`, and shows the node's address, the cluster's network ids and the names that were asked for. Optionally puts the
-/// node into the name. Fields that the cluster rewrote on create are shown as the client sent them.
-pub fn edit(inspect: &[u8], shown: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
+/// Removes the hidden labels, adds `Node`, and shows the node's address, the cluster's network IDs and the requested
+/// DNS names. Optionally puts the node into the name. Fields that the cluster rewrote on create are shown as the client
+/// sent them.
+pub fn edit(inspect: &[u8], rendering: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     let root = edit.root();
     if let Some(all) = root.at(&["Config", "Labels"]) {
@@ -98,14 +99,16 @@ pub fn edit(inspect: &[u8], shown: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
         if compose::shows_engine_in(all) {
             edit.set(
                 &["Config", "Labels", compose::ENGINE],
-                &quote(shown.node.name),
+                &quote(rendering.node.name),
             );
         }
     }
     Requested::restore(&mut edit);
-    if let (Some(ports), Some(address)) = (root.at(&["NetworkSettings", "Ports"]), shown.address) {
+    if let (Some(ports), Some(address)) =
+        (root.at(&["NetworkSettings", "Ports"]), rendering.address)
+    {
         for port in ports.members() {
-            show_address(&mut edit, port.value, address);
+            rewrite_port_addresses(&mut edit, port.value, address);
         }
     }
     for network in root
@@ -116,40 +119,40 @@ pub fn edit(inspect: &[u8], shown: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
         let Some(id) = network.value.get("NetworkID") else {
             continue;
         };
-        if let Some(ours) = (shown.network_id)(&id.str().unwrap_or_default()) {
-            edit.replace(id, quote(&ours));
+        if let Some(cluster_id) = (rendering.network_id)(&id.str().unwrap_or_default()) {
+            edit.replace(id, quote(&cluster_id));
         }
     }
     asked_names::restore(&mut edit);
     if let Some(failure) = root.at(&["State", "Error"]) {
-        let words = failure.str().unwrap_or_default();
-        if let Cow::Owned(told) = with_our_ids(&words, shown.network_id) {
-            edit.replace(failure, quote(&told));
+        let message = failure.str().unwrap_or_default();
+        if let Cow::Owned(rewritten) = with_our_ids(&message, rendering.network_id) {
+            edit.replace(failure, quote(&rewritten));
         }
     }
-    if let (true, Some(name)) = (shown.prefix_name, root.get("Name")) {
-        let prefixed = format!("/{}{}", shown.node.name, name.str().unwrap_or_default());
+    if let (true, Some(name)) = (rendering.prefix_name, root.get("Name")) {
+        let prefixed = format!("/{}{}", rendering.node.name, name.str().unwrap_or_default());
         edit.replace(name, quote(&prefixed));
     }
-    edit.set(&["Node"], &shown.node.to_json());
+    edit.set(&["Node"], &rendering.node.to_json());
     Ok(edit.finish())
 }
 
-/// Replaces the engine's network ids in a message with the cluster's. Borrows the text if it contains none.
+/// Replaces the engine's network IDs in a message with the cluster's. Borrows the text if it contains none.
 pub fn with_our_ids<'a>(
-    words: &'a str,
+    message: &'a str,
     network_id: &dyn Fn(&str) -> Option<String>,
 ) -> Cow<'a, str> {
-    let mut told = Cow::Borrowed(words);
-    for word in words.split(|c: char| !c.is_ascii_alphanumeric()) {
-        if let Some(ours) = network_id(word) {
-            told = Cow::Owned(told.replace(word, &ours));
+    let mut rewritten = Cow::Borrowed(message);
+    for word in message.split(|c: char| !c.is_ascii_alphanumeric()) {
+        if let Some(cluster_id) = network_id(word) {
+            rewritten = Cow::Owned(rewritten.replace(word, &cluster_id));
         }
     }
-    told
+    rewritten
 }
 
-fn show_address<'a>(edit: &mut Edit<'a>, bindings: View<'a>, address: &str) {
+fn rewrite_port_addresses<'a>(edit: &mut Edit<'a>, bindings: View<'a>, address: &str) {
     let all = bindings.elements();
     let all = all.map(|binding| (binding.text_of("HostIp"), binding.text_of("HostPort")));
     let mut rows = Rows::new(address, all);
@@ -172,22 +175,22 @@ fn show_address<'a>(edit: &mut Edit<'a>, bindings: View<'a>, address: &str) {
     }
 }
 
-/// The fields of an inspect that a list item lacks.
+/// The fields of an inspect response that a list item lacks.
 #[derive(Debug, Clone, Default)]
 pub struct Summary<'a> {
     /// `Id`
     pub id: Cow<'a, str>,
     /// `Name` without its slash.
     pub name: Cow<'a, str>,
-    /// The CPU and memory that it requests.
+    /// The requested CPU and memory.
     pub claim: Claim,
-    /// The generic resources that it requests.
+    /// The requested generic resources.
     pub generic: Wishes,
     /// `Config.ExposedPorts`, such as `80/tcp`.
     pub exposed: Vec<Cow<'a, str>>,
     /// `State.StartedAt`; `None` if it was never started.
     pub started_at: Option<Timestamp>,
-    /// `State.FinishedAt`; `None` if it never ended.
+    /// `State.FinishedAt`; `None` if it has never exited.
     pub finished_at: Option<Timestamp>,
     /// `State.Running`, which is also true for paused and restarting containers.
     pub running: bool,
@@ -201,7 +204,7 @@ pub struct Summary<'a> {
     pub auto_remove: bool,
     /// `HostConfig.NetworkMode`
     pub network_mode: Cow<'a, str>,
-    /// The containers that it depends on, by name or id.
+    /// The containers that it depends on, by name or ID.
     pub needs: Vec<String>,
     /// `HostConfig.Links`
     pub links: Vec<Link>,
@@ -211,7 +214,7 @@ pub struct Summary<'a> {
     pub published: Vec<Published<'a>>,
 }
 
-/// A container's own name for another container.
+/// A legacy link: one container's alias for another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     /// The other container's name.
@@ -234,7 +237,7 @@ pub struct Published<'a> {
 }
 
 impl<'a> Summary<'a> {
-    /// Parses an inspect. Missing and `null` members are accepted.
+    /// Parses an inspect response. Missing and `null` members are accepted.
     pub fn parse(inspect: &'a [u8]) -> Result<Self, Malformed> {
         let root = View::parse(inspect)?;
         let mut summary = Self {
@@ -313,7 +316,7 @@ impl<'a> Summary<'a> {
 /// Parses links. An engine writes them with slashes: `/db:/web/db`.
 fn links(host: View<'_>) -> Vec<Link> {
     let all = host.get("Links");
-    let texts = all
+    let strings = all
         .iter()
         .flat_map(View::elements)
         .filter_map(|link| link.str());
@@ -324,7 +327,7 @@ fn links(host: View<'_>) -> Vec<Link> {
             name: name.trim_start_matches('/').to_owned(),
         })
     };
-    texts.filter_map(read).collect()
+    strings.filter_map(read).collect()
 }
 
 /// Parses a time; `None` for Go's zero time.
@@ -352,7 +355,7 @@ mod tests {
         r#""Networks":{"bridge":{"NetworkID":"abc"}}}}"#
     );
 
-    fn shown_as<'a>(
+    fn overrides<'a>(
         address: Option<&'static str>,
         prefix_name: bool,
         labels: &'a [(String, String)],
@@ -375,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_must_change_changes() {
+    fn unrelated_bytes_are_preserved() {
         let labels = [("disk".to_owned(), "ssd".to_owned())];
         let node = r#"{"ID":"n1","IP":"192.0.2.7","Addr":"192.0.2.7:2375","Name":"host1","Cpus":2,"Memory":9,"Labels":{"disk":"ssd"}}"#;
         let expected = INSPECT
@@ -392,14 +395,14 @@ mod tests {
                 r#"{"HostIp":"192.0.2.7","HostPort":"8080"}"#,
             )
             .replace(r#""abc"}}}}"#, &format!(r#""net1"}}}}}},"Node":{node}}}"#));
-        let edited = |shown: &ShownAs<'_>| {
-            String::from_utf8(edit(INSPECT.as_bytes(), shown).expect("JSON")).expect("text")
+        let edited = |rendering: &ShownAs<'_>| {
+            String::from_utf8(edit(INSPECT.as_bytes(), rendering).expect("JSON")).expect("text")
         };
         assert_eq!(
-            edited(&shown_as(Some("192.0.2.7"), false, &labels)),
+            edited(&overrides(Some("192.0.2.7"), false, &labels)),
             expected
         );
-        let prefixed = edited(&shown_as(None, true, &[]));
+        let prefixed = edited(&overrides(None, true, &[]));
         assert!(
             prefixed.contains(r#""Name":"/host1/web""#) && prefixed.contains(r#""HostIp":"::""#),
             "{prefixed}"
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_that_one_cannot_be_without_are_named() {
+    fn summary_lists_dependencies() {
         let check = |host: &str, expected: &[&str]| {
             let inspect = format!(r#"{{"Id":"8dfa","HostConfig":{host}}}"#);
             let summary = Summary::parse(inspect.as_bytes()).expect("JSON");
@@ -424,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn links_have_names() {
+    fn parses_links() {
         let inspect = br#"{"HostConfig":{"Links":["/db:/web/db","/cache:/web/c"]}}"#;
         let summary = Summary::parse(inspect).expect("JSON");
         let link = |container: &str, name: &str| Link {
@@ -438,12 +441,12 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_names_networks_as_clients_know_them() {
-        let told = |error: &str| {
+    fn state_error_uses_cluster_network_ids() {
+        let rewritten = |error: &str| {
             let inspect = format!(r#"{{"State":{{"Error":{}}}}}"#, quote(error));
-            let shown = edit(inspect.as_bytes(), &shown_as(None, false, &[])).expect("JSON");
-            let shown: serde_json::Value = serde_json::from_slice(&shown).expect("JSON");
-            shown["State"]["Error"].as_str().map(str::to_owned)
+            let rendering = edit(inspect.as_bytes(), &overrides(None, false, &[])).expect("JSON");
+            let rendering: serde_json::Value = serde_json::from_slice(&rendering).expect("JSON");
+            rendering["State"]["Error"].as_str().map(str::to_owned)
         };
         for (error, expected) in [
             ("network abc not found", "network net1 not found"),
@@ -453,12 +456,12 @@ mod tests {
             ),
             ("", ""),
         ] {
-            assert_eq!(told(error).as_deref(), Some(expected));
+            assert_eq!(rewritten(error).as_deref(), Some(expected));
         }
     }
 
     #[test]
-    fn a_summary_is_what_lists_do_not_tell() {
+    fn summary_has_fields_missing_from_lists() {
         let summary = Summary::parse(INSPECT.as_bytes()).expect("JSON");
         assert_eq!(
             (&*summary.id, &*summary.name, &*summary.restart_policy),
@@ -498,11 +501,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_inspect_breaks_it(cut in 0..INSPECT.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
+        fn mutated_responses_stay_valid_json(cut in 0..INSPECT.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
             let mut text = INSPECT.to_owned();
             text.replace_range(cut..(cut + put.len()).min(INSPECT.len()), &put);
             if Summary::parse(text.as_bytes()).is_ok() {
-                let edited = edit(text.as_bytes(), &shown_as(Some("192.0.2.7"), true, &[])).expect("well-formed");
+                let edited = edit(text.as_bytes(), &overrides(Some("192.0.2.7"), true, &[])).expect("well-formed");
                 prop_assert!(View::parse(&edited).is_ok());
             }
         }

@@ -1,8 +1,8 @@
-//! Recognises the containers and images that Flotilla creates for its own use, and keeps its internal labels off the
-//! containers of users.
+//! Recognises the containers and images that Flotilla creates for its own use, and keeps its internal labels off user
+//! containers.
 //!
 //! A container inherits every label of its image, and `docker commit` copies a container's labels into an image. So any
-//! label can turn up on any container.
+//! label can appear on any container.
 //!
 //! **Invariant**: no object counts as internal because of its labels alone.
 
@@ -36,12 +36,12 @@ pub fn is_helper(container: View<'_>) -> bool {
     if !label.and_then(|id| id.str()).is_some_and(|id| is_id(&id)) {
         return false;
     }
-    let head = Head::of(container);
-    // The image's entry point comes first.
+    let item = Head::of(container);
+    // The image's entrypoint comes first.
     let command = container.text_of("Command");
-    head.network_mode == "none"
+    item.network_mode == "none"
         && command.rsplit(' ').next() == Some("-")
-        && matches!(&*head.state, "created" | "removing" | "dead")
+        && matches!(&*item.state, "created" | "removing" | "dead")
 }
 
 /// Returns true if the event may be a helper's. Events lack most of what [`is_helper`] checks, so the caller must also
@@ -69,9 +69,9 @@ pub fn is_switch(name: &str, has_label: impl Fn(&str) -> bool) -> bool {
 }
 
 /// [`is_switch`] for a list item.
-pub fn is_switch_item(head: &Head<'_>) -> bool {
-    let has_label = |label: &str| head.label(label).is_some();
-    head.names.iter().any(|name| is_switch(name, has_label))
+pub fn is_switch_item(item: &Head<'_>) -> bool {
+    let has_label = |label: &str| item.label(label).is_some();
+    item.names.iter().any(|name| is_switch(name, has_label))
 }
 
 /// [`is_switch`] for a container event.
@@ -119,13 +119,13 @@ pub fn is_reserved(label: &str) -> bool {
     RESERVED.contains(&label)
 }
 
-/// The reserved labels that a container would inherit from the image with this list item, unless its create request
-/// overrides them.
+/// Returns the reserved labels that a container would inherit from the image with this list item, unless its create
+/// request overrides them.
 pub fn inherited(image: View<'_>, body: &mut Body<'_>) -> Vec<&'static str> {
-    let (of_image, own) = (image.get("Labels"), body.edit().root().get_folded("Labels"));
+    let (image_labels, own) = (image.get("Labels"), body.edit().root().get_folded("Labels"));
     let has = |all: Option<View<'_>>, label: &str| all.is_some_and(|all| all.get(label).is_some());
     let mut inherited = RESERVED.to_vec();
-    inherited.retain(|label| has(of_image, label) && !has(own, label));
+    inherited.retain(|label| has(image_labels, label) && !has(own, label));
     inherited
 }
 
@@ -152,17 +152,17 @@ mod tests {
 
     use super::*;
 
-    fn holds(predicate: fn(View<'_>) -> bool, item: &Value) -> bool {
+    fn satisfies(predicate: fn(View<'_>) -> bool, item: &Value) -> bool {
         predicate(View::parse(item.to_string().as_bytes()).expect("JSON"))
     }
 
     #[test]
-    fn a_helper_has_more_than_its_label() {
+    fn label_alone_does_not_identify_a_helper() {
         let helper = json!({
             "Command": "/entrypoint.sh -", "State": "created", "HostConfig": {"NetworkMode": "none"},
             "Labels": {labels::HELPER: "0a".repeat(16)},
         });
-        assert!(holds(is_helper, &helper));
+        assert!(satisfies(is_helper, &helper));
         for (field, value) in [
             ("Command", json!("sleep 600")),
             ("State", json!("running")),
@@ -171,12 +171,12 @@ mod tests {
         ] {
             let mut other = helper.clone();
             other[field] = value;
-            assert!(!holds(is_helper, &other), "{other}");
+            assert!(!satisfies(is_helper, &other), "{other}");
         }
     }
 
     #[test]
-    fn a_switch_has_its_name_and_no_request() {
+    fn switch_requires_name_prefix_and_no_request_id() {
         let check = |name: &str, all: &[&str]| is_switch(name, |label| all.contains(&label));
         assert!(check("/flotilla-switch-0a", &[labels::SWITCH]));
         assert!(!check("/web", &[labels::SWITCH]));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_does_not_hide_an_image() {
+    fn label_alone_does_not_hide_an_image() {
         let hash = "0123456789abcdef";
         for (label, tags, expected) in [
             (hash, json!([format!("flotilla-switch:{hash}")]), true),
@@ -194,16 +194,16 @@ mod tests {
             ("1", Value::Null, false),
         ] {
             let image = json!({"Labels": {labels::SWITCH: label}, "RepoTags": tags});
-            assert_eq!(holds(is_switch_image, &image), expected, "{image}");
+            assert_eq!(satisfies(is_switch_image, &image), expected, "{image}");
         }
         for (size, expected) in [(0, true), (9000, true), (2_000_000, false)] {
             let image = json!({"Labels": {labels::NOTHING: "1"}, "Size": size});
-            assert_eq!(holds(is_placeholder_image, &image), expected, "{image}");
+            assert_eq!(satisfies(is_placeholder_image, &image), expected, "{image}");
         }
     }
 
     #[test]
-    fn reserved_labels_come_from_neither_client_nor_image() {
+    fn clients_and_images_cannot_set_reserved_labels() {
         let request =
             json!({"Image": "a", "Labels": {"a": "b", labels::RESTART: "always"}}).to_string();
         let image = json!({"Labels": {labels::RESTART: "always", labels::INGRESS: "80:80/tcp"}})

@@ -1,6 +1,6 @@
-//! Edits of single values in a JSON text. Every other byte stays as it came.
+//! Edits individual values in a JSON document and preserves all other bytes.
 //!
-//! An engine's reply contains unknown fields, numbers and an order of members that a re-encoding would change. So an
+//! An engine's response contains unknown fields, numbers and an order of members that a re-encoding would change. So an
 //! edit replaces, drops and adds spans of text.
 //!
 //! **Invariant**: the bytes outside the edited members are those of the original, in their order.
@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use crate::json_view::{Malformed, View};
 
-/// A JSON text with a list of changes. Every change refers to the original text.
+/// A JSON document with pending changes. Every change refers to the original text.
 pub struct Edit<'a> {
     root: View<'a>,
     tail: &'a [u8],
@@ -42,7 +42,7 @@ pub enum Change {
 }
 
 impl<'a> Edit<'a> {
-    /// Begins an edit of a whole JSON text.
+    /// Starts editing a JSON document.
     pub fn new(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let root = View::parse(bytes)?;
         let tail = bytes.get(root.span().end..).unwrap_or_default();
@@ -54,7 +54,7 @@ impl<'a> Edit<'a> {
         })
     }
 
-    /// The original text.
+    /// Returns the root of the original document.
     pub fn root(&self) -> View<'a> {
         self.root
     }
@@ -93,10 +93,10 @@ impl<'a> Edit<'a> {
 
     /// Drops the member `path`. Returns false if there is none.
     pub fn remove(&mut self, path: &[&str]) -> bool {
-        let Some((last, way)) = path.split_last() else {
+        let Some((last, parents)) = path.split_last() else {
             return false;
         };
-        let Some(object) = self.root.at(way) else {
+        let Some(object) = self.root.at(parents) else {
             return false;
         };
         let found = object.members().find(|member| member.key == *last);
@@ -122,7 +122,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// The changed text.
+    /// Applies the changes and returns the new document.
     pub fn finish(self) -> Vec<u8> {
         let mut patches = self.replaced;
         for container in self.containers.values() {
@@ -176,7 +176,7 @@ impl Container<'_> {
             true => self.view.members().map(|member| member.span).collect(),
             false => self.view.elements().map(|element| element.span()).collect(),
         };
-        // The end of the last item that stays, and the items to be cut behind it.
+        // The end of the last retained item, and the span to remove after it.
         let mut kept: Option<usize> = None;
         let mut cut: Option<Range<usize>> = None;
         for item in items {
@@ -213,7 +213,7 @@ impl Container<'_> {
 /// Encodes a string as JSON.
 pub fn quote(text: &str) -> String {
     let mut quoted = Vec::with_capacity(text.len() + 2);
-    // Neither step can fail: a vector takes all bytes, and JSON is UTF-8.
+    // Neither step can fail: writing to a vector is infallible, and JSON is UTF-8.
     let _ = serde_json::to_writer(&mut quoted, text);
     String::from_utf8(quoted).unwrap_or_default()
 }
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn all_other_bytes_stay() {
+    fn unedited_bytes_are_preserved() {
         let json = "\n{ \"a\" : 1.50,\t\"b\":{\"c\" : [1, 2] , \"d\":\"\\u00fc\" } }\r\n";
         check(json, |_| {}, json);
         check(
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_objects_are_made() {
+    fn missing_objects_are_created() {
         check(
             "{}",
             |e| e.set(&["a", "b", "c\""], "1"),
@@ -364,16 +364,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn edits_equal_those_on_a_tree(
-            before in object(), pretty: bool, gone in "[a-c]{1,2}", key in "[a-c]{1,2}", value in tree(),
+        fn edits_match_serde_json(
+            before in object(), pretty: bool, removed in "[a-c]{1,2}", key in "[a-c]{1,2}", value in tree(),
         ) {
             let text = if pretty { format!("{before:#}") } else { before.to_string() };
             let mut edit = Edit::new(text.as_bytes()).expect("well-formed");
-            let was_there = edit.remove(&[&gone]);
+            let was_there = edit.remove(&[&removed]);
             let mut expected = before.clone();
             let members = expected.as_object_mut().expect("an object");
-            prop_assert_eq!(members.remove(&gone).is_some(), was_there);
-            if key != gone {
+            prop_assert_eq!(members.remove(&removed).is_some(), was_there);
+            if key != removed {
                 edit.set(&[&key], &value.to_string());
                 members.insert(key.clone(), value);
             }
@@ -382,7 +382,7 @@ mod tests {
             prop_assert_eq!(&after, &expected);
             let view = View::parse(&edited).expect("well-formed");
             for member in View::parse(text.as_bytes()).expect("well-formed").members() {
-                if member.key != gone && member.key != key {
+                if member.key != removed && member.key != key {
                     let kept = view.members().find(|m| m.key == member.key).expect("kept");
                     prop_assert_eq!(&edited[kept.span], &text.as_bytes()[member.span.clone()]);
                 }

@@ -1,15 +1,15 @@
-//! Reading JSON bytes without building a tree: values are spans of the original text.
+//! Reads JSON bytes without building a tree: values are spans of the original text.
 //!
 //! The whole text is checked once. Then a [`View`] walks it lazily and borrows strings that need no unescaping.
 //!
-//! **Invariant**: a view only exists over JSON that was found well-formed, and walking one never panics.
+//! **Invariant**: a view only exists over validated JSON, and walking one never panics.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use serde_json::value::RawValue;
 
-/// The text is not JSON.
+/// The error for malformed JSON.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(#[from] serde_json::Error);
@@ -40,7 +40,7 @@ impl std::fmt::Debug for View<'_> {
 }
 
 impl<'a> View<'a> {
-    /// Checks that `bytes` contain exactly one JSON value, apart from white space.
+    /// Checks that `bytes` contain exactly one JSON value, apart from whitespace.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let whole: &RawValue = serde_json::from_slice(bytes)?;
         let start = skip_space(bytes, 0);
@@ -56,17 +56,17 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The value's place in the text it was parsed from.
+    /// Returns the value's byte range in the source text.
     pub fn span(&self) -> Range<usize> {
         self.start..self.end
     }
 
-    /// The value's own text.
+    /// Returns the value's raw JSON.
     pub fn as_json(&self) -> &'a str {
         &self.text[self.start..self.end]
     }
 
-    /// The text up to the end of the outermost value.
+    /// Returns the text up to the end of the outermost value.
     pub(crate) fn text(&self) -> &'a str {
         self.text
     }
@@ -86,7 +86,7 @@ impl<'a> View<'a> {
         self.as_json().starts_with('[')
     }
 
-    /// The members of an object in order; none of any other value.
+    /// Iterates over an object's members in order. Yields nothing for other values.
     pub fn members(&self) -> impl Iterator<Item = Member<'a>> + use<'a> {
         let (view, mut at) = (*self, self.first_item('{'));
         std::iter::from_fn(move || {
@@ -102,7 +102,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The elements of an array in order; none of any other value.
+    /// Iterates over an array's elements in order. Yields nothing for other values.
     pub fn elements(&self) -> impl Iterator<Item = Self> + use<'a> {
         let (view, mut at) = (*self, self.first_item('['));
         std::iter::from_fn(move || {
@@ -112,7 +112,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The first member called `key`; `null` counts as absent.
+    /// Returns the first member called `key`; `null` counts as absent.
     pub fn get(&self, key: &str) -> Option<Self> {
         self.members()
             .find(|member| member.key == key)
@@ -120,22 +120,22 @@ impl<'a> View<'a> {
             .filter(|value| !value.is_null())
     }
 
-    /// The member called `key`, in any case, as Go's decoder matches the fields of a struct. `null` counts as absent.
-    /// The engine decodes request bodies this way. [`Self::repeated_field`] finds names that occur twice.
+    /// Returns the member called `key`, ignoring case, as Go's decoder matches the fields of a struct. `null` counts as
+    /// absent. The engine decodes request bodies this way. [`Self::repeated_field`] finds names that occur twice.
     pub fn get_folded(&self, key: &str) -> Option<Self> {
         self.member_folded(key)
             .map(|member| member.value)
             .filter(|value| !value.is_null())
     }
 
-    /// The member found like [`Self::get_folded`], `null` or not.
+    /// Like [`Self::get_folded`], but returns the whole member, even if it is `null`.
     pub fn member_folded(&self, key: &str) -> Option<Member<'a>> {
         self.members()
             .find(|member| folded(&member.key).eq(folded(key)))
     }
 
-    /// A name that occurs twice, ignoring case. Go would take the last member or merge both, so a reader of only one
-    /// of them could be deceived.
+    /// Returns a name that occurs twice, ignoring case. Go would take the last member or merge both, so a reader of
+    /// only one of them could be deceived.
     pub fn repeated_field(&self) -> Option<Cow<'a, str>> {
         let mut seen = std::collections::BTreeSet::new();
         self.members()
@@ -143,7 +143,7 @@ impl<'a> View<'a> {
             .map(|member| member.key)
     }
 
-    /// A name that occurs twice, in the same case.
+    /// Returns a name that occurs twice, in the same case.
     pub fn repeated_key(&self) -> Option<Cow<'a, str>> {
         let mut seen = std::collections::BTreeSet::new();
         self.members()
@@ -151,17 +151,17 @@ impl<'a> View<'a> {
             .map(|member| member.key)
     }
 
-    /// The value found by going from member to member along `path`.
+    /// Returns the nested member at `path`.
     pub fn at(&self, path: &[&str]) -> Option<Self> {
         path.iter().try_fold(*self, |value, key| value.get(key))
     }
 
-    /// A string.
+    /// Returns the value if it is a string.
     pub fn str(&self) -> Option<Cow<'a, str>> {
         let json = self.as_json();
         let inner = json.strip_prefix('"')?.strip_suffix('"')?;
         if inner.contains('\\') {
-            // A lone surrogate is well-formed JSON but not text. Like Go, we read it as the replacement character.
+            // A lone surrogate is well-formed JSON but invalid Unicode. As in Go, it becomes the replacement character.
             return Some(
                 serde_json::from_str(json)
                     .map_or_else(|_| Cow::Owned(unescape_lossy(inner)), Cow::Owned),
@@ -170,31 +170,31 @@ impl<'a> View<'a> {
         Some(Cow::Borrowed(inner))
     }
 
-    /// An integer.
+    /// Returns the value if it is an integer.
     pub fn i64(&self) -> Option<i64> {
         self.as_json().parse().ok()
     }
 
-    /// A truth value.
+    /// Returns the value if it is a boolean.
     pub fn bool(&self) -> Option<bool> {
         self.as_json().parse().ok()
     }
 
-    /// The string called `key`, empty if there is none.
+    /// Returns the string member `key`, or an empty string.
     pub fn text_of(&self, key: &str) -> Cow<'a, str> {
         self.get(key)
             .and_then(|value| value.str())
             .unwrap_or_default()
     }
 
-    /// The integer called `key`, zero if there is none.
+    /// Returns the integer member `key`, or 0.
     pub fn int_of(&self, key: &str) -> i64 {
         self.get(key)
             .and_then(|value| value.i64())
             .unwrap_or_default()
     }
 
-    /// The string members of an object; others are skipped.
+    /// Returns the string members of an object; others are skipped.
     pub fn string_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> + use<'a> {
         self.members()
             .filter_map(|member| Some((member.key, member.value.str()?)))
@@ -204,7 +204,7 @@ impl<'a> View<'a> {
         self.text.as_bytes()
     }
 
-    /// The offset of the first member or element.
+    /// Returns the offset of the first member or element.
     fn first_item(&self, open: char) -> Option<usize> {
         if !self.as_json().starts_with(open) {
             return None;
@@ -213,7 +213,7 @@ impl<'a> View<'a> {
         (!matches!(self.bytes().get(at), Some(b'}' | b']') | None)).then_some(at)
     }
 
-    /// The offset of the item after the one that ends at `end`.
+    /// Returns the offset of the item after the one that ends at `end`.
     fn next_item(&self, end: usize) -> Option<usize> {
         let comma = skip_space(self.bytes(), end);
         (self.bytes().get(comma) == Some(&b',')).then(|| skip_space(self.bytes(), comma + 1))
@@ -244,7 +244,7 @@ fn folded(key: &str) -> impl Iterator<Item = char> {
     })
 }
 
-/// Removes the white space between JSON tokens.
+/// Removes the whitespace between JSON tokens.
 pub fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     let (bytes, mut at) = (json.as_bytes(), 0);
@@ -293,7 +293,7 @@ fn end_of_string(bytes: &[u8], start: usize) -> usize {
     bytes.len()
 }
 
-/// The end of the well-formed value that begins at `start`.
+/// Returns the end of the well-formed value that begins at `start`.
 fn end_of_value(bytes: &[u8], start: usize) -> usize {
     match bytes.get(start) {
         Some(b'"') => end_of_string(bytes, start),
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_reads_what_serde_reads() {
+    fn view_matches_serde_json() {
         check(r#" { "a" : [ 1 , -2.5e3,{} , [] ] , "b\n\"" : "x\\" , "ü\u00fc":null,"":true } "#);
         check("[]");
         check("\n\"}\" ");
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_found_in_any_case() {
+    fn field_lookup_ignores_case() {
         let view = View::parse(
             "{\"image\":\"a\",\"HOSTCONFIG\":{},\"net\":1,\"lin\u{212a}s\":2}".as_bytes(),
         )
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn white_space_goes_only_between_tokens() {
+    fn compact_preserves_whitespace_in_strings() {
         assert_eq!(
             compact(" { \"a b\" : [ 1 , \"\\\" \" ] }\n"),
             r#"{"a b":[1,"\" "]}"#
@@ -447,12 +447,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_break_it(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             if let Ok(view) = View::parse(&bytes) { tree(view); }
         }
 
         #[test]
-        fn near_json_does_not_break_it(text in r#"[\[\]{}:,"\\u0d8a1e \-.tfnr]{0,40}"#) {
+        fn malformed_json_does_not_panic(text in r#"[\[\]{}:,"\\u0d8a1e \-.tfnr]{0,40}"#) {
             let _ = compact(&text);
             if let Ok(view) = View::parse(text.as_bytes()) { let _ = view.members().count(); let _ = view.str(); }
         }

@@ -26,18 +26,18 @@ const READ_AT_CREATE: [&str; 4] = [
     labels::EXCLUSIVE,
 ];
 
-/// The warning for a label that only the cluster sets.
+/// Returns the warning for a label that only the cluster sets.
 pub fn reserved(label: &str) -> String {
     format!("the label {label} is ignored: it is reserved for the cluster")
 }
 
-/// The warnings for a container's create request. `image` is the list item of its image.
-pub fn of_container(wanted: &Create<'_>, image: Option<View<'_>>) -> Vec<String> {
+/// Returns the warnings for a container's create request. `image` is the list item of its image.
+pub fn of_container(request: &Create<'_>, image: Option<View<'_>>) -> Vec<String> {
     let label = |name: &str| {
-        let found = wanted.labels.iter().find(|(key, _)| key == name);
+        let found = request.labels.iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value.to_string())
     };
-    let names = wanted.labels.iter().map(|(key, _)| key);
+    let names = request.labels.iter().map(|(key, _)| key);
     let mut warnings: Vec<_> = names.filter_map(|key| misspelt_prefix(key)).collect();
     if let Some(node) = label(labels::NODE) {
         warnings.push(format!(
@@ -53,8 +53,8 @@ pub fn of_container(wanted: &Create<'_>, image: Option<View<'_>>) -> Vec<String>
             labels::ENTRY
         ));
     }
-    let of_image = image.and_then(|image| image.get("Labels"));
-    for member in of_image.iter().flat_map(View::members) {
+    let image_labels = image.and_then(|image| image.get("Labels"));
+    for member in image_labels.iter().flat_map(View::members) {
         let key = &*member.key;
         let is_read_at_create = READ_AT_CREATE.contains(&key) || generic::resource(key).is_some();
         if is_read_at_create && label(key).is_none() {
@@ -66,7 +66,7 @@ pub fn of_container(wanted: &Create<'_>, image: Option<View<'_>>) -> Vec<String>
     warnings
 }
 
-/// The warnings for a service's spec.
+/// Returns the warnings for a service's spec.
 pub fn of_service(spec: &ServiceSpec) -> Vec<String> {
     let container = &spec.task.container;
     let mut warnings = Vec::new();
@@ -107,8 +107,8 @@ pub fn of_service(spec: &ServiceSpec) -> Vec<String> {
         .filter_map(|mount| mount.json.get("VolumeOptions"))
     {
         let volume = options.to_string();
-        let refusal = volume_labels::normalise_create(volume.as_bytes()).err();
-        warnings.extend(refusal.map(|refusal| refusal.message));
+        let rejection = volume_labels::normalise_create(volume.as_bytes()).err();
+        warnings.extend(rejection.map(|rejection| rejection.message));
     }
     warnings
 }
@@ -139,26 +139,26 @@ fn unknown_host_options(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// The warning for `flotilla.http`, `io.flotilla.http`, `com.flotila.http` or `COM.FLOTILLA.HTTP`.
+/// Returns the warning for `flotilla.http`, `io.flotilla.http`, `com.flotila.http` or `COM.FLOTILLA.HTTP`.
 fn misspelt_prefix(label: &str) -> Option<String> {
     if label.starts_with(labels::PREFIX) {
         return None;
     }
     let lower = label.trim().to_ascii_lowercase();
-    let is_ours =
+    let resembles_prefix =
         |word: &str| (7..=9).contains(&word.len()) && labels::distance(word, "flotilla") <= 1;
     let (first, rest) = lower.split_once('.')?;
-    let name = match is_ours(first) {
+    let name = match resembles_prefix(first) {
         true => rest,
         false => {
             rest.split_once('.')
-                .filter(|(second, _)| is_ours(second))?
+                .filter(|(second, _)| resembles_prefix(second))?
                 .1
         }
     };
-    let meant = format!("{}{name}", labels::PREFIX);
-    labels::is_for_users(&meant)
-        .then(|| format!("the label {label} has no effect: did you mean {meant}?"))
+    let suggestion = format!("{}{name}", labels::PREFIX);
+    labels::is_user_label(&suggestion)
+        .then(|| format!("the label {label} has no effect: did you mean {suggestion}?"))
 }
 
 #[cfg(test)]
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn container_labels_without_effect_are_reported() {
         let none = json!({});
-        for (own, of_image, expected) in [
+        for (own, image_labels, expected) in [
             (
                 json!({"com.example.http": "1", "flotilla.team": "a"}),
                 &none,
@@ -229,10 +229,10 @@ mod tests {
             ),
         ] {
             let request = json!({"Image": "a", "Labels": own}).to_string();
-            let wanted = Body::parse(request.as_bytes()).and_then(|body| body.read());
-            let image = json!({"Labels": of_image}).to_string();
+            let request = Body::parse(request.as_bytes()).and_then(|body| body.read());
+            let image = json!({"Labels": image_labels}).to_string();
             let image = View::parse(image.as_bytes()).ok();
-            check(&of_container(&wanted.expect("valid"), image), expected);
+            check(&of_container(&request.expect("valid"), image), expected);
         }
     }
 

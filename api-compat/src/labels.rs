@@ -1,48 +1,49 @@
-//! The labels that Flotilla reserves: hidden ones on the engines' objects, those that clients see, and those that
-//! users set on containers.
+//! The labels that Flotilla reserves: hidden ones on the engines' objects, those that clients see, and those that users
+//! set on containers.
 
 use crate::error::ApiError;
 use crate::filters::Filters;
 use crate::generic;
 use crate::json_view::View;
 
-/// The prefix of all our labels.
+/// The prefix of all Flotilla labels.
 pub const PREFIX: &str = "com.flotilla.";
 
-/// The id of the request that created the container. Hidden from clients.
+/// The ID of the request that created the container. Hidden from clients.
 pub const ID: &str = "com.flotilla.id";
 /// The cluster that created the container. Hidden from clients.
 pub const CLUSTER: &str = "com.flotilla.cluster";
-/// The cluster's id of a network, on the engine's network that implements it. Hidden from clients.
+/// The cluster's ID of a network, on the engine's network that implements it. Hidden from clients.
 pub const NETWORK: &str = "com.flotilla.network";
 /// The specification of a cluster network, on the engine's network that implements it. Hidden from clients.
 pub const NETWORK_SPEC: &str = "com.flotilla.network.spec";
-/// The addresses of a network that crosses hosts, on each engine's part of it. Hidden from clients.
+/// The addressing of an overlay network, on each engine's local bridge for it. Hidden from clients.
 pub const NETWORK_OVERLAY: &str = "com.flotilla.network.overlay";
-/// The names that a container's client asked for, see [`crate::asked_names`]. Hidden from clients.
+/// The requested aliases and name servers, see [`crate::asked_names`]. Hidden from clients.
 pub const NAMES: &str = "com.flotilla.names";
-/// Marks the switch of a network that crosses hosts, and has the network's id. Marks the switch's image too.
+/// Marks the switch of an overlay network; the value is the network ID. Also marks the switch image.
 pub const SWITCH: &str = "com.flotilla.switch";
-/// The name of the image that a switch was created from. An engine lists only its id once the name has moved.
+/// The name of the image that a switch was created from. An engine lists only its ID once the tag refers to another
+/// image.
 pub const SWITCH_IMAGE: &str = "com.flotilla.switch.image";
-/// Marks an empty image. It exists to take a tag away from another image, and is never shown.
+/// Marks an empty placeholder image, used to untag another image. It is never listed.
 pub const NOTHING: &str = "com.flotilla.nothing";
-/// The restart policy that a client asked for, on a container that its engine must not restart. Hidden from clients.
+/// The requested restart policy of a container that its engine must not restart. Hidden from clients.
 pub const RESTART: &str = "com.flotilla.restart";
 /// The fields of a create request that the cluster rewrote, see [`crate::requested`]. Hidden from clients.
 pub const REQUESTED: &str = "com.flotilla.requested";
-/// The ports of its service on which a task answers, see [`crate::ingress`]. Hidden from clients.
+/// The ingress ports that a task serves, see [`crate::ingress`]. Hidden from clients.
 pub const INGRESS: &str = "com.flotilla.ingress";
-/// The paths in a container that lead to the manager's socket, as a JSON list. Hidden from clients.
+/// The container paths that expose the manager's socket, as a JSON array. Hidden from clients.
 pub const SOCKETS: &str = "com.flotilla.sockets";
-/// The id of the service that a task belongs to, as swarm mode labels its containers.
+/// The ID of the service that a task belongs to, as swarm mode labels its containers.
 pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
 /// The name of a task, which is also that of its container.
 pub const TASK_NAME: &str = "com.docker.swarm.task.name";
-/// Marks a container that the manager writes volumes with. It has the id of their move, or of the task that gets files. It is never
-/// shown.
+/// Marks a helper container, through which the manager writes to volumes. The value is the ID of the volume move, or of
+/// the task that receives files. Helpers are never listed.
 pub const HELPER: &str = "com.flotilla.helper";
-/// The project name that compose puts on its containers, networks and volumes.
+/// The project name that Compose puts on its containers, networks and volumes.
 pub const GROUP: &str = "com.docker.compose.project";
 /// The node of a container: shown in lists, never stored.
 pub const NODE: &str = "com.flotilla.node";
@@ -56,13 +57,13 @@ pub const CONSTRAINT: &str = "com.flotilla.constraint";
 pub const AFFINITY: &str = "com.flotilla.affinity";
 /// The placement strategy of a container.
 pub const STRATEGY: &str = "com.flotilla.strategy";
-/// Containers with the same value share the entry point of a published port.
+/// Containers with the same value are load-balanced behind the same published ports.
 pub const ENTRY: &str = "com.flotilla.entry";
-/// What becomes of a container once its node is lost: `move` or `hold`.
+/// The container's policy for node failure: `move` or `hold`.
 pub const ON_NODE_LOSS: &str = "com.flotilla.on-node-loss";
-/// The number of containers of its service that must go on running while nodes are drained.
+/// The minimum number of replicas that must keep running while nodes are drained.
 pub const MIN_AVAILABLE: &str = "com.flotilla.min-available";
-/// `true` for a container or a service's task that must not run twice, not even while its host is cut off.
+/// `true` for a container or task that must never run twice, even during a network partition.
 pub const EXCLUSIVE: &str = "com.flotilla.exclusive";
 /// Members of `HostConfig` for a service's containers that swarm mode has no option for, as JSON.
 pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
@@ -70,7 +71,7 @@ pub const HOST_CONFIG: &str = "com.flotilla.hostconfig";
 pub const SCHEDULE: &str = "com.flotilla.schedule";
 /// Puts ports of a service into HTTP mode: `true`, or their published numbers.
 pub const HTTP: &str = "com.flotilla.http";
-/// The requests that are for a service, such as `example.org/api`.
+/// The hosts and paths routed to a service, such as `example.org/api`.
 pub const ROUTE: &str = "com.flotilla.route";
 /// The source of a service's certificates: `secret:NAME`, `acme` or `acme:URL`.
 pub const TLS: &str = "com.flotilla.tls";
@@ -80,33 +81,33 @@ pub const PROXY_PROTOCOL: &str = "com.flotilla.proxy-protocol";
 pub const BACKEND_PROTOCOL: &str = "com.flotilla.backend-protocol";
 /// The addresses and subnets of the proxies whose `X-Forwarded-*` headers reach the tasks of a service.
 pub const TRUSTED_PROXIES: &str = "com.flotilla.trusted-proxies";
-/// The only address of the managers on which the ports of a service are open.
+/// The address that the managers bind a service's published ports to.
 pub const LISTEN: &str = "com.flotilla.listen";
-/// The time that open connections have before a task of the service stops, such as `30s`.
+/// The connection draining timeout before a task stops, such as `30s`.
 pub const DRAIN: &str = "com.flotilla.drain";
 /// The services that a service waits for, such as `db:healthy,migrate:completed`.
 pub const DEPENDS_ON: &str = "com.flotilla.depends-on";
-/// On a service: the range within which it scales by itself. The names of its options begin like this.
+/// A service's autoscaling range. Also the prefix of the autoscaling options.
 pub const SCALE: &str = "com.flotilla.scale";
 /// On a volume: `shared` or `per-node`.
 pub const VOLUME: &str = "com.flotilla.volume";
 /// On a node or its engine: the maximum number of containers.
 pub const SLOTS: &str = "com.flotilla.slots";
-/// On an engine: `false` keeps builds away from it.
+/// On an engine: `false` excludes it from builds.
 pub const BUILDER: &str = "com.flotilla.builder";
-/// Marks a container that compose creates to replace another one.
+/// Marks a container that Compose creates to replace another one.
 pub const COMPOSE_REPLACE: &str = "com.docker.compose.replace";
 /// Compose's hash of the service's configuration. Compose uses it to see whether a container is up to date.
 pub const COMPOSE_CONFIG: &str = "com.docker.compose.config-hash";
 /// Marks containers of `docker compose run`.
 pub const COMPOSE_ONE_OFF: &str = "com.docker.compose.oneoff";
-/// The image of a container, as compose knows it.
+/// The image of a container, as Compose knows it.
 pub const COMPOSE_IMAGE: &str = "com.docker.compose.image";
-/// The service of a container, as compose names it.
+/// The service of a container, as Compose names it.
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 
-/// The group of containers that share the entry point of their published ports: the tasks of a service, those with the same
-/// [`ENTRY`], or those of the same service of a compose project.
+/// Returns a container's ingress group. The tasks of a service form a group, as do containers with the same [`ENTRY`]
+/// and the replicas of a Compose service.
 pub fn entry_group(label: impl Fn(&str) -> Option<String>) -> Option<String> {
     if label(INGRESS).is_some()
         && let Some(service) = label(SERVICE_ID).filter(|id| !id.is_empty())
@@ -128,12 +129,12 @@ pub fn is_service_group(group: &str) -> bool {
     group.starts_with("service ")
 }
 
-/// The group of a service's tasks.
+/// Returns the group of a service's tasks.
 pub fn service_group(id: &str) -> String {
     format!("service {id}")
 }
 
-/// The compose project that a list request filters by.
+/// Returns the Compose project that a list request filters by.
 pub fn project_in(filters: &Filters) -> Option<&str> {
     let mut labels = filters.get("label");
     labels.find_map(|label| label.strip_prefix(GROUP)?.strip_prefix('='))
@@ -156,8 +157,8 @@ pub fn is_hidden(name: &str) -> bool {
     hidden.contains(&name)
 }
 
-/// Our labels that users may set on containers, beside those for generic resources.
-const OF_CONTAINERS: [&str; 7] = [
+/// The labels that users may set on containers, in addition to generic resources.
+const CONTAINER_LABELS: [&str; 7] = [
     CONSTRAINT,
     AFFINITY,
     STRATEGY,
@@ -166,8 +167,8 @@ const OF_CONTAINERS: [&str; 7] = [
     MIN_AVAILABLE,
     EXCLUSIVE,
 ];
-/// Our labels that users may set on services, beside those for generic resources.
-const OF_SERVICES: [&str; 13] = [
+/// The labels that users may set on services, in addition to generic resources.
+const SERVICE_LABELS: [&str; 13] = [
     HTTP,
     ROUTE,
     TLS,
@@ -182,18 +183,19 @@ const OF_SERVICES: [&str; 13] = [
     SCALE,
     EXCLUSIVE,
 ];
-/// Our labels that belong on other objects.
-const OF_OTHERS: [(&str, &str); 3] = [(SLOTS, "nodes"), (BUILDER, "engines"), (VOLUME, "volumes")];
+/// The labels for other object types.
+const OTHER_LABELS: [(&str, &str); 3] =
+    [(SLOTS, "nodes"), (BUILDER, "engines"), (VOLUME, "volumes")];
 /// The general form of a label for a generic resource, for messages.
 const RESOURCE: &str = "com.flotilla.resource.NAME";
 /// Maximum edit distance at which an unknown name counts as a typo.
-pub(crate) const SLIP: usize = 3;
+pub(crate) const MAX_TYPO_DISTANCE: usize = 3;
 
-/// Refuses a label with our prefix that would have no effect on a container, such as `com.flotilla.constraints`.
-/// Labels that clients are shown are allowed, since a copied container may have them.
+/// Rejects a Flotilla label that would have no effect on a container, such as `com.flotilla.constraints`. Labels that
+/// appear in responses are allowed, since a copied container may have them.
 pub fn check_of_container(label: &str) -> Result<(), ApiError> {
     if !label.starts_with(PREFIX)
-        || OF_CONTAINERS.contains(&label)
+        || CONTAINER_LABELS.contains(&label)
         || label == NODE
         || label == SUPERSEDED
         || is_hidden(label)
@@ -201,14 +203,14 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
     {
         return Ok(());
     }
-    let refusal = |why: String| {
-        let message = format!("the label {label} would have no effect on a container: {why}");
+    let reject = |reason: String| {
+        let message = format!("the label {label} would have no effect on a container: {reason}");
         Err(ApiError::bad_parameter(message))
     };
     if let Some(kind) = belongs_on(label) {
-        return refusal(format!("it is one for {kind}"));
+        return reject(format!("it is one for {kind}"));
     }
-    let known = || OF_CONTAINERS.into_iter().chain([RESOURCE]);
+    let known = || CONTAINER_LABELS.into_iter().chain([RESOURCE]);
     // In `resource.NAME`, any name is allowed.
     let word = |label: &str| {
         label[PREFIX.len()..]
@@ -217,19 +219,22 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
             .unwrap_or_default()
             .to_owned()
     };
-    let near = known().map(|other| (distance(&word(label), &word(other)), other));
-    match near.min().filter(|(letters, _)| *letters <= SLIP) {
-        Some((_, near)) => refusal(format!("did you mean {near}?")),
-        None => refusal(format!(
+    let nearest = known().map(|other| (distance(&word(label), &word(other)), other));
+    match nearest
+        .min()
+        .filter(|(edits, _)| *edits <= MAX_TYPO_DISTANCE)
+    {
+        Some((_, nearest)) => reject(format!("did you mean {nearest}?")),
+        None => reject(format!(
             "those of containers are {}",
             known().collect::<Vec<_>>().join(", ")
         )),
     }
 }
 
-/// Refuses a label with our prefix that would have no effect on a service or on its containers.
+/// Rejects a Flotilla label that would have no effect on a service or on its containers.
 pub fn check_of_service(label: &str) -> Result<(), ApiError> {
-    let has_effect = OF_SERVICES.contains(&label)
+    let has_effect = SERVICE_LABELS.contains(&label)
         || label.starts_with(SCALE)
         || generic::resource(label).is_some();
     if !label.starts_with(PREFIX)
@@ -239,30 +244,30 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
     {
         return Ok(());
     }
-    let why = match (label, belongs_on(label), closest(label, OF_SERVICES)) {
+    let reason = match (label, belongs_on(label), closest(label, SERVICE_LABELS)) {
         (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
-        (_, None, Some(meant)) => format!("did you mean {meant}?"),
+        (_, None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         _ => format!(
             "those of services are {}, {RESOURCE}",
-            OF_SERVICES.join(", ")
+            SERVICE_LABELS.join(", ")
         ),
     };
     Err(ApiError::bad_parameter(format!(
-        "the label {label} would have no effect on a service: {why}"
+        "the label {label} would have no effect on a service: {reason}"
     )))
 }
 
-/// Refuses a label with our prefix on a network. Networks have none for users, and internal ones must not be forged.
+/// Rejects a Flotilla label on a network. Networks have none for users, and internal ones must not be forged.
 pub fn check_of_network(label: &str) -> Result<(), ApiError> {
-    check_of("network", label, &[])
+    check_allowed("network", label, &[])
 }
 
-/// Refuses a label with our prefix that would have no effect on a volume.
+/// Rejects a Flotilla label that would have no effect on a volume.
 pub fn check_of_volume(label: &str) -> Result<(), ApiError> {
-    check_of("volume", label, &[VOLUME])
+    check_allowed("volume", label, &[VOLUME])
 }
 
-/// Refuses a label with our prefix that would have no effect on a node, because of its name or its value.
+/// Rejects a Flotilla label that would have no effect on a node, because of its name or its value.
 pub fn check_of_node(label: &str, value: &str) -> Result<(), ApiError> {
     if label == SLOTS && crate::lenient::parse::<u32>(value).is_none() {
         return Err(ApiError::bad_parameter(format!(
@@ -271,59 +276,59 @@ pub fn check_of_node(label: &str, value: &str) -> Result<(), ApiError> {
     }
     match generic::resource(label) {
         Some(_) => generic::check_stated(label, value),
-        None => check_of("node", label, &[SLOTS, RESOURCE]),
+        None => check_allowed("node", label, &[SLOTS, RESOURCE]),
     }
 }
 
-fn check_of(object: &str, label: &str, allowed: &[&str]) -> Result<(), ApiError> {
+fn check_allowed(object: &str, label: &str, allowed: &[&str]) -> Result<(), ApiError> {
     if !label.starts_with(PREFIX) || allowed.contains(&label) {
         return Ok(());
     }
-    let why = match (belongs_on(label), closest(label, allowed.iter().copied())) {
+    let reason = match (belongs_on(label), closest(label, allowed.iter().copied())) {
         (Some(kind), _) => format!("it is one for {kind}"),
-        (None, Some(meant)) => format!("did you mean {meant}?"),
+        (None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         (None, None) => format!("the prefix {PREFIX} is reserved"),
     };
     Err(ApiError::bad_parameter(format!(
-        "the label {label} would have no effect on a {object}: {why}"
+        "the label {label} would have no effect on a {object}: {reason}"
     )))
 }
 
 /// Returns true if users can set this label on some kind of object.
-pub(crate) fn is_for_users(label: &str) -> bool {
+pub(crate) fn is_user_label(label: &str) -> bool {
     belongs_on(label).is_some() || generic::resource(label).is_some()
 }
 
-/// The kind of object on which a label has an effect, in the plural.
+/// Returns the kind of object on which a label has an effect, in the plural.
 fn belongs_on(label: &str) -> Option<&'static str> {
-    if OF_CONTAINERS.contains(&label) {
+    if CONTAINER_LABELS.contains(&label) {
         return Some("containers");
     }
-    if OF_SERVICES.contains(&label) || label.starts_with(SCALE) {
+    if SERVICE_LABELS.contains(&label) || label.starts_with(SCALE) {
         return Some("services");
     }
-    let other = OF_OTHERS.iter().find(|(other, _)| *other == label);
+    let other = OTHER_LABELS.iter().find(|(other, _)| *other == label);
     other.map(|(_, kind)| *kind)
 }
 
-/// The known name of which `name` is most likely a misspelling. Ignores case.
+/// Returns the known name of which `name` is most likely a misspelling. Ignores case.
 pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_ascii_lowercase();
     let similar = known
         .into_iter()
-        .filter(|other| other.len().abs_diff(name.len()) <= SLIP);
+        .filter(|other| other.len().abs_diff(name.len()) <= MAX_TYPO_DISTANCE);
     let scored = similar.map(|other| (distance(&name, &other.to_ascii_lowercase()), other));
-    let (letters, other) = scored.min()?;
-    (letters <= SLIP).then_some(other)
+    let (edits, other) = scored.min()?;
+    (edits <= MAX_TYPO_DISTANCE).then_some(other)
 }
 
-/// The edit distance between two words: the number of letters to insert, remove or change.
+/// Returns the Levenshtein distance between two strings, in bytes.
 pub(crate) fn distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (line, letter) in one.bytes().enumerate() {
         let mut corner = std::mem::replace(&mut row[0], line + 1);
-        for (column, wanted) in other.bytes().enumerate() {
-            let changed = corner + usize::from(letter != wanted);
+        for (column, filter) in other.bytes().enumerate() {
+            let changed = corner + usize::from(letter != filter);
             corner = row[column + 1];
             row[column + 1] = changed.min(corner + 1).min(row[column] + 1);
         }
@@ -331,15 +336,15 @@ pub(crate) fn distance(one: &str, other: &str) -> usize {
     row[other.len()]
 }
 
-/// Returns true if every value of the filter `key` (`name` or `name=value`) holds for these labels.
-pub(crate) fn all_hold(filters: &Filters, key: &str, labels: Option<View<'_>>) -> bool {
+/// Returns true if every value of the filter `key` (`name` or `name=value`) matches these labels.
+pub(crate) fn all_match(filters: &Filters, key: &str, labels: Option<View<'_>>) -> bool {
     let label = |name: &str| {
         let mut pairs = labels?.string_pairs();
         pairs.find(|(key, _)| key == name).map(|(_, value)| value)
     };
-    filters.get(key).all(|wanted| match wanted.split_once('=') {
+    filters.get(key).all(|filter| match filter.split_once('=') {
         Some((name, value)) => label(name).is_some_and(|found| found == value),
-        None => label(wanted).is_some(),
+        None => label(filter).is_some(),
     })
 }
 
@@ -348,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_of_ours_has_an_effect_or_is_refused() {
+    fn ineffective_container_labels_are_rejected() {
         for label in [
             "zone",
             "com.example.constraints",
@@ -359,7 +364,7 @@ mod tests {
             ENTRY,
             "com.flotilla.resource.tpu",
             "com.flotilla.resource.a.b",
-            // Labels that lists and inspects of containers show, and images made from containers carry.
+            // These appear in list and inspect responses, and in committed images.
             NODE,
             ID,
             CLUSTER,
@@ -367,19 +372,21 @@ mod tests {
         ] {
             assert_eq!(check_of_container(label), Ok(()), "{label}");
         }
-        let check = |label: &str, why: &str| {
-            let said = check_of_container(label).map_err(|error| error.message);
-            let expected = format!("the label {label} would have no effect on a container: {why}");
-            assert_eq!(said, Err(expected));
+        let check = |label: &str, reason: &str| {
+            let actual = check_of_container(label).map_err(|error| error.message);
+            let expected =
+                format!("the label {label} would have no effect on a container: {reason}");
+            assert_eq!(actual, Err(expected));
         };
-        let mean = |label: &str, near: &str| check(label, &format!("did you mean {near}?"));
-        mean("com.flotilla.constraints", CONSTRAINT);
-        mean("com.flotilla.constrain", CONSTRAINT);
-        mean("com.flotilla.affinities", AFFINITY);
-        mean("com.flotilla.Strategy", STRATEGY);
-        mean("com.flotilla.entry.x", ENTRY);
-        mean("com.flotilla.resource.", RESOURCE);
-        mean("com.flotilla.resources.gpu", RESOURCE);
+        let suggests =
+            |label: &str, nearest: &str| check(label, &format!("did you mean {nearest}?"));
+        suggests("com.flotilla.constraints", CONSTRAINT);
+        suggests("com.flotilla.constrain", CONSTRAINT);
+        suggests("com.flotilla.affinities", AFFINITY);
+        suggests("com.flotilla.Strategy", STRATEGY);
+        suggests("com.flotilla.entry.x", ENTRY);
+        suggests("com.flotilla.resource.", RESOURCE);
+        suggests("com.flotilla.resources.gpu", RESOURCE);
         check("com.flotilla.slots", "it is one for nodes");
         check("com.flotilla.route", "it is one for services");
         check("com.flotilla.scale.cpu", "it is one for services");
@@ -393,17 +400,17 @@ mod tests {
     }
 
     #[test]
-    fn a_label_of_a_service_has_an_effect_or_is_refused() {
+    fn ineffective_service_labels_are_rejected() {
         for label in ["zone", HOST_CONFIG, DRAIN, "com.flotilla.resource.gpu"] {
             assert_eq!(check_of_service(label), Ok(()), "{label}");
         }
-        let said = check_of_service(MIN_AVAILABLE).map_err(|error| error.message);
+        let actual = check_of_service(MIN_AVAILABLE).map_err(|error| error.message);
         let expected = "the label com.flotilla.min-available would have no effect on a service: those of services are \
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
                         com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
                         com.flotilla.exclusive, com.flotilla.resource.NAME";
-        assert_eq!(said, Err(expected.to_owned()));
+        assert_eq!(actual, Err(expected.to_owned()));
     }
 
     #[test]
@@ -440,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_counted_by_letters() {
+    fn computes_edit_distance() {
         for (one, other, expected) in [
             ("", "", 0),
             ("", "abc", 3),
@@ -453,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_project_is_in_the_filters_of_its_list() {
+    fn finds_compose_project_in_filters() {
         let check = |filters: &str, expected: Option<&str>| {
             let filters = Filters::parse(filters).expect("valid");
             assert_eq!(project_in(&filters), expected);

@@ -1,8 +1,8 @@
-//! Parses the values that people type into labels, flags and settings: booleans, keywords, numbers, ranges, lists and
+//! Parses the values that users type into labels, flags and settings: booleans, keywords, numbers, ranges, lists and
 //! durations.
 //!
-//! Every parser ignores letter case, surrounding white space and surrounding quotes. Values of the Engine API itself
-//! are not parsed here: they follow the engine's rules.
+//! Every parser ignores letter case, surrounding whitespace and surrounding quotes. Values of the Engine API itself are
+//! not parsed here: they follow the engine's rules.
 //!
 //! **Invariant**: ambiguous text is rejected, never guessed at.
 
@@ -35,9 +35,9 @@ const UNITS: [(&[&str], u128); 8] = [
     (&["w", "wk", "wks", "week", "weeks"], 604_800 * SECOND),
 ];
 
-/// Removes surrounding white space, a byte order mark, and one pair of quotes.
+/// Removes surrounding whitespace, a byte order mark, and one pair of quotes.
 ///
-/// Quotes become part of a value in a compose file's `- name="value"` and in an `--env-file` or `--label-file`.
+/// Quotes become part of a value in a Compose file's `- name="value"` and in an `--env-file` or `--label-file`.
 pub fn trim(text: &str) -> &str {
     let is_blank = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
     let text = text.trim_matches(is_blank);
@@ -94,7 +94,7 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     items.filter(|item| !item.is_empty())
 }
 
-/// Parses `90s`, `1m30s`, `1 min`, `1.5 Hours` or `1 hour, 30 minutes`. A number on its own counts seconds.
+/// Parses `90s`, `1m30s`, `1 min`, `1.5 Hours` or `1 hour, 30 minutes`. A bare number is in seconds.
 ///
 /// Accepts every Go duration that is not negative.
 pub fn duration(text: &str) -> Option<Duration> {
@@ -116,8 +116,8 @@ pub fn duration(text: &str) -> Option<Duration> {
     }
 }
 
-fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 /// Multiplies a decimal number by `unit` and drops the fraction.
@@ -148,7 +148,7 @@ mod tests {
     use crate::timestamp::parse_go_duration;
 
     #[test]
-    fn booleans_have_their_usual_spellings() {
+    fn booleans_accept_common_spellings() {
         for text in ["true", "True", " YES\r\n", "on", "1", "\"true\"", "'y'"] {
             assert_eq!(boolean(text), Some(true), "{text:?}");
         }
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_take_spaces_words_and_fractions() {
+    fn durations_accept_spaces_words_and_fractions() {
         for (text, millis) in [
             ("0", 0),
             ("30", 30_000),
@@ -218,13 +218,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn go_durations_keep_their_meaning(text in r"\+?([0-9]{0,4}(\.[0-9]{0,5})?(ns|us|µs|ms|s|m|h)){1,3}") {
+        fn go_durations_are_compatible(text in r"\+?([0-9]{0,4}(\.[0-9]{0,5})?(ns|us|µs|ms|s|m|h)){1,3}") {
             let nanos = duration(&text).and_then(|it| i64::try_from(it.as_nanos()).ok());
             prop_assert_eq!(nanos, parse_go_duration(&text));
         }
 
         #[test]
-        fn no_text_panics(text in "[0-9a-zµİ.,\"' +-]{0,50}") {
+        fn arbitrary_input_does_not_panic(text in "[0-9a-zµİ.,\"' +-]{0,50}") {
             let _ = (boolean(&text), range::<u8>(&text), duration(&text), list(&text).count());
         }
     }

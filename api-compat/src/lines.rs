@@ -1,35 +1,35 @@
-//! Splits an engine's messages into lines. They arrive in parts of any size.
+//! Splits an engine's output, which arrives in chunks of any size, into lines.
 //!
 //! **Invariant**: no byte is lost, and the lines are in the engine's order.
 
 use bytes::{Bytes, BytesMut};
 
-/// Longest line that an engine may write.
+/// The maximum line length.
 const LINE_MAX_BYTES: usize = 1 << 20;
 
-/// The bytes that have arrived and were not taken yet.
+/// A buffer of received bytes that have not been consumed yet.
 #[derive(Debug, Default)]
 pub struct Lines(BytesMut);
 
 impl Lines {
-    /// Adds the next part.
-    pub fn add(&mut self, part: &[u8]) {
-        self.0.extend_from_slice(part);
+    /// Appends a chunk.
+    pub fn add(&mut self, chunk: &[u8]) {
+        self.0.extend_from_slice(chunk);
     }
 
-    /// Takes the next complete line, with its end.
+    /// Removes and returns the next complete line, including its terminator.
     pub fn take(&mut self) -> Option<Bytes> {
         let end = memchr::memchr(b'\n', &self.0)?;
         Some(self.0.split_to(end + 1).freeze())
     }
 
-    /// Takes everything that is left, if there is anything.
+    /// Removes and returns the remaining bytes, if any.
     pub fn take_rest(&mut self) -> Option<Bytes> {
         let rest = self.0.split();
         (!rest.is_empty()).then(|| rest.freeze())
     }
 
-    /// Returns true if more is left than a line can have. Call it once all complete lines are taken.
+    /// Returns true if the buffer exceeds the maximum line length. Call it after taking all complete lines.
     pub fn is_too_long(&self) -> bool {
         self.0.len() > LINE_MAX_BYTES
     }
@@ -40,12 +40,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_whole_however_they_arrive() {
+    fn lines_are_reassembled_from_any_chunks() {
         let text = b"one\r\ntwo\n\nrest";
         for size in 1..=text.len() {
             let (mut lines, mut taken) = (Lines::default(), Vec::new());
-            for part in text.chunks(size) {
-                lines.add(part);
+            for chunk in text.chunks(size) {
+                lines.add(chunk);
                 taken.extend(std::iter::from_fn(|| lines.take()));
             }
             assert_eq!(taken, ["one\r\n", "two\n", "\n"], "{size}");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_does_not_end_is_noticed() {
+    fn detects_overlong_lines() {
         let mut lines = Lines::default();
         lines.add(&vec![b'x'; LINE_MAX_BYTES]);
         assert!(!lines.is_too_long());

@@ -21,7 +21,7 @@ pub struct ListQuery {
     all: bool,
     /// Maximum number of containers.
     pub limit: Option<usize>,
-    /// True if the client asks for sizes, which only the engines know.
+    /// True if the client requests sizes, which must be fetched from the engines.
     pub size: bool,
     filters: Filters,
     names: Patterns,
@@ -34,28 +34,28 @@ pub struct ListQuery {
 /// The objects that a query refers to. The caller looks them up.
 #[derive(Debug, Clone, Default)]
 pub struct Resolved {
-    /// The ids of the images of [`ListQuery::ancestors`] and of their descendants.
+    /// The IDs of the images of [`ListQuery::ancestors`] and of their descendants.
     pub images: BTreeSet<String>,
-    /// The names of the builtin networks that [`ListQuery::networks`] refers to by the id of any node.
+    /// The names of the built-in networks that [`ListQuery::networks`] refers to by the ID of any node.
     pub builtin_networks: BTreeSet<String>,
-    /// The position of [`ListQuery::before`]. For an unknown container the caller answers 404.
+    /// The position of [`ListQuery::before`]. For an unknown container the caller returns 404.
     pub before: Option<Order<'static>>,
     /// The position of [`ListQuery::since`].
     pub since: Option<Order<'static>>,
 }
 
-/// Facts about a container that its list item lacks.
+/// Container properties that the list item does not include.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts<'a> {
     /// The name of its node.
     pub node_name: &'a str,
-    /// The id of its node.
+    /// The ID of its node.
     pub node_id: &'a str,
     /// Creation time in nanoseconds since 1970; items have only seconds.
     pub created_nanos: i64,
     /// True if it is a task of a service.
     pub is_task: bool,
-    /// Its health, if something newer than its status is known.
+    /// The health status, if more recent than the item's.
     pub health: Option<&'a str>,
 }
 
@@ -75,7 +75,7 @@ const STATES: [&str; 7] = [
     "exited",
     "dead",
 ];
-const HEALTHS: [&str; 4] = ["none", "starting", "healthy", "unhealthy"];
+const HEALTH_STATES: [&str; 4] = ["none", "starting", "healthy", "unhealthy"];
 
 impl ListQuery {
     /// Parses a query. The errors are the engine's, but with status 400 where it sends 500.
@@ -89,7 +89,7 @@ impl ListQuery {
             .collect::<Result<_, _>>()?;
         one_of(&filters, "status", "state", &STATES)?;
         let is_task = filters.bool_or("is-task", false)?;
-        one_of(&filters, "health", "health", &HEALTHS)?;
+        one_of(&filters, "health", "health", &HEALTH_STATES)?;
         Ok(Self {
             all: query.bool("all") || filters.get("status").next().is_some(),
             limit: usize::try_from(limit).ok().filter(|limit| *limit > 0),
@@ -103,12 +103,12 @@ impl ListQuery {
         })
     }
 
-    /// The filters as parsed, for asking an engine about sizes.
+    /// Returns the parsed filters, for requesting sizes from an engine.
     pub fn filters(&self) -> &Filters {
         &self.filters
     }
 
-    /// The filters, to add what names the same objects.
+    /// Returns the filters mutably, so that the caller can add equivalent names and IDs.
     pub fn filters_mut(&mut self) -> &mut Filters {
         &mut self.filters
     }
@@ -118,76 +118,78 @@ impl ListQuery {
         self.all || self.limit.is_some()
     }
 
-    /// The image references of the `ancestor` filter; none means all containers.
+    /// Returns the image references of the `ancestor` filter; none means all containers.
     pub fn ancestors(&self) -> impl Iterator<Item = &str> {
         self.filters.get("ancestor")
     }
 
-    /// The values of the `network` filter: names or beginnings of ids.
+    /// Returns the values of the `network` filter: names or ID prefixes.
     pub fn networks(&self) -> impl Iterator<Item = &str> {
         self.filters.get("network")
     }
 
-    /// The `before` filter: only containers older than this one are shown.
+    /// Returns the `before` filter: only containers older than this one are shown.
     pub fn before(&self) -> Option<&str> {
         self.filters.get("before").last()
     }
 
-    /// The `since` filter: only containers newer than this one are shown.
+    /// Returns the `since` filter: only containers newer than this one are shown.
     pub fn since(&self) -> Option<&str> {
         self.filters.get("since").last()
     }
 
-    /// The id prefixes of the `id` filter. The engine ignores a prefix that matches no container, or several.
+    /// Returns the ID prefixes of the `id` filter. The engine ignores a prefix that matches no container, or several.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         self.filters.get("id")
     }
 
-    /// The values of the `name` filter, regular expressions.
+    /// Returns the values of the `name` filter, regular expressions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.filters.get("name")
     }
 
-    /// The values of the `label` filter: `name` or `name=value`.
+    /// Returns the values of the `label` filter: `name` or `name=value`.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.filters.get("label")
     }
 
-    /// The project name, if this is the list request that compose sends before it changes a project. A person who
-    /// lists a project's containers does not filter by compose's other labels.
+    /// Returns the project name, if this is the list request that Compose sends before it changes a project. A user who
+    /// lists a project's containers does not filter by Compose's other labels.
     pub fn compose_project(&self) -> Option<&str> {
-        let is_composes = |text: &str| {
+        let is_compose_label = |text: &str| {
             let name = text.split('=').next().unwrap_or_default();
             name == labels::COMPOSE_CONFIG || name == labels::COMPOSE_ONE_OFF
         };
         let project = labels::project_in(&self.filters);
-        project.filter(|_| self.labels().any(is_composes))
+        project.filter(|_| self.labels().any(is_compose_label))
     }
 
     /// Returns true if the container matches. Ignores the limit.
-    pub fn matches(&self, head: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
-        let running = matches!(&*head.state, "running" | "paused" | "restarting");
+    pub fn matches(&self, item: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
+        let running = matches!(&*item.state, "running" | "paused" | "restarting");
         (running || self.shows_stopped())
-            && self.matches_place(head, facts, resolved)
-            && self.matches_name(head, facts)
-            && self.matches_id(head)
-            && self.is_task.is_none_or(|wanted| wanted == facts.is_task)
+            && self.matches_position(item, facts, resolved)
+            && self.matches_name(item, facts)
+            && self.matches_id(item)
+            && self
+                .is_task
+                .is_none_or(|expected| expected == facts.is_task)
             && self.filters.match_labels("label", |name| match name {
                 labels::NODE => Some(facts.node_name),
                 hidden if labels::is_hidden(hidden) => None,
-                name => head.label(name),
+                name => item.label(name),
             })
             && (self.filters.exact_match("node", facts.node_name)
                 || self.filters.exact_match("node", facts.node_id))
-            && self.matches_status(head, running, facts)
-            && self.matches_volume(head)
-            && (!self.filters.contains("ancestor") || resolved.images.contains(&*head.image_id))
-            && self.matches_network(head, resolved)
-            && self.matches_port(head)
+            && self.matches_status(item, running, facts)
+            && self.matches_volume(item)
+            && (!self.filters.contains("ancestor") || resolved.images.contains(&*item.image_id))
+            && self.matches_network(item, resolved)
+            && self.matches_port(item)
     }
 
-    fn matches_place(&self, head: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
-        let order = Order::of(facts.created_nanos, &head.id);
+    fn matches_position(&self, item: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
+        let order = Order::of(facts.created_nanos, &item.id);
         resolved
             .before
             .as_ref()
@@ -197,11 +199,11 @@ impl ListQuery {
 
     /// Matches a name with and without its slash. The form with the node's name in front counts only if a pattern
     /// contains a slash inside; otherwise every pattern could match node names.
-    fn matches_name(&self, head: &Head<'_>, facts: &Facts<'_>) -> bool {
+    fn matches_name(&self, item: &Head<'_>, facts: &Facts<'_>) -> bool {
         if self.names.is_empty() {
             return true;
         }
-        let name = own_name(head, facts.node_name);
+        let name = own_name(item, facts.node_name);
         let inside = |pattern: &str| pattern.trim_start_matches(['^', '/']).contains('/');
         self.names.is_match(&format!("/{name}"))
             || self.names.is_match(name)
@@ -209,83 +211,84 @@ impl ListQuery {
                 && self.names.is_match(&format!("/{}/{name}", facts.node_name)))
     }
 
-    fn matches_id(&self, head: &Head<'_>) -> bool {
+    fn matches_id(&self, item: &Head<'_>) -> bool {
         !self.filters.contains("id")
             || self
                 .filters
                 .get("id")
-                .any(|prefix| !prefix.is_empty() && head.id.starts_with(prefix))
+                .any(|prefix| !prefix.is_empty() && item.id.starts_with(prefix))
             || self.filters.get("id").next().is_none()
     }
 
-    fn matches_status(&self, head: &Head<'_>, running: bool, facts: &Facts<'_>) -> bool {
-        let status = ContainerStatus::parse(&head.status);
+    fn matches_status(&self, item: &Head<'_>, running: bool, facts: &Facts<'_>) -> bool {
+        let status = ContainerStatus::parse(&item.status);
         let exited = || match status.exit_code() {
             Some(code) if !running => self.exited.contains(&i64::from(code)),
             _ => false,
         };
         (self.exited.is_empty() || exited())
-            && self.filters.exact_match("status", &head.state)
+            && self.filters.exact_match("status", &item.state)
             && self
                 .filters
                 .exact_match("health", facts.health.unwrap_or(status.health()))
     }
 
-    fn matches_volume(&self, head: &Head<'_>) -> bool {
+    fn matches_volume(&self, item: &Head<'_>) -> bool {
         !self.filters.contains("volume")
-            || self.filters.get("volume").any(|wanted| {
-                head.mounts.iter().any(|mount| {
+            || self.filters.get("volume").any(|expected| {
+                item.mounts.iter().any(|mount| {
                     let name = if mount.name.is_empty() {
                         &mount.source
                     } else {
                         &mount.name
                     };
-                    (!mount.destination.is_empty() && mount.destination == wanted) || name == wanted
+                    (!mount.destination.is_empty() && mount.destination == expected)
+                        || name == expected
                 })
             })
     }
 
-    fn matches_network(&self, head: &Head<'_>, resolved: &Resolved) -> bool {
+    fn matches_network(&self, item: &Head<'_>, resolved: &Resolved) -> bool {
         !self.filters.contains("network")
-            || head.networks.iter().any(|network| {
+            || item.networks.iter().any(|network| {
                 resolved.builtin_networks.contains(&*network.name)
-                    || self
-                        .networks()
-                        .any(|wanted| network.name == wanted || network.id.starts_with(wanted))
+                    || self.networks().any(|expected| {
+                        network.name == expected || network.id.starts_with(expected)
+                    })
             })
     }
 
-    fn matches_port(&self, head: &Head<'_>) -> bool {
+    fn matches_port(&self, item: &Head<'_>) -> bool {
         if self.publish.is_empty() && self.expose.is_empty() {
             return true;
         }
-        head.ports.iter().any(|port| {
+        item.ports.iter().any(|port| {
             self.publish
                 .iter()
-                .any(|range| range.holds(port.public, &port.protocol))
+                .any(|range| range.includes(port.public, &port.protocol))
                 || self
                     .expose
                     .iter()
-                    .any(|range| range.holds(port.private, &port.protocol))
+                    .any(|range| range.includes(port.private, &port.protocol))
         })
     }
 }
 
 impl PortRange {
-    fn holds(&self, port: u16, protocol: &str) -> bool {
+    fn includes(&self, port: u16, protocol: &str) -> bool {
         (self.first..=self.last).contains(&port) && self.protocol == protocol
     }
 }
 
-/// The container's own name, without slash and node. Names from links look like `/other/alias` and are skipped.
-fn own_name<'a>(head: &'a Head<'_>, node: &str) -> &'a str {
+/// Returns the container's own name, without slash and node. Names from links look like `/other/alias` and are skipped.
+fn own_name<'a>(item: &'a Head<'_>, node: &str) -> &'a str {
     let bare = |name: &'a str| {
         let name = name.strip_prefix('/').unwrap_or(name);
         name.strip_prefix(node)
             .and_then(|rest| rest.strip_prefix('/'))
             .unwrap_or(name)
     };
-    let mut names = head.names.iter().map(|name| bare(name));
+    let mut names = item.names.iter().map(|name| bare(name));
     names.find(|name| !name.contains('/')).unwrap_or_default()
 }
 
@@ -371,18 +374,18 @@ mod tests {
             "NetworkSettings":{"Networks":{"front":{"NetworkID":"f00d"},"bridge":{"NetworkID":"b1"}}}}"#,
     ];
 
-    fn asked(query: &str, filters: &str) -> Result<String, ApiError> {
+    fn run_query(query: &str, filters: &str) -> Result<String, ApiError> {
         let mut parsed = Query::parse(query)?;
         if !filters.is_empty() {
             parsed.set("filters", filters);
         }
         let query = ListQuery::parse(&parsed)?;
-        let heads: Vec<_> = ITEMS
+        let items: Vec<_> = ITEMS
             .iter()
             .map(|item| Head::parse(item.as_bytes()).expect("an item"))
             .collect();
-        let place = |name: Option<&str>| {
-            heads
+        let position = |name: Option<&str>| {
+            items
                 .iter()
                 .find(|h| Some(h.name()) == name)
                 .map(|h| Order::of(h.created, &h.id).into_owned())
@@ -397,28 +400,28 @@ mod tests {
                 .filter_map(|id| id.strip_prefix("any-id-of-"))
                 .map(str::to_owned)
                 .collect(),
-            before: place(query.before()),
-            since: place(query.since()),
+            before: position(query.before()),
+            since: position(query.since()),
         };
-        let shown = heads.iter().enumerate().filter(|(index, head)| {
+        let shown = items.iter().enumerate().filter(|(index, item)| {
             let facts = Facts {
                 node_name: "host1",
                 node_id: "n1",
-                created_nanos: head.created,
+                created_nanos: item.created,
                 is_task: *index == 0,
                 health: None,
             };
-            query.matches(head, &facts, &resolved)
+            query.matches(item, &facts, &resolved)
         });
         let names: Vec<_> = shown
-            .map(|(_, head)| head.name())
+            .map(|(_, item)| item.name())
             .take(query.limit.unwrap_or(usize::MAX))
             .collect();
         Ok(names.join(" "))
     }
 
     #[test]
-    fn compose_is_known_by_what_it_asks_for() {
+    fn detects_compose_list_requests() {
         let check = |filters: &str, project: Option<&str>| {
             let mut query = Query::default();
             query.set("filters", filters);
@@ -438,7 +441,7 @@ mod tests {
             r#"{"label":["com.docker.compose.project=shop","com.docker.compose.oneoff=False"]}"#,
             Some("shop"),
         );
-        // Sent by `ls`, and by a person.
+        // Sent by `ls`, and by a user.
         check(
             r#"{"label":{"com.docker.compose.config-hash":true,"com.docker.compose.project":true}}"#,
             None,
@@ -448,12 +451,12 @@ mod tests {
 
     #[track_caller]
     fn check(query: &str, filters: &str, expected: &str) {
-        let said = asked(query, filters).unwrap_or_else(|error| error.to_string());
-        assert_eq!(said, expected, "{query} {filters}");
+        let actual = run_query(query, filters).unwrap_or_else(|error| error.to_string());
+        assert_eq!(actual, expected, "{query} {filters}");
     }
 
     #[test]
-    fn stopped_containers_are_shown_when_asked_for() {
+    fn stopped_containers_are_listed_on_request() {
         check("", "", "web web-2");
         check("all=1", "", "web web-2 db new");
         check("limit=3", "", "web web-2 db");
@@ -462,21 +465,21 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_known_with_and_without_its_node() {
-        for (names, wanted) in [
+    fn own_name_ignores_node_prefix_and_links() {
+        for (names, expected) in [
             (r#"["/web"]"#, "web"),
             (r#"["/db/alias","/web"]"#, "web"),
             (r#"["/host1/db/alias","/host1/web"]"#, "web"),
             (r#"["/db/alias"]"#, ""),
         ] {
             let item = format!(r#"{{"Id":"aa","Names":{names}}}"#);
-            let head = Head::parse(item.as_bytes()).expect("an item");
-            assert_eq!(own_name(&head, "host1"), wanted, "{names}");
+            let item = Head::parse(item.as_bytes()).expect("an item");
+            assert_eq!(own_name(&item, "host1"), expected, "{names}");
         }
     }
 
     #[test]
-    fn each_filter_has_the_engines_rule() {
+    fn filters_match_the_engine() {
         let all = |filters, expected| check("all=true", filters, expected);
         all(r#"{"name":["web"]}"#, "web web-2");
         all(r#"{"name":["^/web$"]}"#, "web");
@@ -521,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_values_are_refused_in_the_engines_words() {
+    fn errors_match_the_engine() {
         check("limit=x", "", "strconv.Atoi: parsing \"x\": invalid syntax");
         check("", "{", "invalid filter");
         check("", r#"{"foo":["a"]}"#, "invalid filter 'foo'");
@@ -567,8 +570,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_query_breaks_it(key in "(name|publish|expose|id|volume|before)", value in "\\PC{0,8}") {
-            let _ = asked("all=1", &serde_json::json!({key: [value]}).to_string());
+        fn arbitrary_queries_do_not_panic(key in "(name|publish|expose|id|volume|before)", value in "\\PC{0,8}") {
+            let _ = run_query("all=1", &serde_json::json!({key: [value]}).to_string());
         }
     }
 }

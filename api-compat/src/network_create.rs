@@ -1,10 +1,10 @@
-//! `POST /networks/create`, answered without an engine: parsing and checking the body, building the request for an
-//! engine later, and showing a network that exists on no engine yet.
+//! Handles `POST /networks/create` without an engine: validates the body, builds the deferred engine request, and
+//! renders networks that do not exist on any engine yet.
 //!
 //! Source: Engine 28.5.2, observed; moby `daemon/network.go` and `ValidateIPAM`. Some errors depend on the host, such
-//! as a subnet in use or a driver that refuses its options. They appear only when the network is created on its node.
+//! as a subnet in use or a driver that rejects its options. They appear only when the network is created on its node.
 //!
-//! **Invariant**: everything that the client sent reaches the engine, except that the name loses its node.
+//! **Invariant**: everything that the client sent reaches the engine, except for the node prefix of the name.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -19,10 +19,10 @@ use crate::json_view::{Malformed, View};
 use crate::network_overlay::DRIVER as OVERLAY;
 use crate::{labels, network_options};
 
-/// The driver of a network that does not name one.
+/// The driver used if the request names none.
 const DEFAULT_DRIVER: &str = "bridge";
 
-/// The fields of a body that we read.
+/// The request fields that Flotilla uses.
 #[derive(Debug, Clone, Default)]
 pub struct Create<'a> {
     /// `Name`
@@ -38,18 +38,18 @@ pub struct Create<'a> {
 }
 
 impl<'a> Create<'a> {
-    /// Parses a body. Refuses what every engine refuses, in the engine's words.
+    /// Parses and validates a body, with the engine's error messages.
     pub fn read(body: &'a [u8]) -> Result<Self, ApiError> {
         if body.iter().all(u8::is_ascii_whitespace) {
-            return Err(no_name());
+            return Err(empty_name_error());
         }
         let root = View::parse(body)
             .map_err(|error| ApiError::bad_parameter(syntax_error(body, &error)))?;
         if root.is_null() {
-            return Err(no_name());
+            return Err(empty_name_error());
         }
         if !root.is_object() {
-            return Err(wrong_kind(
+            return Err(type_error(
                 root,
                 "value of type network.CreateRequest".to_owned(),
             ));
@@ -73,7 +73,7 @@ impl<'a> Create<'a> {
         let mut create = Self {
             name: text(root, "Name")?,
             driver: text(root, "Driver")?,
-            is_config: is_on(root, "ConfigOnly")
+            is_config: is_true(root, "ConfigOnly")
                 || root.get_folded("ConfigFrom").is_some_and(|from| {
                     from.get_folded("Network")
                         .and_then(|name| name.str())
@@ -112,32 +112,32 @@ impl<'a> Create<'a> {
                 self.driver
             )));
         }
-        // What a network that crosses hosts cannot have, `network_overlay` refuses.
-        let crosses_hosts = self.driver == OVERLAY;
-        if is_on(root, "Ingress") && !crosses_hosts {
+        // Options of overlay networks are validated in `networks::overlay`.
+        let is_overlay = self.driver == OVERLAY;
+        if is_true(root, "Ingress") && !is_overlay {
             return Err(forbidden(
                 "Ingress network can only be global scope network".to_owned(),
             ));
         }
-        if text(root, "Scope")? == "swarm" && !crosses_hosts {
+        if text(root, "Scope")? == "swarm" && !is_overlay {
             return Err(forbidden(
                 "cannot create a swarm scoped network when swarm is not active".to_owned(),
             ));
         }
-        if is_off(root, "EnableIPv4") && !is_on(root, "EnableIPv6") {
+        if is_false(root, "EnableIPv4") && !is_true(root, "EnableIPv6") {
             return Err(ApiError::bad_parameter("IPv4 or IPv6 must be enabled"));
         }
         Ok(())
     }
 
-    /// The requested subnet that contains `address`, if the host would route that address into the new network. Hosts
-    /// have a route to the subnets of their bridges.
+    /// Returns the requested subnet that contains `address`, if the host would route that address into the new network.
+    /// Hosts have a route to the subnets of their bridges.
     pub fn subnet_around(&self, address: IpAddr) -> Option<&str> {
         let mut routed = self.routed.iter().map(|subnet| &**subnet);
         routed.find(|subnet| Block::parse(subnet).is_some_and(|block| block.holds(address)))
     }
 
-    /// The value of a label.
+    /// Returns the value of a label.
     pub fn label(&self, name: &str) -> Option<&str> {
         self.labels
             .iter()
@@ -146,23 +146,23 @@ impl<'a> Create<'a> {
     }
 }
 
-/// The subnets in a body; empty if the engine chooses.
+/// Returns the subnets in a body; empty if the engine chooses.
 pub fn subnets(body: &[u8]) -> Vec<String> {
     let root = View::parse(body).ok();
     let ipam = root.and_then(|root| root.get_folded("IPAM"));
     let configs = ipam.and_then(|ipam| ipam.get_folded("Config"));
     let all = configs.iter().flat_map(View::elements);
-    let asked = all.filter_map(|config| subnet(&config));
-    asked
+    let requested = all.filter_map(|config| subnet(&config));
+    requested
         .filter(|subnet| !subnet.is_empty())
         .map(Cow::into_owned)
         .collect()
 }
 
-/// Refuses a name that every engine refuses.
+/// Rejects a name that every engine rejects.
 pub fn check_name(name: &str) -> Result<(), ApiError> {
     if name.trim().is_empty() {
-        return Err(no_name());
+        return Err(empty_name_error());
     }
     if matches!(name, "bridge" | "host" | "none" | "default") {
         return Err(forbidden(format!(
@@ -172,8 +172,8 @@ pub fn check_name(name: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Returns true if an engine with this `GET /info` lists the driver. Also returns true for names of published
-/// plugins, which the list lacks.
+/// Returns true if an engine with this `GET /info` lists the driver. Also returns true for names of published plugins,
+/// which the list lacks.
 pub fn knows_driver(info: &[u8], driver: &str) -> bool {
     let is_plain = !driver.contains(['/', ':']);
     let listed = View::parse(info)
@@ -187,8 +187,8 @@ pub fn knows_driver(info: &[u8], driver: &str) -> bool {
     }
 }
 
-/// The body that creates the network on an engine, under this name and with additional labels. Asks old engines to
-/// refuse a second network of the same name.
+/// Returns the body that creates the network on an engine, under this name and with additional labels. Sets
+/// `CheckDuplicate`, so that old engines reject a duplicate name.
 pub fn for_engine(spec: &[u8], name: &str, added: &[(&str, &str)]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(spec)?;
     let root = edit.root();
@@ -226,7 +226,7 @@ fn put<'a>(edit: &mut Edit<'a>, object: View<'a>, field: &str, json: &str) {
     }
 }
 
-/// Shows a network that exists on no engine yet, in the form of a network without containers.
+/// Renders a network that does not exist on any engine yet, as a network without containers.
 pub fn shown(
     spec: &[u8],
     name: &str,
@@ -274,7 +274,7 @@ pub fn shown(
     ))
 }
 
-/// An engine's description of a cluster network, with the id that clients know and without our labels.
+/// Rewrites an engine's description of a cluster network: substitutes the cluster's ID and removes hidden labels.
 pub fn with_our_id(network: View<'_>, id: impl Display) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(network.as_json().as_bytes())?;
     let root = edit.root();
@@ -288,7 +288,7 @@ pub fn with_our_id(network: View<'_>, id: impl Display) -> Result<Vec<u8>, Malfo
     Ok(edit.finish())
 }
 
-fn no_name() -> ApiError {
+fn empty_name_error() -> ApiError {
     ApiError::bad_parameter("invalid name: name is empty")
 }
 
@@ -299,9 +299,9 @@ fn forbidden(message: String) -> ApiError {
     }
 }
 
-fn wrong_kind(value: View<'_>, wanted: String) -> ApiError {
+fn type_error(value: View<'_>, go_type: String) -> ApiError {
     ApiError::bad_parameter(format!(
-        "invalid JSON: json: cannot unmarshal {} into Go {wanted}",
+        "invalid JSON: json: cannot unmarshal {} into Go {go_type}",
         kind_of(value)
     ))
 }
@@ -310,17 +310,17 @@ fn text<'a>(root: View<'a>, field: &str) -> Result<Cow<'a, str>, ApiError> {
     match root.get_folded(field).filter(|value| !value.is_null()) {
         None => Ok(Cow::Borrowed("")),
         Some(value) => value.str().ok_or_else(|| {
-            let place = format!("struct field CreateRequest.{field} of type string");
-            wrong_kind(value, place)
+            let target = format!("struct field CreateRequest.{field} of type string");
+            type_error(value, target)
         }),
     }
 }
 
-fn is_on(root: View<'_>, field: &str) -> bool {
+fn is_true(root: View<'_>, field: &str) -> bool {
     root.get_folded(field).and_then(|value| value.bool()) == Some(true)
 }
 
-fn is_off(root: View<'_>, field: &str) -> bool {
+fn is_false(root: View<'_>, field: &str) -> bool {
     root.get_folded(field).and_then(|value| value.bool()) == Some(false)
 }
 
@@ -331,17 +331,17 @@ fn labels(root: View<'_>) -> Result<Labels<'_>, ApiError> {
         return Ok(Vec::new());
     };
     if !all.is_object() {
-        let place = "struct field CreateRequest.Labels of type map[string]string";
-        return Err(wrong_kind(all, place.to_owned()));
+        let target = "struct field CreateRequest.Labels of type map[string]string";
+        return Err(type_error(all, target.to_owned()));
     }
     let mut labels = Vec::new();
     for label in all.members() {
         let value = label.value.str().ok_or_else(|| {
-            let place = format!(
+            let target = format!(
                 "struct field CreateRequest.Labels.{} of type string",
                 label.key
             );
-            wrong_kind(label.value, place)
+            type_error(label.value, target)
         })?;
         labels.push((label.key, value));
     }
@@ -399,18 +399,18 @@ fn subnet<'a>(config: &View<'a>) -> Option<Cow<'a, str>> {
 
 /// Checks that a bridge has at most one subnet per address family.
 fn check_families(root: View<'_>, configs: &[View<'_>]) -> Result<(), ApiError> {
-    let count = |is_wanted: fn(IpAddr) -> bool| {
+    let count = |is_family: fn(IpAddr) -> bool| {
         let blocks = configs
             .iter()
             .filter_map(|config| Block::parse(&subnet(config)?));
-        blocks.filter(|block| is_wanted(block.address)).count()
+        blocks.filter(|block| is_family(block.address)).count()
     };
-    let (fours, sixes) = (
+    let (ipv4_count, ipv6_count) = (
         count(|address| address.is_ipv4()),
         count(|address| address.is_ipv6()),
     );
-    let is_too_many =
-        !is_off(root, "EnableIPv4") && fours > 1 || is_on(root, "EnableIPv6") && sixes > 1;
+    let is_too_many = !is_false(root, "EnableIPv4") && ipv4_count > 1
+        || is_true(root, "EnableIPv6") && ipv6_count > 1;
     match is_too_many {
         true => Err(forbidden(
             "bridge driver doesn't support multiple subnets".to_owned(),
@@ -421,11 +421,14 @@ fn check_families(root: View<'_>, configs: &[View<'_>]) -> Result<(), ApiError> 
 
 /// Checks the requested subnets. As on an engine, the error lists every problem.
 fn check_subnets(configs: &[View<'_>]) -> Result<(), ApiError> {
-    let wrong: Vec<_> = configs.iter().flat_map(|config| faults(*config)).collect();
-    if wrong.is_empty() {
+    let errors: Vec<_> = configs
+        .iter()
+        .flat_map(|config| ipam_errors(*config))
+        .collect();
+    if errors.is_empty() {
         return Ok(());
     }
-    let all = match wrong.as_slice() {
+    let all = match errors.as_slice() {
         [one] => one.clone(),
         several => {
             let several: Vec<_> = several.iter().map(|one| format!("* {one}")).collect();
@@ -437,7 +440,7 @@ fn check_subnets(configs: &[View<'_>]) -> Result<(), ApiError> {
     )))
 }
 
-fn faults(config: View<'_>) -> Vec<String> {
+fn ipam_errors(config: View<'_>) -> Vec<String> {
     let text = |field| {
         let value = config.get_folded(field).and_then(|value| value.str());
         value.filter(|text| !text.is_empty())
@@ -448,18 +451,18 @@ fn faults(config: View<'_>) -> Vec<String> {
             "invalid subnet {subnet}: invalid CIDR block notation"
         )];
     };
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     if block.first() != block.address {
-        let right = format!("{}/{}", block.first(), block.bits);
-        wrong.push(format!("invalid subnet {subnet}: it should be {right}"));
+        let canonical = format!("{}/{}", block.first(), block.bits);
+        errors.push(format!("invalid subnet {subnet}: it should be {canonical}"));
     }
     if let Some(range) = text("IPRange") {
         match Block::parse(&range) {
-            None => wrong.push(format!(
+            None => errors.push(format!(
                 "invalid ip-range {range}: invalid CIDR block notation"
             )),
             Some(inner) if inner.bits < block.bits || !block.holds(inner.address) => {
-                wrong.push(format!(
+                errors.push(format!(
                     "invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"
                 ))
             }
@@ -468,8 +471,8 @@ fn faults(config: View<'_>) -> Vec<String> {
     }
     if let Some(gateway) = text("Gateway") {
         match gateway.parse() {
-            Err(_) => wrong.push(format!("invalid gateway {gateway}: invalid address")),
-            Ok(address) if !block.holds(address) => wrong.push(format!(
+            Err(_) => errors.push(format!("invalid gateway {gateway}: invalid address")),
+            Ok(address) if !block.holds(address) => errors.push(format!(
                 "invalid gateway {gateway}: parent subnet {subnet} doesn't contain this address"
             )),
             Ok(_) => {}
@@ -478,14 +481,14 @@ fn faults(config: View<'_>) -> Vec<String> {
     let auxiliary = config.get_folded("AuxiliaryAddresses");
     for (name, address) in auxiliary.iter().flat_map(View::string_pairs) {
         match address.parse() {
-            Err(_) => wrong.push(format!("invalid auxiliary address {name}: invalid address")),
-            Ok(address) if !block.holds(address) => wrong.push(format!(
+            Err(_) => errors.push(format!("invalid auxiliary address {name}: invalid address")),
+            Ok(address) if !block.holds(address) => errors.push(format!(
                 "invalid auxiliary address {name}: parent subnet {subnet} doesn't contain this address"
             )),
             Ok(_) => {}
         }
     }
-    wrong
+    errors
 }
 
 #[cfg(test)]
@@ -495,16 +498,16 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(body: &str, expected: &str) {
-        let said = Create::read(body.as_bytes()).map_or_else(
+    fn check_read(body: &str, expected: &str) {
+        let outcome = Create::read(body.as_bytes()).map_or_else(
             |error| format!("{} {}", error.status.as_u16(), error.message),
             |create| format!("read {}", create.name),
         );
-        assert_eq!(said, expected, "{body}");
+        assert_eq!(outcome, expected, "{body}");
     }
 
     #[test]
-    fn the_subnets_that_are_asked_for_are_read() {
+    fn reads_requested_subnets() {
         let check = |ipam: &str, expected: &[&str]| {
             let body = format!(r#"{{"Name":"x","IPAM":{ipam}}}"#);
             assert_eq!(subnets(body.as_bytes()), expected, "{ipam}");
@@ -518,48 +521,48 @@ mod tests {
 
     /// Expected messages are those of Engine 28.5.2.
     #[test]
-    fn what_every_engine_refuses_is_refused_in_its_words() {
+    fn errors_match_the_engine() {
         for empty in ["", "{}", r#"{"Name":""}"#] {
-            refused(empty, "400 invalid name: name is empty");
+            check_read(empty, "400 invalid name: name is empty");
         }
-        refused("{", "400 invalid JSON: unexpected EOF");
-        refused(
+        check_read("{", "400 invalid JSON: unexpected EOF");
+        check_read(
             "[]",
             "400 invalid JSON: json: cannot unmarshal array into Go value of type network.CreateRequest",
         );
-        refused(
+        check_read(
             r#"{"Name":1}"#,
             "400 invalid JSON: json: cannot unmarshal number into Go struct field CreateRequest.Name of type string",
         );
-        refused(
+        check_read(
             r#"{"Name":"x","Labels":{"a":1}}"#,
             "400 invalid JSON: json: cannot unmarshal number into Go struct field CreateRequest.Labels.a of type string",
         );
         for name in ["bridge", "host", "none", "default"] {
-            refused(
+            check_read(
                 &format!(r#"{{"Name":"{name}"}}"#),
                 &format!("403 operation is not permitted on predefined {name} network "),
             );
         }
-        refused(
+        check_read(
             r#"{"Name":"x","Driver":"host"}"#,
             "403 only one instance of \"host\" network is allowed",
         );
-        refused(
+        check_read(
             r#"{"Name":"x","Scope":"swarm"}"#,
             "403 cannot create a swarm scoped network when swarm is not active",
         );
-        refused(
+        check_read(
             r#"{"Name":"x","Ingress":true}"#,
             "403 Ingress network can only be global scope network",
         );
-        refused(
+        check_read(
             r#"{"Name":"x","EnableIPv4":false}"#,
             "400 IPv4 or IPv6 must be enabled",
         );
         let with = |config: &str| format!(r#"{{"Name":"x","IPAM":{{"Config":[{config}]}}}}"#);
         let invalid = "400 invalid network config:\n";
-        for (config, said) in [
+        for (config, outcome) in [
             (
                 r#"{"Subnet":"nonsense"}"#,
                 "invalid subnet nonsense: invalid CIDR block notation",
@@ -586,16 +589,16 @@ mod tests {
                 "* invalid auxiliary address x: parent subnet 10.9.0.0/24 doesn't contain this address\n* invalid auxiliary address y: invalid address",
             ),
         ] {
-            refused(&with(config), &format!("{invalid}{said}"));
+            check_read(&with(config), &format!("{invalid}{outcome}"));
         }
-        for fine in [
+        for valid in [
             r#"{"Subnet":"10.9.0.0/24","Gateway":"10.9.0.1","IPRange":"10.9.0.128/25"}"#,
             r#"{"Subnet":"fd00::/64"},{"Subnet":"0.0.0.0/0"}"#,
             "",
         ] {
-            refused(&with(fine), "read x");
+            check_read(&with(valid), "read x");
         }
-        for (families, config, said) in [
+        for (families, config, outcome) in [
             (
                 "",
                 r#"{"Subnet":"10.9.0.0/24"},{"Subnet":"10.8.0.0/24"}"#,
@@ -624,19 +627,19 @@ mod tests {
         ] {
             let body = format!(r#"{{"Name":"x",{families}"IPAM":{{"Config":[{config}]}}}}"#);
             let several = "403 bridge driver doesn't support multiple subnets";
-            refused(&body, if said { several } else { "read x" });
+            check_read(&body, if outcome { several } else { "read x" });
         }
-        refused(
+        check_read(
             r#"{"Name":"x","Options":{"com.docker.network.driver.mtu":"-1"}}"#,
             "400 invalid MTU number: -1",
         );
         for name in ["a b", "a/b", "/x", " s ", "container:x"] {
-            refused(&format!(r#"{{"name":"{name}"}}"#), &format!("read {name}"));
+            check_read(&format!(r#"{{"name":"{name}"}}"#), &format!("read {name}"));
         }
     }
 
     #[test]
-    fn a_bridge_takes_the_addresses_of_its_subnets_from_its_host() {
+    fn bridge_subnets_capture_host_routes() {
         #[track_caller]
         fn check(rest: &str, address: &str, expected: Option<&str>) {
             let body = format!(
@@ -656,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_is_known_that_an_engine_lists() {
+    fn drivers_are_looked_up_in_engine_info() {
         let info = br#"{"Plugins":{"Network":["bridge","macvlan"]}}"#;
         for (driver, known) in [
             ("", true),
@@ -670,19 +673,19 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_stands_twice_is_refused() {
-        refused(
+    fn duplicate_fields_are_rejected() {
+        check_read(
             r#"{"Name":"x","name":"y"}"#,
             "400 invalid JSON: the field \"name\" is given twice",
         );
     }
 
     #[test]
-    fn an_engine_is_told_all_that_was_sent_and_whose_it_is() {
+    fn engine_request_preserves_fields_and_adds_labels() {
         #[track_caller]
         fn check(spec: &str, expected: &str) {
-            let told = for_engine(spec.as_bytes(), "x", &[("l", "1")]).expect("JSON");
-            assert_eq!(String::from_utf8(told).expect("text"), expected);
+            let forwarded = for_engine(spec.as_bytes(), "x", &[("l", "1")]).expect("JSON");
+            assert_eq!(String::from_utf8(forwarded).expect("text"), expected);
         }
         check(
             r#"{"name":"n1/x", "Labels":{"a":"b"},"New":[1.50]}"#,
@@ -699,7 +702,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_no_engine_has_looks_like_one_that_nobody_has_joined() {
+    fn pending_network_renders_without_containers() {
         let text =
             |spec: &str| shown(spec.as_bytes(), "x", "id", "2024-11-07T17:20:00Z").expect("JSON");
         assert_eq!(
@@ -711,7 +714,7 @@ mod tests {
                 r#""Containers":{},"Options":{},"Labels":{}}"#
             )
         );
-        let asked = text(
+        let requested = text(
             r#"{"driver":"macvlan","EnableIPv6":true,"IPAM":{"Driver":"","Config":[{"Subnet":"10.9.0.0/24"}]},"Labels":{"a":"b"}}"#,
         );
         for part in [
@@ -720,14 +723,14 @@ mod tests {
             r#""IPAM":{"Driver":"default","Options":null,"Config":[{"Subnet":"10.9.0.0/24"}]}"#,
             r#""Labels":{"a":"b"}"#,
         ] {
-            assert!(asked.contains(part), "{asked} lacks {part}");
+            assert!(requested.contains(part), "{requested} lacks {part}");
         }
     }
 
     #[test]
-    fn an_engines_network_is_shown_with_our_id_and_without_our_labels() {
-        let theirs = r#"{"Name":"x","Id":"e1","Labels":{"com.flotilla.network":"n","a":"b","com.flotilla.cluster":"c"}}"#;
-        let view = View::parse(theirs.as_bytes()).expect("JSON");
+    fn engine_network_gets_cluster_id_and_hides_labels() {
+        let from_engine = r#"{"Name":"x","Id":"e1","Labels":{"com.flotilla.network":"n","a":"b","com.flotilla.cluster":"c"}}"#;
+        let view = View::parse(from_engine.as_bytes()).expect("JSON");
         assert_eq!(
             String::from_utf8(with_our_id(view, "ours").expect("JSON")).expect("text"),
             r#"{"Name":"x","Id":"ours","Labels":{"a":"b"}}"#
@@ -736,13 +739,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_body_breaks_it(text in "[\\[\\]{}\",:0a/.]{0,30}", at in 0usize..90, bits in 0u32..200) {
+        fn mutated_bodies_stay_valid_json(text in "[\\[\\]{}\",:0a/.]{0,30}", at in 0usize..90, bits in 0u32..200) {
             let body = r#"{"Name":"x","IPAM":{"Config":[{"Subnet":"10.9.0.0/24","Gateway":"10.9.0.1"}]},"Labels":{"a":"b"}}"#;
             let mut broken = body.to_owned();
             broken.insert_str(at.min(body.len()), &text);
             if Create::read(broken.as_bytes()).is_ok() {
-                let told = for_engine(broken.as_bytes(), "y", &[("l", "1")]).expect("well-formed");
-                prop_assert!(View::parse(&told).is_ok());
+                let forwarded = for_engine(broken.as_bytes(), "y", &[("l", "1")]).expect("well-formed");
+                prop_assert!(View::parse(&forwarded).is_ok());
                 prop_assert!(View::parse(shown(broken.as_bytes(), "y", 1, 2).expect("well-formed").as_bytes()).is_ok());
             }
             let config = format!(r#"{{"Name":"x","IPAM":{{"Config":[{{"Subnet":"fd00::1/{bits}"}}]}}}}"#);

@@ -1,8 +1,8 @@
-//! The networks of several nodes as one list, and the lookup of a network by reference.
+//! Merges the network lists of several nodes, and resolves network references.
 //!
-//! Source: moby 28.5.2 `daemon/network/filter.go` and `getNetwork`: a full id, then a name, then the beginning of an id.
+//! Source: moby 28.5.2 `daemon/network/filter.go` and `getNetwork`: a full ID, then a name, then an ID prefix.
 //!
-//! **Invariant**: a builtin network is listed once. If several networks share a name, each is listed with its node,
+//! **Invariant**: a built-in network is listed once. If several networks share a name, each is listed with its node,
 //! except the cluster's own network, which the bare name refers to.
 
 use std::borrow::Cow;
@@ -20,7 +20,7 @@ use crate::query::Query;
 pub struct Network<'a> {
     /// `Id`
     pub id: Cow<'a, str>,
-    /// For a row of [`rows`]: the ids of the same builtin network on other nodes.
+    /// For a row of [`rows`]: the IDs of the same built-in network on other nodes.
     pub other_ids: Vec<Cow<'a, str>>,
     /// `Name`
     pub name: Cow<'a, str>,
@@ -33,13 +33,13 @@ pub struct Network<'a> {
     view: View<'a>,
 }
 
-/// Returns true for the networks that every engine has from its first start.
+/// Returns true for the predefined networks of every engine.
 pub fn is_builtin(name: &str) -> bool {
     matches!(name, "bridge" | "host" | "none" | "default")
 }
 
 impl<'a> Network<'a> {
-    /// Reads an element of the list of `node`.
+    /// Reads a list item from `node`.
     pub fn of(view: View<'a>, node: usize) -> Self {
         Self {
             id: view.text_of("Id"),
@@ -60,7 +60,7 @@ impl<'a> Network<'a> {
         }
     }
 
-    /// Its labels.
+    /// Returns the labels.
     pub fn labels(&self) -> Option<View<'a>> {
         self.view.get("Labels")
     }
@@ -108,20 +108,20 @@ impl NetworkQuery {
         })
     }
 
-    /// The filters as parsed.
+    /// Returns the filters as parsed.
     pub fn filters(&self) -> &Filters {
         &self.filters
     }
 
-    /// Returns true if only the engines can answer. Their lists do not say which networks are in use.
+    /// Returns true if the engines must be queried, because their lists do not report which networks are in use.
     pub fn asks_for_use(&self) -> bool {
         self.filters.get("dangling").next().is_some()
     }
 
     /// Returns true for unused networks only, false for used ones only, and `None` for both.
     pub fn dangling(&self) -> Option<bool> {
-        let wanted = self.filters.get("dangling").next()?;
-        Some(matches!(wanted, "1" | "true"))
+        let selector = self.filters.get("dangling").next()?;
+        Some(matches!(selector, "1" | "true"))
     }
 
     /// Returns true if there is no filter by node. Then networks on no node are shown too.
@@ -134,25 +134,25 @@ impl NetworkQuery {
         self.filters.exact_match("node", name) || self.filters.exact_match("node", id)
     }
 
-    /// Returns true if the network matches. Ignores the filters for use and node.
-    pub fn matches(&self, network: &Network<'_>, shown_as: &str) -> bool {
+    /// Returns true if the network matches. Ignores the `dangling` and `node` filters.
+    pub fn matches(&self, network: &Network<'_>, display_name: &str) -> bool {
         let builtin = is_builtin(&network.name);
         let mut kinds = self.filters.get("type").peekable();
         self.filters
             .exact_match("driver", &network.view.text_of("Driver"))
-            && (self.names.is_match(&network.name) || self.names.is_match(shown_as))
+            && (self.names.is_match(&network.name) || self.names.is_match(display_name))
             && std::iter::once(&network.id)
                 .chain(&network.other_ids)
                 .any(|id| self.ids.is_match(id))
-            && labels::all_hold(&self.filters, "label", network.view.get("Labels"))
+            && labels::all_match(&self.filters, "label", network.view.get("Labels"))
             && self.filters.exact_match("scope", &network.scope)
             && (kinds.peek().is_none() || kinds.any(|kind| (kind == "builtin") == builtin))
     }
 }
 
-/// Merges the networks into rows, each with its displayed name. Builtin networks get one row, from the first node
-/// that has them. An id that several nodes know (an overlay) gets one row. If several networks share a name, their
-/// nodes' names precede it. `nodes` are the names in the order of [`Network::node`].
+/// Merges the networks into rows, each with its displayed name. Builtin networks get one row, from the first node that
+/// has them. An ID that several nodes know (an overlay) gets one row. If several networks share a name, their nodes'
+/// names precede it. `nodes` are the names in the order of [`Network::node`].
 pub fn rows<'a>(networks: &[Network<'a>], nodes: &[&str]) -> Vec<(Network<'a>, String)> {
     let mut distinct: Vec<Network<'a>> = Vec::new();
     let mut seen = BTreeMap::new();
@@ -175,36 +175,41 @@ pub fn rows<'a>(networks: &[Network<'a>], nodes: &[&str]) -> Vec<(Network<'a>, S
             }
         }
     }
-    let mut holders: BTreeMap<Cow<'a, str>, usize> = BTreeMap::new();
+    let mut counts: BTreeMap<Cow<'a, str>, usize> = BTreeMap::new();
     for network in &distinct {
-        *holders.entry(network.name.clone()).or_default() += 1;
+        *counts.entry(network.name.clone()).or_default() += 1;
     }
-    let shown_as =
-        |network: &Network<'_>| match (holders.get(network.name.as_ref()), nodes.get(network.node))
-        {
-            (Some(2..), Some(node)) if !network.of_cluster => format!("{node}/{}", network.name),
-            _ => network.name.clone().into_owned(),
-        };
+    let display_name = |network: &Network<'_>| match (
+        counts.get(network.name.as_ref()),
+        nodes.get(network.node),
+    ) {
+        (Some(2..), Some(node)) if !network.of_cluster => format!("{node}/{}", network.name),
+        _ => network.name.clone().into_owned(),
+    };
     let named = distinct.into_iter().map(|network| {
-        let name = shown_as(&network);
+        let name = display_name(&network);
         (network, name)
     });
     named.collect()
 }
 
 /// Appends a row.
-pub fn render(out: &mut Vec<u8>, network: &Network<'_>, shown_as: &str) -> Result<(), Malformed> {
-    if shown_as == network.name {
+pub fn render(
+    out: &mut Vec<u8>,
+    network: &Network<'_>,
+    display_name: &str,
+) -> Result<(), Malformed> {
+    if display_name == network.name {
         out.extend_from_slice(network.view.as_json().as_bytes());
         return Ok(());
     }
     let mut edit = Edit::new(network.view.as_json().as_bytes())?;
-    edit.set(&["Name"], &quote(shown_as));
+    edit.set(&["Name"], &quote(display_name));
     out.extend_from_slice(&edit.finish());
     Ok(())
 }
 
-/// Merges several engines' descriptions of a builtin network: the first one, with the containers of all.
+/// Merges several engines' descriptions of a built-in network: the first one, with the containers of all.
 pub fn merge_builtin(descriptions: &[&[u8]]) -> Result<Vec<u8>, Malformed> {
     let Some(first) = descriptions.first() else {
         return Ok(b"{}".to_vec());
@@ -227,32 +232,35 @@ pub fn merge_builtin(descriptions: &[&[u8]]) -> Result<Vec<u8>, Malformed> {
 pub enum Found<'n, 'a> {
     /// No such network.
     None,
-    /// The same network on each of these nodes. A builtin network, or an id that several nodes know, has several. If a
-    /// builtin network was given by id, the node with this id comes first.
+    /// The same network on each of these nodes. A built-in network, or an ID that several nodes know, has several. If a
+    /// built-in network was given by ID, the node with this ID comes first.
     One(Vec<&'n Network<'a>>),
     /// Several networks have that name.
     SameName(Vec<&'n Network<'a>>),
-    /// This number of ids begin with the reference.
+    /// The reference is a prefix of this many IDs.
     SamePrefix(usize),
 }
 
-/// Finds the network for a full id, a name, `node/name`, or the beginning of an id. `is_node` returns true if a text
-/// names the node at an index of the caller's order.
+/// Finds the network for a full ID, a name, `node/name`, or an ID prefix. `is_node` returns true if a string names the
+/// node at an index of the caller's order.
 pub fn find<'n, 'a>(
     networks: &'n [Network<'a>],
     reference: &str,
     is_node: impl Fn(&str, usize) -> bool,
 ) -> Found<'n, 'a> {
-    let all = |wanted: &dyn Fn(&Network<'a>) -> bool| -> Vec<&'n Network<'a>> {
-        networks.iter().filter(|network| wanted(network)).collect()
+    let all = |selector: &dyn Fn(&Network<'a>) -> bool| -> Vec<&'n Network<'a>> {
+        networks
+            .iter()
+            .filter(|network| selector(network))
+            .collect()
     };
     let same_id = all(&|network| network.id == reference);
     if !same_id.is_empty() {
         return Found::One(on_all_nodes(same_id, networks.iter()));
     }
     let same_name = all(&|network| network.name == reference);
-    if let Some(ours) = same_name.iter().find(|network| network.of_cluster) {
-        return Found::One(vec![*ours]);
+    if let Some(managed) = same_name.iter().find(|network| network.of_cluster) {
+        return Found::One(vec![*managed]);
     }
     if !same_name.is_empty() {
         let one = is_builtin(reference)
@@ -266,11 +274,11 @@ pub fn find<'n, 'a>(
         };
     }
     if let Some((node, rest)) = reference.split_once('/') {
-        let there: Vec<_> = networks
+        let on_node: Vec<_> = networks
             .iter()
             .filter(|network| is_node(node, network.node))
             .collect();
-        let named: Vec<_> = there
+        let named: Vec<_> = on_node
             .iter()
             .copied()
             .filter(|network| network.name == rest)
@@ -278,15 +286,15 @@ pub fn find<'n, 'a>(
         if !named.is_empty() {
             return Found::One(named);
         }
-        return match prefixed(&there, rest) {
+        return match find_by_prefix(&on_node, rest) {
             Found::SamePrefix(_) => Found::None,
             found => found,
         };
     }
-    prefixed(&networks.iter().collect::<Vec<_>>(), reference)
+    find_by_prefix(&networks.iter().collect::<Vec<_>>(), reference)
 }
 
-/// Adds the other nodes' instances of a builtin network.
+/// Adds the other nodes' instances of a built-in network.
 fn on_all_nodes<'n, 'a: 'n>(
     mut found: Vec<&'n Network<'a>>,
     networks: impl Iterator<Item = &'n Network<'a>>,
@@ -298,7 +306,7 @@ fn on_all_nodes<'n, 'a: 'n>(
     found
 }
 
-fn prefixed<'n, 'a>(networks: &[&'n Network<'a>], prefix: &str) -> Found<'n, 'a> {
+fn find_by_prefix<'n, 'a>(networks: &[&'n Network<'a>], prefix: &str) -> Found<'n, 'a> {
     if prefix.is_empty() {
         return Found::None;
     }
@@ -328,7 +336,7 @@ mod tests {
             {"Name":"front","Id":"f2","Scope":"local","Driver":"bridge"},
             {"Name":"mesh","Id":"aa2","Scope":"swarm","Driver":"overlay"}]"#,
     ];
-    const OURS: &str = r#"[{"Name":"front","Id":"c1","Scope":"local","Driver":"bridge"},
+    const CLUSTER_NETWORKS: &str = r#"[{"Name":"front","Id":"c1","Scope":"local","Driver":"bridge"},
         {"Name":"late","Id":"c2","Scope":"local","Driver":"bridge"}]"#;
 
     fn networks() -> Vec<Network<'static>> {
@@ -346,7 +354,7 @@ mod tests {
     fn check(filters: &str, expected: &str) {
         let mut query = Query::default();
         query.set("filters", filters);
-        let said = NetworkQuery::parse(&query).map_or_else(
+        let output = NetworkQuery::parse(&query).map_or_else(
             |error| error.to_string(),
             |query| {
                 let all = networks();
@@ -360,11 +368,11 @@ mod tests {
                     .join(" ")
             },
         );
-        assert_eq!(said, expected, "{filters}");
+        assert_eq!(output, expected, "{filters}");
     }
 
     #[test]
-    fn each_filter_has_the_engines_rule() {
+    fn filters_match_the_engine() {
         check("", "bridge n1/front back n2/front mesh");
         check(r#"{"driver":["macvlan","overlay"]}"#, "back mesh");
         check(r#"{"name":["^front$"]}"#, "n1/front n2/front");
@@ -385,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_an_id_a_name_or_a_beginning() {
+    fn resolves_id_name_and_prefix() {
         let all = networks();
         for (reference, expected) in [
             ("f1", "f1"),
@@ -410,25 +418,25 @@ mod tests {
                     .collect::<Vec<_>>()
                     .join(" ")
             };
-            let said = match find(&all, reference, |node, at| node == ["n1", "n2"][at]) {
+            let output = match find(&all, reference, |node, at| node == ["n1", "n2"][at]) {
                 Found::None => "none".to_owned(),
                 Found::One(found) => ids(&found),
                 Found::SameName(found) => format!("several: {}", ids(&found)),
                 Found::SamePrefix(count) => format!("{count} begin so"),
             };
-            assert_eq!(said, expected, "{reference}");
+            assert_eq!(output, expected, "{reference}");
         }
     }
 
     #[test]
-    fn the_bare_name_means_the_clusters_network() {
+    fn bare_name_resolves_to_the_cluster_network() {
         let mut all = networks();
-        let ours: Vec<_> = View::parse(OURS.as_bytes())
+        let managed: Vec<_> = View::parse(CLUSTER_NETWORKS.as_bytes())
             .expect("a list")
             .elements()
             .collect();
-        all.push(Network::of_cluster(ours[0], 1));
-        all.push(Network::of_cluster(ours[1], usize::MAX));
+        all.push(Network::of_cluster(managed[0], 1));
+        all.push(Network::of_cluster(managed[1], usize::MAX));
         let rows = rows(&all, &["n1", "n2"]);
         let shown: Vec<_> = rows.iter().map(|(_, name)| name.as_str()).collect();
         assert_eq!(
@@ -451,10 +459,10 @@ mod tests {
     }
 
     #[test]
-    fn a_builtin_network_has_the_containers_of_all_nodes() {
-        let check = |said: &[&str], expected: &str| {
-            let said: Vec<&[u8]> = said.iter().map(|said| said.as_bytes()).collect();
-            let merged = merge_builtin(&said).expect("well-formed");
+    fn builtin_network_merges_containers_of_all_nodes() {
+        let check = |output: &[&str], expected: &str| {
+            let output: Vec<&[u8]> = output.iter().map(|output| output.as_bytes()).collect();
+            let merged = merge_builtin(&output).expect("well-formed");
             assert_eq!(String::from_utf8(merged).expect("text"), expected);
         };
         let all = [
@@ -468,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shown_name_is_changed() {
+    fn render_changes_only_the_name() {
         let all = networks();
         let mut out = Vec::new();
         render(&mut out, &all[2], "n1/back").expect("well-formed");

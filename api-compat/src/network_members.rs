@@ -2,66 +2,66 @@
 //!
 //! Source: Engine 28.5.2, observed; moby `api/server/router/network`.
 //!
-//! **Invariant**: everything that the client sent reaches the engine, except that the ids of container and network
-//! are replaced.
+//! **Invariant**: everything that the client sent reaches the engine, except that the IDs of container and network are
+//! replaced.
 
 use std::net::Ipv4Addr;
 
-use crate::asked_names::texts;
+use crate::asked_names::strings;
 use crate::create::{kind_of, syntax_error, with_network_id};
 use crate::error::ApiError;
 use crate::json_edit::{Edit, quote};
 use crate::json_view::{Malformed, View};
 
-/// The direction of the change.
+/// The requested operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// The container joins.
+    /// Connects the container to the network.
     Connect,
-    /// The container leaves.
+    /// Disconnects the container from the network.
     Disconnect,
 }
 
-/// The container that joins or leaves.
+/// The container to connect or disconnect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// `Container`: its name or id.
+    /// `Container`: its name or ID.
     pub container: String,
     /// `Force`: disconnect it even if its engine cannot find it.
     pub forced: bool,
-    /// `EndpointConfig.IPAMConfig.IPv4Address`: the address that the client chose.
+    /// `EndpointConfig.IPAMConfig.IPv4Address`: the requested static address.
     pub address: Option<Ipv4Addr>,
-    /// `EndpointConfig.Aliases`: the container's further names in the network.
+    /// `EndpointConfig.Aliases`: the container's aliases on the network.
     pub aliases: Vec<String>,
 }
 
 impl Change {
-    /// Parses a body. Refuses what every engine refuses, in the engine's words.
+    /// Parses and validates a body, with the engine's error messages.
     pub fn read(self, body: &[u8]) -> Result<Member, ApiError> {
-        let nobody = || ApiError::bad_parameter("invalid name or ID supplied: \"\"");
+        let missing_name = || ApiError::bad_parameter("invalid name or ID supplied: \"\"");
         if body.is_empty() {
-            return Err(nobody());
+            return Err(missing_name());
         }
-        let asked = parse(body)?;
-        if !asked.is_object() && !asked.is_null() {
+        let request = parse(body)?;
+        if !request.is_object() && !request.is_null() {
             let go_type = match self {
                 Self::Connect => "network.ConnectOptions",
                 Self::Disconnect => "network.DisconnectOptions",
             };
             return Err(ApiError::bad_parameter(format!(
                 "invalid JSON: json: cannot unmarshal {} into Go value of type {go_type}",
-                kind_of(asked)
+                kind_of(request)
             )));
         }
-        let mut objects = [Some(asked), endpoint(asked)].into_iter().flatten();
+        let mut objects = [Some(request), endpoint(request)].into_iter().flatten();
         if let Some(field) = objects.find_map(|object| object.repeated_field()) {
             return Err(ApiError::bad_parameter(format!(
                 "invalid JSON: the field {field} occurs twice"
             )));
         }
-        let container = asked.get_folded("Container").and_then(|name| name.str());
-        let forced = asked.get_folded("Force").and_then(|force| force.bool());
-        let endpoint = endpoint(asked);
+        let container = request.get_folded("Container").and_then(|name| name.str());
+        let forced = request.get_folded("Force").and_then(|force| force.bool());
+        let endpoint = endpoint(request);
         let ipam = endpoint.and_then(|endpoint| endpoint.get_folded("IPAMConfig"));
         let aliases = endpoint.and_then(|endpoint| endpoint.get_folded("Aliases"));
         let aliases = aliases.iter().flat_map(View::elements);
@@ -70,7 +70,7 @@ impl Change {
             address: address.and_then(|address| address.parse().ok()),
             container: container
                 .filter(|name| !name.is_empty())
-                .ok_or_else(nobody)?
+                .ok_or_else(missing_name)?
                 .into_owned(),
             forced: forced == Some(true),
             aliases: aliases
@@ -80,22 +80,23 @@ impl Change {
     }
 }
 
-/// The body with the engine's own ids of the container and the network.
+/// Returns the body with the engine's own IDs of the container and the network.
 pub fn with_ids(body: &[u8], container: &str, network: &str) -> Result<Vec<u8>, ApiError> {
-    let asked = parse(body)?;
+    let request = parse(body)?;
     let mut edit = Edit::new(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-    if let Some(name) = asked.get_folded("Container") {
+    if let Some(name) = request.get_folded("Container") {
         edit.replace(name, quote(container));
     }
-    if let Some(endpoint) = endpoint(asked)
-        && let Some(told) = with_network_id(endpoint, network)
+    if let Some(endpoint) = endpoint(request)
+        && let Some(rewritten) = with_network_id(endpoint, network)
     {
-        edit.replace(endpoint, told);
+        edit.replace(endpoint, rewritten);
     }
     Ok(edit.finish())
 }
 
-/// Returns an inspect with the aliases that connect requests gave the container, as pairs of a network's name and its aliases.
+/// Returns an inspect response with the aliases that connect requests gave the container, as pairs of a network's name
+/// and its aliases.
 ///
 /// An engine ignores a second connect to a bridge, which implements an overlay on each node, so it may not know them.
 pub fn with_aliases(inspect: &[u8], given: &[(&str, &[String])]) -> Result<Vec<u8>, Malformed> {
@@ -111,13 +112,13 @@ pub fn with_aliases(inspect: &[u8], given: &[(&str, &[String])]) -> Result<Vec<u
         let Some(endpoint) = root.at(&path[..3]) else {
             continue;
         };
-        let mut shown = aliases.to_vec();
-        for alias in endpoint.get("Aliases").map(texts).unwrap_or_default() {
-            if is_implicit(&alias) && !shown.contains(&alias) {
-                shown.push(alias);
+        let mut merged = aliases.to_vec();
+        for alias in endpoint.get("Aliases").map(strings).unwrap_or_default() {
+            if is_implicit(&alias) && !merged.contains(&alias) {
+                merged.push(alias);
             }
         }
-        edit.set(&path, &serde_json::Value::from(shown).to_string());
+        edit.set(&path, &serde_json::Value::from(merged).to_string());
     }
     Ok(edit.finish())
 }
@@ -126,8 +127,8 @@ fn parse(body: &[u8]) -> Result<View<'_>, ApiError> {
     View::parse(body).map_err(|error| ApiError::bad_parameter(syntax_error(body, &error)))
 }
 
-fn endpoint(asked: View<'_>) -> Option<View<'_>> {
-    asked.get_folded("EndpointConfig")
+fn endpoint(request: View<'_>) -> Option<View<'_>> {
+    request.get_folded("EndpointConfig")
 }
 
 #[cfg(test)]
@@ -135,9 +136,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_read_as_an_engine_reads_it() {
+    fn parsing_matches_the_engine() {
         let check = |body: &str, expected: &str| {
-            let said = match Change::Connect.read(body.as_bytes()) {
+            let actual = match Change::Connect.read(body.as_bytes()) {
                 Ok(Member {
                     container,
                     forced,
@@ -154,7 +155,7 @@ mod tests {
                 }
                 Err(error) => error.message,
             };
-            assert_eq!(said, expected, "{body}");
+            assert_eq!(actual, expected, "{body}");
         };
         check(r#"{"Container":"db"}"#, "db false");
         check(r#"{"container":"db","force":true}"#, "db true");
@@ -166,8 +167,8 @@ mod tests {
             r#"{"Container":"db","EndpointConfig":{"IPAMConfig":{"IPv4Address":"10.9.0.9"}}}"#,
             "db false at 10.9.0.9",
         );
-        for nobody in ["", "{}", "null", r#"{"Container":""}"#] {
-            check(nobody, "invalid name or ID supplied: \"\"");
+        for missing_name in ["", "{}", "null", r#"{"Container":""}"#] {
+            check(missing_name, "invalid name or ID supplied: \"\"");
         }
         check(
             "[]",
@@ -181,17 +182,17 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_is_told_its_own_ids() {
-        let told = |body: &str| {
-            let told = with_ids(body.as_bytes(), "c1", "n1").expect("a body");
-            String::from_utf8(told).expect("text")
+    fn request_is_rewritten_with_engine_ids() {
+        let rewritten = |body: &str| {
+            let rewritten = with_ids(body.as_bytes(), "c1", "n1").expect("a body");
+            String::from_utf8(rewritten).expect("text")
         };
         assert_eq!(
-            told(
+            rewritten(
                 r#"{"Container":"db","EndpointConfig":{"NetworkID":"front","Aliases":["x"]},"New":1}"#
             ),
             r#"{"Container":"c1","EndpointConfig":{"NetworkID":"n1","Aliases":["x"]},"New":1}"#
         );
-        assert_eq!(told(r#"{"Container":"db"}"#), r#"{"Container":"c1"}"#);
+        assert_eq!(rewritten(r#"{"Container":"db"}"#), r#"{"Container":"c1"}"#);
     }
 }

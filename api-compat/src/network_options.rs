@@ -1,9 +1,9 @@
-//! Checks the options of network drivers. All options are strings.
+//! Validates network driver options. All options are strings.
 //!
 //! Source: Engine 28.5.2, observed; moby `drivers/bridge` and `drivers/macvlan`, `drivers/ipvlan`. The engine checks
 //! what depends on its host, such as the existence of an interface.
 //!
-//! **Invariant**: an option that an engine accepts is not refused.
+//! **Invariant**: an option that an engine accepts is not rejected.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -19,15 +19,15 @@ pub(crate) type Options<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 const MTU: &str = "com.docker.network.driver.mtu";
 const INHIBIT_IPV4: &str = "com.docker.network.bridge.inhibit_ipv4";
 
-/// Refuses the first option that an engine refuses.
+/// Rejects the first option that an engine rejects.
 pub(crate) fn check(driver: &str, options: &Options<'_>) -> Result<(), ApiError> {
     for (name, value) in options {
-        check_any_drivers(name, value)?;
+        check_common_option(name, value)?;
     }
     for (name, value) in options {
         match driver {
-            "bridge" => check_bridges(name, value)?,
-            "macvlan" | "ipvlan" => check_vlans(driver, name, value)?,
+            "bridge" => check_bridge_option(name, value)?,
+            "macvlan" | "ipvlan" => check_vlan_option(driver, name, value)?,
             _ => {}
         }
     }
@@ -37,16 +37,16 @@ pub(crate) fn check(driver: &str, options: &Options<'_>) -> Result<(), ApiError>
 /// Returns true if the host gets no IPv4 address on the bridge.
 pub(crate) fn inhibits_ipv4(options: &Options<'_>) -> bool {
     let mut all = options.iter();
-    let wished = all.find(|(name, _)| name == INHIBIT_IPV4);
-    wished.is_some_and(|(_, value)| parse_bool(value) == Ok(true))
+    let option = all.find(|(name, _)| name == INHIBIT_IPV4);
+    option.is_some_and(|(_, value)| parse_bool(value) == Ok(true))
 }
 
-fn check_any_drivers(name: &str, value: &str) -> Result<(), ApiError> {
-    let is_switch = matches!(
+fn check_common_option(name: &str, value: &str) -> Result<(), ApiError> {
+    let is_boolean = matches!(
         name,
         "com.docker.network.enable_ipv4" | "com.docker.network.enable_ipv6"
     );
-    if is_switch && parse_bool(value).is_err() {
+    if is_boolean && parse_bool(value).is_err() {
         let name = quote(name);
         return Err(ApiError::bad_parameter(format!(
             "driver-opt {name} is not a valid bool"
@@ -55,9 +55,9 @@ fn check_any_drivers(name: &str, value: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn check_bridges(name: &str, value: &str) -> Result<(), ApiError> {
-    let bad = |why: String| {
-        ApiError::bad_parameter(format!("failed to parse {name} value: {value} ({why})"))
+fn check_bridge_option(name: &str, value: &str) -> Result<(), ApiError> {
+    let bad = |reason: String| {
+        ApiError::bad_parameter(format!("failed to parse {name} value: {value} ({reason})"))
     };
     match name {
         MTU => {
@@ -92,7 +92,7 @@ fn check_bridges(name: &str, value: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn check_vlans(driver: &str, name: &str, value: &str) -> Result<(), ApiError> {
+fn check_vlan_option(driver: &str, name: &str, value: &str) -> Result<(), ApiError> {
     let (known, default): (&[&str], _) = match name {
         "macvlan_mode" if driver == "macvlan" => (
             &["", "bridge", "passthru", "private", "vepa"],
@@ -120,29 +120,29 @@ mod tests {
 
     /// Expected messages are those of Engine 28.5.2.
     #[test]
-    fn what_a_driver_refuses_is_refused_in_its_words() {
+    fn errors_match_the_drivers() {
         #[track_caller]
         fn check(driver: &str, name: &str, value: &str, expected: &str) {
-            let said = super::check(driver, &[(name.into(), value.into())]);
-            let said = said.map_or_else(
+            let message = super::check(driver, &[(name.into(), value.into())]);
+            let message = message.map_or_else(
                 |error| format!("{} {}", error.status.as_u16(), error.message),
                 |()| "taken".to_owned(),
             );
-            assert_eq!(said, expected, "{driver} {name}={value}");
+            assert_eq!(message, expected, "{driver} {name}={value}");
         }
-        let bridge = |name: &str, value: &str, why: &str| {
+        let bridge = |name: &str, value: &str, reason: &str| {
             let name = format!("com.docker.network.{name}");
-            let expected = match why {
+            let expected = match reason {
                 "" => "taken".to_owned(),
-                why => format!("400 failed to parse {name} value: {value} ({why})"),
+                reason => format!("400 failed to parse {name} value: {value} ({reason})"),
             };
             check("bridge", &name, value, &expected);
         };
-        let not_a = |function: &str, value: &str| {
+        let syntax_error = |function: &str, value: &str| {
             format!("strconv.{function}: parsing \"{value}\": invalid syntax")
         };
         for value in ["abc", "1.5", ""] {
-            bridge("driver.mtu", value, &not_a("Atoi", value));
+            bridge("driver.mtu", value, &syntax_error("Atoi", value));
         }
         bridge("driver.mtu", "0", "");
         check("bridge", MTU, "-1", "400 invalid MTU number: -1");
@@ -154,7 +154,7 @@ mod tests {
         ] {
             let name = format!("bridge.{name}");
             for value in ["not a", "", "yes"] {
-                bridge(&name, value, &not_a("ParseBool", value));
+                bridge(&name, value, &syntax_error("ParseBool", value));
             }
             bridge(&name, "T", "");
         }
@@ -172,8 +172,8 @@ mod tests {
         check("bridge", "nosuch", "x", "taken");
         for driver in ["bridge", "macvlan", "theirs"] {
             let name = "com.docker.network.enable_ipv6";
-            let said = "400 driver-opt \"com.docker.network.enable_ipv6\" is not a valid bool";
-            check(driver, name, "foo", said);
+            let message = "400 driver-opt \"com.docker.network.enable_ipv6\" is not a valid bool";
+            check(driver, name, "foo", message);
             check(driver, name, "true", "taken");
         }
         check(

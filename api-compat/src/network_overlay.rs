@@ -1,8 +1,8 @@
-//! Networks that cross hosts: what a create asks for, and how such a network is shown.
+//! Validates create requests for overlay networks, and renders these networks.
 //!
 //! Source: Engine 28.5.2 in a swarm, observed.
 //!
-//! **Invariant**: what the cluster cannot give is refused, never left out.
+//! **Invariant**: unsupported options are rejected, never ignored.
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -17,23 +17,23 @@ use crate::version::ApiVersion;
 /// The driver's name.
 pub const DRIVER: &str = "overlay";
 const MTU: &str = "com.docker.network.driver.mtu";
-/// The first API version in which each endpoint has a hardware address of its own.
-const MAC_OF_ENDPOINT: ApiVersion = ApiVersion::new(1, 44);
-/// The beginning of the options of the driver `bridge`.
-const OF_BRIDGE: &str = "com.docker.network.bridge.";
+/// The first API version with a MAC address per endpoint.
+const PER_ENDPOINT_MAC_SINCE: ApiVersion = ApiVersion::new(1, 44);
+/// The prefix of `bridge` driver options.
+const BRIDGE_OPTION_PREFIX: &str = "com.docker.network.bridge.";
 
 /// The field of a stored create body that records a request for a swarm-scoped bridge network.
 const SWARM_BRIDGE: &str = "FlotillaSwarmScopedBridge";
 
-/// Returns true if the body of a create names the overlay driver, even if it is invalid otherwise.
+/// Returns true if the body of a create request names the overlay driver, even if it is invalid otherwise.
 pub fn names_overlay_driver(body: &[u8]) -> bool {
     let root = View::parse(body).ok();
     let driver = root.and_then(|root| root.get_folded("Driver")?.str());
     driver.is_some_and(|driver| driver == DRIVER)
 }
 
-/// Rewrites the create of a swarm-scoped bridge network to that of an overlay network, which services can use on every node.
-/// Returns `None` for other creates, and an error for other drivers with that scope.
+/// Converts a request for a swarm-scoped bridge network into one for an overlay network, which services can use on
+/// every node. Returns `None` for other requests, and an error for other drivers with that scope.
 pub fn from_swarm_scope(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
     let Ok(mut edit) = Edit::new(body) else {
         return Ok(None);
@@ -64,14 +64,14 @@ pub fn from_swarm_scope(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
     Ok(Some(edit.finish()))
 }
 
-/// The addresses that a client asks for.
+/// The addressing that a client requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AskedAddresses {
     /// The subnet.
     pub subnet: Option<String>,
-    /// The part of it from which containers get addresses by themselves.
+    /// The part of the subnet used for dynamic allocation.
     pub range: Option<String>,
-    /// The largest packet, in bytes.
+    /// The MTU in bytes.
     pub mtu: Option<u32>,
 }
 
@@ -79,21 +79,21 @@ impl AskedAddresses {
     /// Reads a body that `network_create::Create` has accepted.
     pub fn read(body: &[u8]) -> Result<Self, ApiError> {
         let root = View::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
-        let is_on = |field: &str| root.get_folded(field).and_then(|on| on.bool()) == Some(true);
-        if is_on("EnableIPv6") {
-            return Err(cannot("has IPv4 only: leave --ipv6 out"));
+        let is_true = |field: &str| root.get_folded(field).and_then(|on| on.bool()) == Some(true);
+        if is_true("EnableIPv6") {
+            return Err(unsupported_option("has IPv4 only: leave --ipv6 out"));
         }
-        if is_on("Ingress") {
-            return Err(cannot(
+        if is_true("Ingress") {
+            return Err(unsupported_option(
                 "is no ingress network: the cluster's entry point publishes ports without one",
             ));
         }
         let options = root.get_folded("Options");
-        let mut asked = Self::default();
+        let mut requested = Self::default();
         for (name, value) in options.iter().flat_map(View::string_pairs) {
             match &*name {
                 "encrypted" => {
-                    return Err(cannot(
+                    return Err(unsupported_option(
                         "is not encrypted: use one between hosts that trust their wire, or encrypt below it",
                     ));
                 }
@@ -102,14 +102,14 @@ impl AskedAddresses {
                         .parse()
                         .ok()
                         .filter(|mtu| (576..=65_000).contains(mtu));
-                    let why = || ApiError::bad_parameter(format!("invalid MTU: {value}"));
-                    asked.mtu = Some(mtu.ok_or_else(why)?);
+                    let reason = || ApiError::bad_parameter(format!("invalid MTU: {value}"));
+                    requested.mtu = Some(mtu.ok_or_else(reason)?);
                 }
                 _ => {}
             }
         }
-        asked.read_ipam(root)?;
-        Ok(asked)
+        requested.read_ipam(root)?;
+        Ok(requested)
     }
 
     fn read_ipam(&mut self, root: View<'_>) -> Result<(), ApiError> {
@@ -118,7 +118,7 @@ impl AskedAddresses {
         };
         let driver = ipam.get_folded("Driver").and_then(|driver| driver.str());
         if !matches!(driver.as_deref(), None | Some("" | "default")) {
-            return Err(cannot(
+            return Err(unsupported_option(
                 "takes its addresses from the cluster: leave --ipam-driver out",
             ));
         }
@@ -128,7 +128,7 @@ impl AskedAddresses {
             return Ok(());
         };
         if configs.next().is_some() {
-            return Err(cannot("has one subnet"));
+            return Err(unsupported_option("has one subnet"));
         }
         let text = |field: &str| {
             let text = config.get_folded(field).and_then(|text| text.str());
@@ -137,7 +137,7 @@ impl AskedAddresses {
         };
         let reserved = config.get_folded("AuxiliaryAddresses");
         if text("Gateway").is_some() || reserved.iter().flat_map(View::members).next().is_some() {
-            return Err(cannot(
+            return Err(unsupported_option(
                 "has a gateway on each node, whose address follows from the subnet: leave --gateway and --aux-address out",
             ));
         }
@@ -147,50 +147,53 @@ impl AskedAddresses {
     }
 }
 
-/// Returns true if a create has options that only a bridge on one host has.
+/// Returns true if a create request has `bridge` driver options.
 pub fn has_bridge_options(body: &[u8]) -> bool {
     let options = View::parse(body)
         .ok()
         .and_then(|root| root.get_folded("Options"));
     let mut options = options.iter().flat_map(View::string_pairs);
-    options.any(|(name, _)| name.starts_with(OF_BRIDGE))
+    options.any(|(name, _)| name.starts_with(BRIDGE_OPTION_PREFIX))
 }
 
-fn cannot(why: &str) -> ApiError {
-    ApiError::not_implemented(format!("a network that crosses hosts {why}"))
+fn unsupported_option(reason: &str) -> ApiError {
+    ApiError::not_implemented(format!("a network that crosses hosts {reason}"))
 }
 
-/// The addresses that a container's create asks for, by network.
+/// Returns the static addresses in a container create request, by network.
 pub fn static_addresses(create: &[u8]) -> Vec<(String, Ipv4Addr)> {
     let endpoints = View::parse(create).ok().and_then(endpoints);
     let endpoints = endpoints.iter().flat_map(View::members);
-    let asked = endpoints.filter_map(|endpoint| {
-        let address = chosen_address(endpoint.value)?;
+    let requested = endpoints.filter_map(|endpoint| {
+        let address = static_address(endpoint.value)?;
         Some((endpoint.key.into_owned(), address))
     });
-    asked.collect()
+    requested.collect()
 }
 
-/// Gives each endpoint in the networks `crossing` that has a chosen address the hardware address that follows from it. Other
-/// hosts remember that one, so they find the container at once when it was made anew elsewhere. Engines before 25 do the same by
-/// themselves.
+/// Derives a MAC address from the static IP address of each endpoint on `overlays`. The ARP caches of other hosts then
+/// stay valid when the container is rescheduled. Engines before 25 do this themselves.
 ///
-/// Below API version 1.44 a create has one hardware address, for the network of its network mode.
-pub fn keep_hardware_addresses(body: &mut Body<'_>, crossing: &[&str], version: ApiVersion) {
+/// Before API 1.44 a create request has a single MAC address, which applies to the network in `NetworkMode`.
+pub fn keep_hardware_addresses(body: &mut Body<'_>, overlays: &[&str], version: ApiVersion) {
     let edit = body.edit();
     let root = edit.root();
-    let lacks = |object: View<'_>| {
+    let lacks_mac = |object: View<'_>| {
         let given = object.get_folded("MacAddress").and_then(|mac| mac.str());
         given.is_none_or(|mac| mac.is_empty())
     };
     let host = root.get_folded("HostConfig");
     let mode = host.and_then(|host| host.get_folded("NetworkMode")?.str());
     for endpoint in endpoints(root).iter().flat_map(View::members) {
-        let chosen = chosen_address(endpoint.value).filter(|_| crossing.contains(&&*endpoint.key));
+        let chosen = static_address(endpoint.value).filter(|_| overlays.contains(&&*endpoint.key));
         let Some(address) = chosen else { continue };
-        let of_whole = version < MAC_OF_ENDPOINT;
-        let owner = if of_whole { root } else { endpoint.value };
-        if lacks(owner) && (!of_whole || mode.as_ref() == Some(&endpoint.key)) {
+        let is_container_wide = version < PER_ENDPOINT_MAC_SINCE;
+        let owner = if is_container_wide {
+            root
+        } else {
+            endpoint.value
+        };
+        if lacks_mac(owner) && (!is_container_wide || mode.as_ref() == Some(&endpoint.key)) {
             let [a, b, c, d] = address.octets();
             let mac = quote(&format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}"));
             match owner.member_folded("MacAddress") {
@@ -201,12 +204,12 @@ pub fn keep_hardware_addresses(body: &mut Body<'_>, crossing: &[&str], version: 
     }
 }
 
-fn chosen_address(endpoint: View<'_>) -> Option<Ipv4Addr> {
+fn static_address(endpoint: View<'_>) -> Option<Ipv4Addr> {
     let ipam = endpoint.get_folded("IPAMConfig")?;
     ipam.get_folded("IPv4Address")?.str()?.parse().ok()
 }
 
-/// A network that crosses hosts, as clients see it. `members` has the JSON members of `Containers`.
+/// Renders an overlay network for clients. `members` holds the JSON members of `Containers`.
 pub fn shown_crossing(
     spec: &[u8],
     name: &str,
@@ -243,9 +246,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_given_is_refused() {
+    fn unsupported_options_are_rejected() {
         let check = |body: &str, expected: &str| {
-            let said = match AskedAddresses::read(body.as_bytes()) {
+            let actual = match AskedAddresses::read(body.as_bytes()) {
                 Ok(AskedAddresses { subnet, range, mtu }) => {
                     format!(
                         "{} {} {mtu:?}",
@@ -255,7 +258,7 @@ mod tests {
                 }
                 Err(error) => error.message,
             };
-            assert!(said.contains(expected), "{body}: {said}");
+            assert!(actual.contains(expected), "{body}: {actual}");
         };
         check(r#"{"IPAM":{"Driver":"default","Config":[]}}"#, "  None");
         check(
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chosen_address_has_its_own_hardware_address() {
+    fn static_address_determines_mac_address() {
         let check = |version: u32, own: &str, expected: [&str; 2]| {
             let body = serde_json::json!({
                 "Image": "it",
@@ -294,11 +297,11 @@ mod tests {
             let body = body.to_string();
             let mut body = Body::parse(body.as_bytes()).expect("a create");
             keep_hardware_addresses(&mut body, &["ov"], ApiVersion::new(1, version));
-            let told: Value = serde_json::from_slice(&body.finish()).expect("JSON");
-            let endpoints = &told["NetworkingConfig"]["EndpointsConfig"];
+            let forwarded: Value = serde_json::from_slice(&body.finish()).expect("JSON");
+            let endpoints = &forwarded["NetworkingConfig"]["EndpointsConfig"];
             assert_eq!(endpoints["local"]["MacAddress"], Value::Null);
-            let said = [&told["MacAddress"], &endpoints["ov"]["MacAddress"]];
-            assert_eq!(said.map(|mac| mac.as_str().unwrap_or_default()), expected);
+            let actual = [&forwarded["MacAddress"], &endpoints["ov"]["MacAddress"]];
+            assert_eq!(actual.map(|mac| mac.as_str().unwrap_or_default()), expected);
         };
         check(51, "", ["", "02:42:ac:1c:00:0a"]);
         check(51, "02:00:00:00:00:01", ["", "02:00:00:00:00:01"]);
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_shown_as_an_engine_in_a_swarm_shows_it() {
+    fn rendering_matches_swarm_mode() {
         let spec = br#"{"Name":"ov","Driver":"overlay","Attachable":true,"Labels":{"a":"b"}}"#;
         let members = [r#""c1":{"Name":"web"}"#.to_owned()];
         let shown = shown_crossing(spec, "ov", "ID", "then", "10.128.0.0/18", &members);

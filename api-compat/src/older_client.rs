@@ -1,12 +1,12 @@
-//! Translation between a client and an engine that no longer speaks the client's API version.
+//! Translation between a client and an engine that no longer supports the client's API version.
 //!
-//! Such an engine is called at the oldest version that it speaks. Where the client's version differs, requests and
-//! replies are changed here: other defaults, and fields that were added or removed.
+//! Such an engine is called at the oldest version that it supports. Where the client's version differs, requests and
+//! responses are changed here: other defaults, and fields that were added or removed.
 //!
-//! Source: moby 28.5.2 and 29.0.0, whose routers do the same for versions they still speak. Two things cannot be
+//! Source: moby 28.5.2 and 29.0.0, whose routers do the same for versions they still support. Two things cannot be
 //! translated: read-only binds in `HostConfig.Binds` whose submounts stay writable, and a limit of kernel memory.
 //!
-//! **Invariant**: values that the client's own version has too are left as they are.
+//! **Invariant**: values that both versions support are unchanged.
 
 use http::Method;
 
@@ -19,7 +19,7 @@ use crate::query::Query;
 use crate::route::{Lookup, Operation, lookup};
 use crate::version::ApiVersion;
 
-/// A client, and an engine that no longer speaks its version.
+/// A client, and an engine that no longer supports its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OlderClient {
     client: ApiVersion,
@@ -27,7 +27,7 @@ pub struct OlderClient {
 }
 
 impl OlderClient {
-    /// `None` if an engine whose oldest version is `oldest` speaks the client's version.
+    /// Returns `None` if an engine with the minimum version `oldest` supports the client's version.
     pub fn of(client: ApiVersion, oldest: ApiVersion) -> Option<Self> {
         (client < oldest).then_some(Self {
             client,
@@ -35,13 +35,13 @@ impl OlderClient {
         })
     }
 
-    /// Returns true if API 1.`minor` made a change that the engine has and the client does not know.
+    /// Returns true if API 1.`minor` made a change that the engine has and the client does not support.
     fn is_before(self, minor: u32) -> bool {
         let changed = ApiVersion::new(1, minor);
         self.client < changed && changed <= self.engine
     }
 
-    /// The operation of a request, and its path and query for the engine.
+    /// Returns the operation of a request, and its path and query for the engine.
     pub fn target(self, method: &Method, target: &str) -> (Option<Operation>, String) {
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query)),
@@ -72,7 +72,7 @@ impl OlderClient {
             _ => &[],
         };
         let ignored = ignored.iter().filter(|(_, minor)| self.is_before(*minor));
-        // The engine will refuse a malformed query.
+        // The engine will reject a malformed query.
         let Ok(mut query) = Query::parse(text) else {
             return text.to_owned();
         };
@@ -113,7 +113,7 @@ impl OlderClient {
         }
     }
 
-    /// Adapts the body of a request. Leaves a malformed one unchanged, for the engine to refuse.
+    /// Adapts the body of a request. Leaves a malformed one unchanged, for the engine to reject.
     pub fn body(self, operation: Operation, body: &[u8]) -> Result<Vec<u8>, ApiError> {
         let Ok(mut edit) = Edit::new(body) else {
             return Ok(body.to_vec());
@@ -176,14 +176,14 @@ impl OlderClient {
         let kind = text(mount, "Type");
         if self.is_before(42) {
             // Older versions ignored options for another mount type.
-            let of_others = [
+            let foreign_options = [
                 ("volume", "VolumeOptions"),
                 ("tmpfs", "TmpfsOptions"),
                 ("bind", "BindOptions"),
             ];
-            let of_others = of_others.iter().filter(|(of, _)| *of != kind);
-            let of_others: Vec<_> = of_others.map(|(_, options)| *options).collect();
-            drop_members(edit, mount, &of_others);
+            let foreign_options = foreign_options.iter().filter(|(of, _)| *of != kind);
+            let foreign_options: Vec<_> = foreign_options.map(|(_, options)| *options).collect();
+            drop_members(edit, mount, &foreign_options);
         }
         if kind != "bind" {
             return Ok(());
@@ -219,28 +219,28 @@ impl OlderClient {
         Ok(())
     }
 
-    /// Returns true if [`Self::reply`] changes the reply to this operation.
+    /// Returns true if [`Self::reply`] changes the response to this operation.
     pub fn changes_reply(self, operation: Operation) -> bool {
         matches!(operation, Operation::ImageInspect | Operation::DiskUsage) && self.is_before(44)
     }
 
-    /// Adapts the body of a successful reply.
+    /// Adapts the body of a successful response.
     pub fn reply(self, operation: Operation, body: &[u8]) -> Result<Vec<u8>, Malformed> {
         let mut edit = Edit::new(body)?;
         let root = edit.root();
         match operation {
             Operation::ImageInspect if self.is_before(44) => {
-                show_virtual_size(&mut edit, root);
+                add_virtual_size(&mut edit, root);
                 if root.text_of("Created").is_empty() {
                     edit.set(&["Created"], "\"0001-01-01T00:00:00Z\"");
                 }
             }
             Operation::DiskUsage if self.is_before(44) => {
                 for image in root.get("Images").iter().flat_map(View::elements) {
-                    show_virtual_size(&mut edit, image);
+                    add_virtual_size(&mut edit, image);
                 }
                 if self.is_before(42) {
-                    show_builder_size(&mut edit);
+                    add_builder_size(&mut edit);
                 }
             }
             _ => {}
@@ -248,14 +248,13 @@ impl OlderClient {
         Ok(edit.finish())
     }
 
-    /// The changed media type of a reply; `None` if it stays as it is.
+    /// Returns the changed media type of a response, or `None` if it stays as it is.
     pub fn media_type(self, media_type: &str) -> Option<&'static str> {
         (self.is_before(42) && media_type == MULTIPLEXED_STREAM).then_some(RAW_STREAM)
     }
 }
 
-/// Before 1.44 a container joins only one network when it is created, and its MAC address is not part of the
-/// endpoint.
+/// Before 1.44 a container joins only one network when it is created, and its MAC address is not part of the endpoint.
 fn endpoints(edit: &mut Edit<'_>) -> Result<(), ApiError> {
     let root = edit.root();
     let networking = object(root, "NetworkingConfig");
@@ -307,14 +306,14 @@ fn endpoints(edit: &mut Edit<'_>) -> Result<(), ApiError> {
 }
 
 /// Adds `VirtualSize`, which newer engines no longer send. It equals `Size`.
-fn show_virtual_size<'a>(edit: &mut Edit<'a>, image: View<'a>) {
+fn add_virtual_size<'a>(edit: &mut Edit<'a>, image: View<'a>) {
     if image.get("VirtualSize").is_none() {
         edit.add(image, "VirtualSize", &image.int_of("Size").to_string());
     }
 }
 
 /// Before 1.42 the build cache has a total size, and each record has one parent.
-fn show_builder_size(edit: &mut Edit<'_>) {
+fn add_builder_size(edit: &mut Edit<'_>) {
     let root = edit.root();
     let mut size = 0;
     for record in root.get("BuildCache").iter().flat_map(View::elements) {
@@ -330,7 +329,7 @@ fn show_builder_size(edit: &mut Edit<'_>) {
     }
 }
 
-/// The member with this name in any case, if it is an object.
+/// Returns the member with this name in any case, if it is an object.
 fn object<'a>(of: View<'a>, name: &str) -> Option<View<'a>> {
     of.get_folded(name).filter(View::is_object)
 }
@@ -357,21 +356,21 @@ fn drop_members<'a>(edit: &mut Edit<'a>, of: View<'a>, names: &[&str]) {
 mod tests {
     use super::*;
 
-    /// A client with API 1.`minor` and an engine whose oldest version is 1.44.
+    /// Returns a client with API 1.`minor` and an engine whose oldest version is 1.44.
     fn client(minor: u32) -> OlderClient {
         let oldest = ApiVersion::new(1, 44);
         OlderClient::of(ApiVersion::new(1, minor), oldest).expect("older")
     }
 
     #[track_caller]
-    fn creates(minor: u32, body: &str, expected: &str) {
-        let told = client(minor).body(Operation::ContainerCreate, body.as_bytes());
-        let told = told.map(|body| String::from_utf8(body).expect("text"));
-        assert_eq!(told.unwrap_or_else(|error| error.message), expected);
+    fn check_create(minor: u32, body: &str, expected: &str) {
+        let translated = client(minor).body(Operation::ContainerCreate, body.as_bytes());
+        let translated = translated.map(|body| String::from_utf8(body).expect("text"));
+        assert_eq!(translated.unwrap_or_else(|error| error.message), expected);
     }
 
     #[test]
-    fn an_engine_that_speaks_the_version_is_told_what_the_client_says() {
+    fn supported_versions_need_no_translation() {
         let of = |client, oldest| {
             OlderClient::of(ApiVersion::new(1, client), ApiVersion::new(1, oldest)).is_some()
         };
@@ -379,26 +378,26 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_those_of_the_clients_time() {
+    fn defaults_follow_the_client_version() {
         let shareable = r#"{"Image":"a","HostConfig":{"IpcMode":"shareable"}}"#;
-        creates(39, r#"{"Image":"a"}"#, shareable);
-        creates(39, r#"{"Image":"a","HostConfig":null}"#, shareable);
-        creates(
+        check_create(39, r#"{"Image":"a"}"#, shareable);
+        check_create(39, r#"{"Image":"a","HostConfig":null}"#, shareable);
+        check_create(
             39,
             r#"{"Image":"a","HostConfig":{"IpcMode":""}}"#,
             shareable,
         );
-        creates(39, shareable, shareable);
+        check_create(39, shareable, shareable);
         let private = r#"{"Image":"a","HostConfig":{"IpcMode":"private"}}"#;
-        creates(39, private, private);
-        creates(40, r#"{"Image":"a"}"#, r#"{"Image":"a"}"#);
+        check_create(39, private, private);
+        check_create(40, r#"{"Image":"a"}"#, r#"{"Image":"a"}"#);
         // Submounts of a read-only bind stay writable.
-        creates(
+        check_create(
             43,
             r#"{"HostConfig":{"Mounts":[{"Type":"bind","ReadOnly":true},{"Type":"bind"},{"Type":"volume","ReadOnly":true}]}}"#,
             r#"{"HostConfig":{"Mounts":[{"Type":"bind","ReadOnly":true,"BindOptions":{"ReadOnlyNonRecursive":true}},{"Type":"bind"},{"Type":"volume","ReadOnly":true}]}}"#,
         );
-        creates(
+        check_create(
             43,
             r#"{"HostConfig":{"Mounts":[{"Type":"bind","ReadOnly":true,"BindOptions":{"Propagation":"slave"}}]}}"#,
             r#"{"HostConfig":{"Mounts":[{"Type":"bind","ReadOnly":true,"BindOptions":{"Propagation":"slave","ReadOnlyNonRecursive":true}}]}}"#,
@@ -406,16 +405,16 @@ mod tests {
     }
 
     #[test]
-    fn what_a_version_did_not_know_has_no_effect() {
-        creates(
+    fn newer_fields_have_no_effect() {
+        check_create(
             24,
             r#"{"Healthcheck":{"Test":["a"],"StartInterval":5},"HostConfig":{"AutoRemove":true,"Annotations":{"a":"b"},"ConsoleSize":[1,2],"IpcMode":"host","Mounts":[{"Type":"bind","BindOptions":{"NonRecursive":true,"CreateMountpoint":true},"TmpfsOptions":{}}]}}"#,
             r#"{"Healthcheck":{"Test":["a"]},"HostConfig":{"IpcMode":"host","Mounts":[{"Type":"bind","BindOptions":{}}]}}"#,
         );
         let newer = r#"{"HostConfig":{"AutoRemove":true,"Annotations":{"a":"b"}}}"#;
-        creates(43, newer, newer);
+        check_create(43, newer, newer);
         let force = r#"{"HostConfig":{"Mounts":[{"Type":"bind","ReadOnly":true,"BindOptions":{"ReadOnlyForceRecursive":true}}]}}"#;
-        creates(
+        check_create(
             43,
             force,
             "BindOptions.ReadOnlyForceRecursive needs API v1.44 or newer",
@@ -423,46 +422,46 @@ mod tests {
     }
 
     #[test]
-    fn a_hardware_address_goes_to_the_one_network() {
+    fn mac_address_moves_to_the_only_endpoint() {
         let at = |config: &str| format!(r#"{{"MacAddress":"02:01",{config}}}"#);
-        creates(
+        check_create(
             43,
             &at(r#""HostConfig":{"NetworkMode":"front"}"#),
             r#"{"HostConfig":{"NetworkMode":"front"},"NetworkingConfig":{"EndpointsConfig":{"front":{"MacAddress":"02:01"}}}}"#,
         );
-        creates(
+        check_create(
             43,
             &at(
                 r#""NetworkingConfig":{"EndpointsConfig":{"f0":{"Aliases":["a"],"MacAddress":"x"}}}"#,
             ),
             r#"{"NetworkingConfig":{"EndpointsConfig":{"f0":{"Aliases":["a"],"MacAddress":"02:01"}}}}"#,
         );
-        creates(
+        check_create(
             43,
             &at(r#""NetworkingConfig":{"EndpointsConfig":{"f0":null}}"#),
             r#"{"NetworkingConfig":{"EndpointsConfig":{"f0":{"MacAddress":"02:01"}}}}"#,
         );
-        creates(
+        check_create(
             43,
             &at(r#""NetworkingConfig":{"EndpointsConfig":{}}"#),
             r#"{"NetworkingConfig":{"EndpointsConfig":{"default":{"MacAddress":"02:01"}}}}"#,
         );
-        creates(
+        check_create(
             43,
             &at(r#""NetworkingConfig":{"EndpointsConfig":null}"#),
             r#"{"NetworkingConfig":{"EndpointsConfig":{"default":{"MacAddress":"02:01"}}}}"#,
         );
-        creates(
+        check_create(
             43,
             &at(r#""HostConfig":{"NetworkMode":"host"}"#),
             "conflicting options: mac-address and the network mode",
         );
-        creates(
+        check_create(
             43,
             r#"{"NetworkingConfig":{"EndpointsConfig":{"a":{"MacAddress":"x"}}}}"#,
             r#"{"NetworkingConfig":{"EndpointsConfig":{"a":{}}}}"#,
         );
-        creates(
+        check_create(
             43,
             r#"{"NetworkingConfig":{"EndpointsConfig":{"a":{},"b":{}}}}"#,
             "Container cannot be created with multiple network endpoints: a, b",
@@ -470,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_mean_what_they_meant() {
+    fn query_parameters_keep_their_old_meaning() {
         let check = |minor: u32, method: &str, target: &str, expected: &str| {
             let method = method.parse().expect("a method");
             assert_eq!(client(minor).target(&method, target).1, expected);
@@ -517,12 +516,12 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_what_they_had() {
+    fn responses_include_removed_fields() {
         let check = |minor: u32, operation, body: &str, expected: &str| {
-            let told = client(minor)
+            let translated = client(minor)
                 .reply(operation, body.as_bytes())
                 .expect("reads");
-            assert_eq!(String::from_utf8(told).expect("text"), expected);
+            assert_eq!(String::from_utf8(translated).expect("text"), expected);
         };
         check(
             43,

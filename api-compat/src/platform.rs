@@ -2,16 +2,16 @@
 //!
 //! Source: containerd `platforms.Parse`. Engines use its operating system and architecture to choose an image.
 //!
-//! **Invariant**: a text that an engine refuses, or that stands for the engine's own platform, gives no condition on
-//! nodes.
+//! **Invariant**: a string that an engine rejects, or that denotes the engine's own platform, does not constrain
+//! placement.
 
-/// The requested operating system and architecture, in Docker's names.
+/// Parses a platform into Docker's names for its operating system and architecture.
 pub fn asked(text: &str) -> Option<(String, String)> {
     let text = text.to_ascii_lowercase();
     let parts: Vec<&str> = text.split('/').collect();
     let is_word = |part: &&str| {
-        let of_word = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
-        !part.is_empty() && part.chars().all(of_word)
+        let is_word_char = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+        !part.is_empty() && part.chars().all(is_word_char)
     };
     if !parts.iter().all(is_word) {
         return None;
@@ -39,7 +39,7 @@ fn system(name: &str) -> &str {
     }
 }
 
-/// Docker's name for an architecture.
+/// Normalises an architecture to Docker's name.
 fn architecture(name: &str) -> &str {
     match name {
         "i386" => "386",
@@ -55,10 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_platform_goes_by_several_names() {
+    fn platform_aliases_are_normalised() {
         let check = |text: &str, expected: Option<&str>| {
-            let said = asked(text).map(|(os, arch)| format!("{os}/{arch}"));
-            assert_eq!(said.as_deref(), expected, "{text}");
+            let actual = asked(text).map(|(os, arch)| format!("{os}/{arch}"));
+            assert_eq!(actual.as_deref(), expected, "{text}");
         };
         check("linux/amd64", Some("linux/amd64"));
         check("linux/amd64/v2", Some("linux/amd64"));
@@ -74,7 +74,7 @@ mod tests {
         check("windows/amd64", Some("windows/amd64"));
         check("macos/arm64", Some("darwin/arm64"));
         check("linux/other", Some("linux/other"));
-        // The engine's own platform, or a text that engines refuse.
+        // The engine's own platform, or a string that engines reject.
         for none in [
             "",
             "linux",

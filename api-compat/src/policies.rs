@@ -1,15 +1,14 @@
-//! Placement wishes of a client, given as environment entries or labels, as in classic Swarm.
+//! Placement rules, given as environment variables or labels, as in classic Swarm.
 //!
 //! Examples are `-e constraint:zone==b`, the label `com.docker.swarm.constraints=["zone==b"]`, and `-e
-//! affinity:container==web`. The environment entries never reach the engine. They are moved into the label, so that
-//! the container still shows what was asked for. Our own labels are easier to write:
+//! affinity:container==web`. The environment variables never reach the engine. They are moved into the label, so that
+//! the container still shows what was requested. Flotilla's own labels are easier to write:
 //! `com.flotilla.constraint=zone==b; disk==ssd`. Whitelists of nodes (`-e whitelist:node==host1|host2`) are another
-//! form of constraints. The policy for a lost node (`-e reschedule:on-node-failure`) is read and kept in the same
-//! way.
+//! form of constraints. The reschedule policy (`-e reschedule:on-node-failure`) is read and stored in the same way.
 //!
-//! Source: Docker Swarm 1.2.9 `cluster/config.go`. Swarm drops malformed wishes; here they are refused.
+//! Source: Docker Swarm 1.2.9 `cluster/config.go`. Swarm drops malformed rules; here they are rejected.
 //!
-//! **Invariant**: every wish has an effect, is refused, or is reported as having no effect.
+//! **Invariant**: every rule has an effect, is rejected, or is reported as having no effect.
 
 use crate::affinity::Affinity;
 use crate::constraint::Constraint;
@@ -44,34 +43,33 @@ const RESCHEDULING: Policy = Policy {
 };
 const ALL: [Policy; 4] = [CONSTRAINTS, AFFINITIES, WHITELISTS, RESCHEDULING];
 
-/// A kind of wish, and the places where users write it.
+/// A kind of placement rule, and where users can specify it.
 struct Policy {
-    /// The prefix of its environment entries.
+    /// The prefix of its environment variables.
     prefix: &'static str,
-    /// The label with all of them, as a JSON array.
+    /// The label that holds the rules as a JSON array.
     label: &'static str,
-    /// Another label for them, separated by semicolons.
+    /// An alternative label that holds them separated by semicolons.
     list: Option<&'static str>,
     /// A valid example.
     example: &'static str,
 }
 
-/// A client's placement wishes.
+/// A client's placement rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// Constraints. All must hold, except soft ones.
+    /// Constraints. All must be satisfied, except soft ones.
     pub constraints: Vec<Constraint>,
-    /// Affinities. All must hold, except soft ones.
+    /// Affinities. All must be satisfied, except soft ones.
     pub affinities: Vec<Affinity>,
     /// The strategy that chooses among the matching nodes.
     pub strategy: Option<String>,
-    /// True if the container is to move once its node is lost, false if it is to wait for its node. `None` if its user did not
-    /// say.
+    /// True to reschedule the container when its node fails, false to wait for the node. `None` if unspecified.
     pub moves: Option<bool>,
 }
 
 impl Policies {
-    /// Reads the wishes in a body, removes their environment entries and writes them into its labels.
+    /// Reads the rules in a body, removes their environment variables and writes them into its labels.
     pub fn take(body: &mut Body<'_>) -> Result<Self, ApiError> {
         let given = body.edit().root().get_folded("Labels");
         for label in given.iter().flat_map(View::members) {
@@ -81,19 +79,19 @@ impl Policies {
         for entry in entries.iter().flat_map(View::elements) {
             check_entry(&entry.str().unwrap_or_default())?;
         }
-        let wishes = [
+        let rules = [
             CONSTRAINTS.read(body)?,
             AFFINITIES.read(body)?,
             WHITELISTS.read(body)?,
             RESCHEDULING.read(body)?,
         ];
-        let taken: Vec<_> = wishes.iter().filter_map(Wishes::label).collect();
-        let taken: Vec<_> = taken
+        let new_labels: Vec<_> = rules.iter().filter_map(Rules::label).collect();
+        let new_labels: Vec<_> = new_labels
             .iter()
             .map(|(label, json)| (*label, json.as_str()))
             .collect();
-        if !taken.is_empty() {
-            body.add_labels(&taken);
+        if !new_labels.is_empty() {
+            body.add_labels(&new_labels);
             let entries = body.edit().root().get_folded("Env");
             if let Some(entries) = entries {
                 body.edit().elements(entries, |entry| {
@@ -125,11 +123,11 @@ impl Policies {
                 labels::EXCLUSIVE
             )));
         }
-        let all = wishes.each_ref().map(|wishes| wishes.all.as_slice());
+        let all = rules.each_ref().map(|rules| rules.all.as_slice());
         Self::parse(all, strategy.as_deref(), on_node_loss.as_deref())
     }
 
-    /// Reads the wishes of an existing container. Its labels contain all of them.
+    /// Reads the rules of an existing container. Its labels contain all of them.
     pub fn of_labels(labels: &[(&str, &str)]) -> Result<Self, ApiError> {
         let value = |name: &str| {
             labels
@@ -157,7 +155,7 @@ impl Policies {
     }
 
     /// Like [`Self::of_labels`], but skips invalid labels. A container may have inherited them from its image, and they
-    /// must not cancel its own.
+    /// must not invalidate its own.
     pub fn of_valid_labels(labels: &[(&str, &str)]) -> Self {
         Self::of_labels(labels).unwrap_or_else(|_| {
             let mut valid = labels.to_vec();
@@ -194,32 +192,35 @@ impl Policies {
     }
 }
 
-/// Refuses an environment entry that looks like a misspelt wish, such as `constraints:zone==b`. It would have no
+/// Rejects an environment variable that looks like a misspelt rule, such as `constraints:zone==b`. It would have no
 /// effect.
 fn check_entry(entry: &str) -> Result<(), ApiError> {
-    let Some((word, wish)) = entry.split_once(':') else {
+    let Some((word, rule)) = entry.split_once(':') else {
         return Ok(());
     };
-    let is_wish = ["==", "!="].iter().any(|operator| wish.contains(operator));
-    if !is_wish && !wish.starts_with("on-node-failure") {
+    let is_rule = ["==", "!="].iter().any(|operator| rule.contains(operator));
+    if !is_rule && !rule.starts_with("on-node-failure") {
         return Ok(());
     }
     let word = word.trim().to_ascii_lowercase();
-    let near = ALL.iter().map(|policy| {
+    let nearest = ALL.iter().map(|policy| {
         let known = policy.prefix.trim_end_matches(':');
         (labels::distance(&word, known), policy.prefix)
     });
-    match near.min().filter(|(letters, _)| *letters <= labels::SLIP) {
+    match nearest
+        .min()
+        .filter(|(edits, _)| *edits <= labels::MAX_TYPO_DISTANCE)
+    {
         Some((_, prefix)) if !entry.starts_with(prefix) => Err(ApiError::bad_parameter(format!(
-            "the environment entry {entry} would have no effect: did you mean {prefix}{wish}?"
+            "the environment entry {entry} would have no effect: did you mean {prefix}{rule}?"
         ))),
         _ => Ok(()),
     }
 }
 
-/// Refuses build arguments, a JSON object, that contain classic Swarm's wishes for the node of a build.
+/// Rejects build arguments (a JSON object) that contain classic Swarm placement rules.
 pub fn check_build_arguments(json: &str) -> Result<(), ApiError> {
-    // The engine will refuse malformed JSON.
+    // The engine will reject malformed JSON.
     let Ok(arguments) = View::parse(json.as_bytes()) else {
         return Ok(());
     };
@@ -266,7 +267,7 @@ pub(crate) fn is_classic_label(label: &str) -> bool {
     ALL.iter().any(|policy| policy.label == label)
 }
 
-/// Returns true for an environment entry of classic Swarm, such as `constraint:zone==b`.
+/// Returns true for an environment variable of classic Swarm, such as `constraint:zone==b`.
 pub(crate) fn is_classic_variable(entry: &str) -> bool {
     ALL.iter().any(|policy| entry.starts_with(policy.prefix))
 }
@@ -277,37 +278,41 @@ fn listed(text: &str) -> impl Iterator<Item = String> {
     parts.filter(|part| !part.is_empty()).map(str::to_owned)
 }
 
-/// The value of a label in the body.
+/// Returns the value of a label in the body.
 fn label<'a>(body: &mut Body<'a>, name: &str) -> Option<View<'a>> {
     body.edit().root().get_folded("Labels")?.get(name)
 }
 
-/// All wishes of one policy.
-struct Wishes {
+/// All rules of one policy.
+struct Rules {
     policy: Policy,
-    /// The wishes; those from labels come first, as in classic Swarm.
+    /// The rules; those from labels come first, as in classic Swarm.
     all: Vec<String>,
-    /// The wishes to store in the label.
-    kept: Vec<String>,
+    /// The rules to store in the label.
+    stored: Vec<String>,
     /// True if some came from the environment.
     in_environment: bool,
 }
 
-impl Wishes {
-    /// The label to write; `None` if the environment adds nothing to it.
+impl Rules {
+    /// Returns the label to write, or `None` if the environment adds nothing to it.
     fn label(&self) -> Option<(&'static str, String)> {
-        self.in_environment
-            .then(|| (self.policy.label, serde_json::json!(self.kept).to_string()))
+        self.in_environment.then(|| {
+            (
+                self.policy.label,
+                serde_json::json!(self.stored).to_string(),
+            )
+        })
     }
 }
 
 impl Policy {
-    fn read(self, body: &mut Body<'_>) -> Result<Wishes, ApiError> {
-        let mut kept = match label(body, self.label) {
+    fn read(self, body: &mut Body<'_>) -> Result<Rules, ApiError> {
+        let mut stored = match label(body, self.label) {
             Some(value) => self.read_label(value)?,
             None => Vec::new(),
         };
-        let before = kept.len();
+        let before = stored.len();
         let entries = body.edit().root().get_folded("Env");
         let entries = entries.iter().flat_map(View::elements);
         let entries = entries.filter_map(|entry| {
@@ -316,18 +321,18 @@ impl Policy {
         });
         let mut entries: Vec<_> = entries.collect();
         let in_environment = !entries.is_empty();
-        // A request that was copied from an inspect has each entry in the label too.
-        entries.retain(|entry| !kept.contains(entry));
-        kept.extend(entries);
+        // A request that was copied from an inspect response has each entry in the label too.
+        entries.retain(|entry| !stored.contains(entry));
+        stored.extend(entries);
         let list = self.list.and_then(|list| label(body, list)?.str());
         let listed = listed(list.as_deref().unwrap_or_default());
-        let mut all = kept.clone();
+        let mut all = stored.clone();
         all.splice(before..before, listed);
-        Ok(Wishes {
+        Ok(Rules {
             in_environment,
             policy: self,
             all,
-            kept,
+            stored,
         })
     }
 
@@ -368,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_stays_as_it_is() {
+    fn body_without_rules_is_unchanged() {
         let plain = r#"{"Image":"a","Env":["a=b","constraint=x"],"Labels":{"x":"y"}}"#;
         check(plain, &[], plain);
         check(
@@ -379,15 +384,15 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_in_the_environment_is_refused() {
-        let check = |entry: &str, meant: Option<&str>| {
-            let said = check_entry(entry).map_err(|error| error.message);
-            let expected = meant.map_or(Ok(()), |meant| {
+    fn misspelt_variable_is_rejected() {
+        let check = |entry: &str, suggestion: Option<&str>| {
+            let message = check_entry(entry).map_err(|error| error.message);
+            let expected = suggestion.map_or(Ok(()), |suggestion| {
                 Err(format!(
-                    "the environment entry {entry} would have no effect: did you mean {meant}?"
+                    "the environment entry {entry} would have no effect: did you mean {suggestion}?"
                 ))
             });
-            assert_eq!(said, expected);
+            assert_eq!(message, expected);
         };
         check("constraints:zone==b", Some("constraint:zone==b"));
         check("Constraint:zone!=b", Some("constraint:zone!=b"));
@@ -405,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_the_environment_become_a_label() {
+    fn variables_move_into_a_label() {
         check(
             r#"{"Image":"a","Env":["a=b","constraint:zone==b","constraint:node!=/h1/"]}"#,
             &["zone==b", "node!=/h1/"],
@@ -419,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_says_the_same_and_comes_first() {
+    fn label_rules_precede_variables() {
         let label = r#"{"Image":"a","Labels":{"com.docker.swarm.constraints":"[\"zone==b\"]"}}"#;
         check(label, &["zone==b"], label);
         check(
@@ -430,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn affinities_are_read_and_kept_likewise() {
+    fn affinities_move_into_a_label() {
         let body = r#"{"Image":"a","Env":["affinity:container==web","constraint:zone==b"]}"#;
         let mut read = Body::parse(body.as_bytes()).expect("a body");
         let policies = Policies::take(&mut read).expect("policies");
@@ -447,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_ours_say_the_same_without_brackets() {
+    fn flotilla_labels_use_semicolons() {
         let body = r#"{"Image":"a","Env":["constraint:a==1"],"Labels":{"com.flotilla.constraint":"zone==b; disk==/s,d/;","com.flotilla.affinity":"container!=web","com.flotilla.strategy":"binpack"}}"#;
         let mut read = Body::parse(body.as_bytes()).expect("a body");
         let policies = Policies::take(&mut read).expect("policies");
@@ -466,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn the_labels_of_a_container_say_it_all() {
+    fn policies_are_read_from_container_labels() {
         let labels = [
             ("com.docker.swarm.constraints", r#"["zone==b"]"#),
             ("com.flotilla.constraint", "disk==ssd"),
@@ -483,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_inherited_label_cancels_no_other() {
+    fn invalid_inherited_label_is_skipped() {
         let labels = [
             (labels::AFFINITY, "web"),
             (labels::CONSTRAINT, "\"a==1\r\nb==2\""),
@@ -492,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusive_takes_any_spelling_of_a_boolean() {
+    fn exclusive_accepts_any_boolean_spelling() {
         for (word, expected) in [("True", true), ("yes", true), ("1", true), ("No", false)] {
             let body = format!(r#"{{"Image":"a","Labels":{{"com.flotilla.exclusive":"{word}"}}}}"#);
             let mut body = Body::parse(body.as_bytes()).expect("a body");
@@ -506,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whitelist_is_a_constraint() {
+    fn whitelist_is_a_constraint() {
         check(
             r#"{"Image":"a","Env":["whitelist:node==h1|h2","constraint:zone==b"]}"#,
             &["zone==b", "node==h1|h2"],
@@ -514,17 +519,17 @@ mod tests {
         );
         let label = r#"{"Image":"a","Labels":{"com.docker.swarm.whitelists":"[\"node==h1\"]"}}"#;
         check(label, &["node==h1"], label);
-        let kept = Policies::of_labels(&[("com.docker.swarm.whitelists", r#"["node==h1"]"#)]);
-        assert_eq!(kept.expect("policies").constraints.len(), 1);
+        let stored = Policies::of_labels(&[("com.docker.swarm.whitelists", r#"["node==h1"]"#)]);
+        assert_eq!(stored.expect("policies").constraints.len(), 1);
     }
 
     #[test]
-    fn what_becomes_of_it_without_its_node_is_read() {
-        let check = |said: &str, expected: bool, sent: &str| {
-            let body = format!(r#"{{"Image":"a",{said}}}"#);
+    fn parses_reschedule_policy() {
+        let check = |message: &str, expected: bool, sent: &str| {
+            let body = format!(r#"{{"Image":"a",{message}}}"#);
             let mut read = Body::parse(body.as_bytes()).expect("a body");
             let policies = Policies::take(&mut read).expect("policies");
-            assert_eq!(policies.moves, Some(expected), "{said}");
+            assert_eq!(policies.moves, Some(expected), "{message}");
             let text = String::from_utf8(read.finish()).expect("text");
             assert_eq!(text, format!(r#"{{"Image":"a",{sent}}}"#));
         };
@@ -545,26 +550,26 @@ mod tests {
             let label = format!(r#""Labels":{{"com.flotilla.on-node-loss":"{word}"}}"#);
             check(&label, expected, &label);
         }
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Labels":{"com.flotilla.on-node-loss":"stay"}}"#,
             "label com.flotilla.on-node-loss: `stay` must be `move` or `hold`",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Env":["reschedule:always"]}"#,
             "invalid reschedule policy \"always\": it is on-node-failure or off",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Env":["reschedule:off","reschedule:on-node-failure"]}"#,
             "a container has one reschedule policy, on-node-failure or off, and not 2: off, on-node-failure",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.reschedule-policies":"on-node-failure"}}"#,
             "the label com.docker.swarm.reschedule-policies must be a JSON array of texts, as in [\"on-node-failure\"], and is \"on-node-failure\"",
         );
     }
 
     #[track_caller]
-    fn refuses(body: &str, expected: &str) {
+    fn assert_rejected(body: &str, expected: &str) {
         let mut read = Body::parse(body.as_bytes()).expect("a body");
         let error = Policies::take(&mut read).expect_err(body);
         assert_eq!(error.status, http::StatusCode::BAD_REQUEST);
@@ -572,50 +577,50 @@ mod tests {
     }
 
     #[test]
-    fn builds_take_no_wishes() {
-        for fine in ["", "null", "{", r#"{"a":"1","constraint":null}"#] {
-            assert_eq!(check_build_arguments(fine), Ok(()), "{fine}");
+    fn builds_reject_placement_rules() {
+        for valid in ["", "null", "{", r#"{"a":"1","constraint":null}"#] {
+            assert_eq!(check_build_arguments(valid), Ok(()), "{valid}");
         }
-        for wish in [
+        for rule in [
             r#"{"a":"1","constraint:node":"=host2"}"#,
             r#"{"affinity:container!":"x"}"#,
         ] {
-            let refused = check_build_arguments(wish).expect_err(wish);
-            assert_eq!(refused.status, http::StatusCode::BAD_REQUEST);
+            let rejected = check_build_arguments(rule).expect_err(rule);
+            assert_eq!(rejected.status, http::StatusCode::BAD_REQUEST);
             assert!(
-                refused.message.contains("builds take no wishes"),
-                "{refused:?}"
+                rejected.message.contains("builds take no wishes"),
+                "{rejected:?}"
             );
         }
     }
 
     #[test]
-    fn labels_without_effect_are_refused() {
-        refuses(
+    fn labels_without_effect_are_rejected() {
+        assert_rejected(
             r#"{"Image":"a","labels":{"x":"y","com.flotilla.constraints":"zone==b"}}"#,
             "the label com.flotilla.constraints would have no effect on a container: did you mean com.flotilla.constraint?",
         );
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused() {
-        refuses(
+    fn malformed_rules_are_rejected() {
+        assert_rejected(
             r#"{"Image":"a","Env":["constraint:zone=b"]}"#,
             "invalid constraint \"zone=b\": it has neither == nor !=, as in zone==b",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.constraints":"zone==b"}}"#,
             "the label com.docker.swarm.constraints must be a JSON array of texts, as in [\"zone==b\"], and is \"zone==b\"; without brackets, com.flotilla.constraint takes them with semicolons between",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Env":["whitelist:zone==b"]}"#,
             "invalid constraint \"zone==b\": a whitelist names nodes, as in node==host1|host2",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Env":["affinity:container=web"]}"#,
             "invalid affinity \"container=web\": it has neither == nor !=, as in container==web",
         );
-        refuses(
+        assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.constraints":"[\"zone\"]"}}"#,
             "invalid constraint \"zone\": it has neither == nor !=, as in zone==b",
         );

@@ -1,11 +1,11 @@
-//! Merges the progress of a pull or load on several nodes into one stream. For a pull, each layer shows the progress
-//! of its slowest node. For a load, one node's output stands for all as long as that node does not fail. A node that
-//! waits for its turn to pull has a line of its own instead, because its layers would seem to start again.
+//! Merges the progress of a pull or load on several nodes into one stream. For a pull, each layer shows the progress of
+//! its slowest node. For a load, one node's output represents all until that node fails. A node that is queued for a
+//! pull gets its own status line instead, because its layers would appear to restart.
 //!
 //! Source: moby 28.5.2 `distribution/pull_v2.go` (the states of a layer), `image/tarexport/load.go` and
 //! `pkg/streamformatter`.
 //!
-//! **Invariant**: a layer never seems further than it is on the slowest active node of the first turn. Every line is
+//! **Invariant**: a layer's progress never exceeds that of the slowest active node in the first batch. Every line is
 //! one that an engine wrote, or names a node.
 
 use std::collections::BTreeMap;
@@ -16,17 +16,17 @@ use crate::json_view::View;
 /// The merged progress of one pull or load.
 #[derive(Debug)]
 pub struct Merger {
-    work: Work,
+    operation: Operation,
     nodes: Vec<Node>,
     layers: BTreeMap<String, Layer>,
     /// Lines that belong to no layer and were already sent.
-    told: Vec<String>,
+    sent: Vec<String>,
     digests: Vec<String>,
     statuses: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Work {
+enum Operation {
     Pull,
     Load,
 }
@@ -34,84 +34,84 @@ enum Work {
 #[derive(Debug)]
 struct Node {
     name: String,
-    /// True if it is not among the nodes that begin at once.
-    waits: bool,
+    /// True if the node is not in the first batch.
+    is_queued: bool,
     outcome: Option<Result<(), String>>,
 }
 
 #[derive(Debug, Default)]
 struct Layer {
     /// The last line of each node about this layer, with its progress.
-    said: BTreeMap<usize, (Step, String)>,
-    told: String,
+    reported: BTreeMap<usize, (Step, String)>,
+    sent: String,
 }
 
 /// The progress of a layer: its state, then bytes, which compare only within one state.
 type Step = (u8, i64);
 
-/// Limit for remembered lines. Beyond it, repeated lines are sent again.
-const TOLD_MAX: usize = 256;
+/// The maximum number of lines kept for deduplication. Beyond it, duplicates are sent again.
+const DEDUP_MAX: usize = 256;
 
 impl Merger {
-    /// Starts a pull on these nodes. The first `at_once` nodes begin; the others wait for their turn.
-    pub fn pull(nodes: impl IntoIterator<Item = String>, at_once: usize) -> Self {
-        let mut merger = Self::new(Work::Pull, nodes);
-        let waiting = merger.nodes.iter_mut().skip(at_once);
-        waiting.for_each(|node| node.waits = true);
+    /// Starts a pull on these nodes. The first `concurrency` nodes start immediately; the others are queued.
+    pub fn pull(nodes: impl IntoIterator<Item = String>, concurrency: usize) -> Self {
+        let mut merger = Self::new(Operation::Pull, nodes);
+        let waiting = merger.nodes.iter_mut().skip(concurrency);
+        waiting.for_each(|node| node.is_queued = true);
         merger
     }
 
     /// Starts a load on these nodes.
     pub fn load(nodes: impl IntoIterator<Item = String>) -> Self {
-        Self::new(Work::Load, nodes)
+        Self::new(Operation::Load, nodes)
     }
 
-    fn new(work: Work, nodes: impl IntoIterator<Item = String>) -> Self {
+    fn new(operation: Operation, nodes: impl IntoIterator<Item = String>) -> Self {
         let nodes = nodes
             .into_iter()
             .map(|name| Node {
                 name,
-                waits: false,
+                is_queued: false,
                 outcome: None,
             })
             .collect();
         Self {
-            work,
+            operation,
             nodes,
             layers: BTreeMap::new(),
-            told: Vec::new(),
+            sent: Vec::new(),
             digests: Vec::new(),
             statuses: Vec::new(),
         }
     }
 
-    /// The line about a node that is left out, for example because it is down.
-    pub fn skipped(&self, node: &str, why: &str) -> String {
-        match self.work {
-            Work::Pull => format!(
+    /// Returns the line for a skipped node, such as one that is down.
+    pub fn skipped(&self, node: &str, reason: &str) -> String {
+        match self.operation {
+            Operation::Pull => format!(
                 "{{\"status\":{},\"id\":{}}}",
-                quote(&format!("Skipped: {why}")),
+                quote(&format!("Skipped: {reason}")),
                 quote(node)
             ),
-            Work::Load => {
-                let text = format!("Skipped {node}: {why}\n");
+            Operation::Load => {
+                let text = format!("Skipped {node}: {reason}\n");
                 format!("{{\"stream\":{}}}", quote(&text))
             }
         }
     }
 
-    /// The first lines for the client: one for each node that waits for its turn.
+    /// Returns the initial lines, one for each queued node.
     pub fn begin(&self) -> Vec<String> {
-        let waiting = self.nodes.iter().filter(|node| node.waits);
+        let waiting = self.nodes.iter().filter(|node| node.is_queued);
         waiting
-            .map(|node| node.is_at("Waiting for other nodes"))
+            .map(|node| node.status_line("Waiting for other nodes"))
             .collect()
     }
 
-    /// Records that a node's engine has begun. Returns the line for the client, if any.
+    /// Records that a node's engine has started. Returns the line for the client, if any.
     pub fn began(&mut self, node: usize) -> Option<String> {
-        let node = self.nodes.get(node).filter(|node| node.waits)?;
-        Some(node.is_at("Pulling"))
+        let node = self.nodes.get(node).filter(|node| node.is_queued)?;
+        Some(node.status_line("Pulling"))
     }
 
     /// Records a line from a node. Returns the lines for the client.
@@ -122,18 +122,18 @@ impl Merger {
         };
         match view.get("error").and_then(|error| error.str()) {
             Some(error) => self.ended(node, Err(error.into_owned())),
-            None => self.said(node, view, &text).into_iter().collect(),
+            None => self.reported(node, view, &text).into_iter().collect(),
         }
     }
 
-    fn said(&mut self, node: usize, view: View<'_>, text: &str) -> Option<String> {
-        if self.work == Work::Load && view.get("stream").is_none() {
-            return self.stands_for_all(node).then(|| text.to_owned());
+    fn reported(&mut self, node: usize, view: View<'_>, text: &str) -> Option<String> {
+        if self.operation == Operation::Load && view.get("stream").is_none() {
+            return self.is_representative(node).then(|| text.to_owned());
         }
         let status = view.text_of("status");
         let id = view.text_of("id");
         match rank(&status) {
-            Some(_) if !id.is_empty() && self.waits(node) => None,
+            Some(_) if !id.is_empty() && self.is_queued(node) => None,
             Some(rank) if !id.is_empty() => {
                 let current = view
                     .at(&["progressDetail", "current"])
@@ -142,16 +142,16 @@ impl Merger {
                 self.layers
                     .entry(id.to_string())
                     .or_default()
-                    .said
+                    .reported
                     .insert(node, (step, text.to_owned()));
                 self.slowest(&id)
             }
-            _ if status.starts_with("Digest: ") => remember(&mut self.digests, text.to_owned()),
-            _ if status.starts_with("Status: ") => remember(&mut self.statuses, text.to_owned()),
-            _ if self.told.iter().any(|told| told == text) => None,
+            _ if status.starts_with("Digest: ") => push_unique(&mut self.digests, text.to_owned()),
+            _ if status.starts_with("Status: ") => push_unique(&mut self.statuses, text.to_owned()),
+            _ if self.sent.iter().any(|sent| sent == text) => None,
             _ => {
-                if self.told.len() < TOLD_MAX {
-                    self.told.push(text.to_owned());
+                if self.sent.len() < DEDUP_MAX {
+                    self.sent.push(text.to_owned());
                 }
                 Some(text.to_owned())
             }
@@ -167,10 +167,10 @@ impl Merger {
         else {
             return Vec::new();
         };
-        let done = match (&outcome, self.work) {
-            (Ok(()), Work::Pull) => Some(entry.is_at("Pull complete")),
-            // Its last line must not stay at "waiting".
-            (Err(_), Work::Pull) if entry.waits => Some(entry.is_at("Pull failed")),
+        let done = match (&outcome, self.operation) {
+            (Ok(()), Operation::Pull) => Some(entry.status_line("Pull complete")),
+            // The last line must not stay at "waiting".
+            (Err(_), Operation::Pull) if entry.is_queued => Some(entry.status_line("Pull failed")),
             (Ok(()) | Err(_), _) => None,
         };
         entry.outcome = Some(outcome);
@@ -182,14 +182,15 @@ impl Merger {
             .collect()
     }
 
-    /// The last lines, with digest and status if any node has the image now, and the error for nodes that failed.
+    /// Returns the last lines, with digest and status if any node has the image now, and the error for nodes that
+    /// failed.
     pub fn finish(self) -> (Vec<String>, Option<String>) {
         let failed: Vec<_> = self
             .nodes
             .iter()
             .filter_map(|node| match &node.outcome {
                 Some(Ok(())) => None,
-                Some(Err(why)) => Some((node.name.as_str(), why.as_str())),
+                Some(Err(reason)) => Some((node.name.as_str(), reason.as_str())),
                 None => Some((node.name.as_str(), "the engine's answer broke off")),
             })
             .collect();
@@ -206,12 +207,12 @@ impl Merger {
         (last, failure(&failed, self.nodes.len()))
     }
 
-    fn waits(&self, node: usize) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.waits)
+    fn is_queued(&self, node: usize) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.is_queued)
     }
 
     /// Returns true for the first node that has not failed.
-    fn stands_for_all(&self, node: usize) -> bool {
+    fn is_representative(&self, node: usize) -> bool {
         let first = self
             .nodes
             .iter()
@@ -219,36 +220,36 @@ impl Merger {
         first == Some(node)
     }
 
-    /// The line about a layer from the slowest active node; `None` if it was already sent.
+    /// Returns the line about a layer from the slowest active node, or `None` if it was already sent.
     fn slowest(&mut self, id: &str) -> Option<String> {
         let nodes = &self.nodes;
         let layer = self.layers.get_mut(id)?;
-        let at_work = |node: &usize| {
+        let is_active = |node: &usize| {
             nodes
                 .get(*node)
                 .is_some_and(|node| !matches!(node.outcome, Some(Err(_))))
         };
         let (_, (_, line)) = layer
-            .said
+            .reported
             .iter()
-            .filter(|(node, _)| at_work(node))
+            .filter(|(node, _)| is_active(node))
             .min_by_key(|(_, (step, _))| *step)?;
-        if *line == layer.told {
+        if *line == layer.sent {
             return None;
         }
-        layer.told.clone_from(line);
+        layer.sent.clone_from(line);
         Some(line.clone())
     }
 }
 
 impl Node {
-    /// A progress line about the node itself.
-    fn is_at(&self, status: &str) -> String {
+    /// Returns a progress line about the node itself.
+    fn status_line(&self, status: &str) -> String {
         format!("{{\"status\":\"{status}\",\"id\":{}}}", quote(&self.name))
     }
 }
 
-/// The error in a line of progress, if it has one.
+/// Returns the error in a line of progress, if it has one.
 pub fn error(line: &[u8]) -> Option<String> {
     let view = View::parse(line.trim_ascii()).ok()?;
     let error = view.get("error")?.str()?;
@@ -260,54 +261,53 @@ pub fn is_of_a_layer_or_an_error(line: &[u8]) -> bool {
     let Ok(view) = View::parse(line.trim_ascii()) else {
         return false;
     };
-    let is_of_a_layer =
-        || !view.text_of("id").is_empty() && rank(&view.text_of("status")).is_some();
-    view.get("error").is_some() || is_of_a_layer()
+    let is_layer = || !view.text_of("id").is_empty() && rank(&view.text_of("status")).is_some();
+    view.get("error").is_some() || is_layer()
 }
 
-/// A message that says which nodes failed and why; `None` if none did.
-pub fn failure(failed: &[(&str, &str)], of: usize) -> Option<String> {
+/// Returns a message that lists the failed nodes and their errors, or `None` if none failed.
+pub fn failure(failed: &[(&str, &str)], total: usize) -> Option<String> {
     let (_, first) = failed.first()?;
-    if failed.len() == of && failed.iter().all(|(_, why)| say_the_same(why, first)) {
+    if failed.len() == total && failed.iter().all(|(_, reason)| say_the_same(reason, first)) {
         return Some((*first).to_owned());
     }
     Some(format!(
-        "{} of {of} nodes failed: {}",
+        "{} of {total} nodes failed: {}",
         failed.len(),
         each_once(failed.iter().copied())
     ))
 }
 
 /// Lists messages with their nodes. Nodes with the same message share one entry.
-pub fn each_once<'a>(said: impl Iterator<Item = (&'a str, &'a str)>) -> String {
-    let mut words: Vec<(&str, Vec<&str>)> = Vec::new();
-    for (node, message) in said {
-        let mut known = words.iter_mut();
+pub fn each_once<'a>(reported: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+    let mut parts: Vec<(&str, Vec<&str>)> = Vec::new();
+    for (node, message) in reported {
+        let mut known = parts.iter_mut();
         match known.find(|(known, _)| say_the_same(known, message)) {
             Some((_, nodes)) => nodes.push(node),
-            None => words.push((message, vec![node])),
+            None => parts.push((message, vec![node])),
         }
     }
-    let words = words.iter();
-    let words = words.map(|(message, nodes)| format!("{}: {message}", nodes.join(", ")));
-    words.collect::<Vec<_>>().join("; ")
+    let parts = parts.iter();
+    let parts = parts.map(|(message, nodes)| format!("{}: {message}", nodes.join(", ")));
+    parts.collect::<Vec<_>>().join("; ")
 }
 
 /// Returns true if two messages differ only in digits. Engines include their own addresses and ports when they cannot
 /// reach a registry.
 pub fn say_the_same(one: &str, other: &str) -> bool {
-    let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
-    one == other || words(one) == words(other)
+    let parts = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    one == other || parts(one) == parts(other)
 }
 
-fn remember(kept: &mut Vec<String>, text: String) -> Option<String> {
-    if !kept.contains(&text) && kept.len() < TOLD_MAX {
-        kept.push(text);
+fn push_unique(seen: &mut Vec<String>, text: String) -> Option<String> {
+    if !seen.contains(&text) && seen.len() < DEDUP_MAX {
+        seen.push(text);
     }
     None
 }
 
-/// The order of a layer's states.
+/// Returns the order of a layer's states.
 fn rank(status: &str) -> Option<u8> {
     Some(match status {
         "Pulling fs layer" => 0,
@@ -331,38 +331,38 @@ mod tests {
     /// `node! why` fails. Both nodes begin at once.
     #[track_caller]
     fn check(script: &str, expected: &str) {
-        check_turns(2, script, expected);
+        check_queued(2, script, expected);
     }
 
-    /// Like `check`, but only `at_once` nodes begin at once.
+    /// Like `check`, but only `concurrency` nodes start immediately.
     #[track_caller]
-    fn check_turns(at_once: usize, script: &str, expected: &str) {
-        let mut merger = Merger::pull(["n1".to_owned(), "n2".to_owned()], at_once);
-        let mut told = merger.begin();
+    fn check_queued(concurrency: usize, script: &str, expected: &str) {
+        let mut merger = Merger::pull(["n1".to_owned(), "n2".to_owned()], concurrency);
+        let mut sent = merger.begin();
         for step in script.split(';').map(str::trim) {
             let (head, rest) = step.split_at(3);
             let node = if head.starts_with("n1") { 0 } else { 1 };
             match &head[2..] {
                 ">" => {
-                    let mut words = rest.trim().split('/');
-                    let status = words.next().unwrap_or_default();
-                    let id = words
+                    let mut parts = rest.trim().split('/');
+                    let status = parts.next().unwrap_or_default();
+                    let id = parts
                         .next()
                         .map_or(String::new(), |id| format!(",\"id\":\"{id}\""));
-                    let bytes = words.next().map_or(String::new(), |n| {
+                    let bytes = parts.next().map_or(String::new(), |n| {
                         format!(",\"progressDetail\":{{\"current\":{n}}}")
                     });
                     let line = format!("{{\"status\":\"{status}\"{id}{bytes}}}\r\n");
-                    told.extend(merger.line(node, line.as_bytes()));
+                    sent.extend(merger.line(node, line.as_bytes()));
                 }
-                "+" => told.extend(merger.began(node)),
-                "." => told.extend(merger.ended(node, Ok(()))),
-                _ => told.extend(merger.ended(node, Err(rest.trim().to_owned()))),
+                "+" => sent.extend(merger.began(node)),
+                "." => sent.extend(merger.ended(node, Ok(()))),
+                _ => sent.extend(merger.ended(node, Err(rest.trim().to_owned()))),
             }
         }
         let (last, error) = merger.finish();
-        told.extend(last);
-        let mut shown: Vec<String> = told
+        sent.extend(last);
+        let mut shown: Vec<String> = sent
             .iter()
             .map(|line| {
                 let view = View::parse(line.as_bytes()).expect("JSON");
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_layer_is_as_far_as_on_its_slowest_node() {
+    fn layer_progress_follows_the_slowest_node() {
         check(
             "n1> Pulling from x/latest; n2> Pulling from x/latest; n1> Downloading/l/5; n2> Downloading/l/2; n1> Pull complete/l; \
              n2> Downloading/l/4; n2> Pull complete/l; n1> Digest: d; n1> Status: s; n1.; n2> Digest: d; n2> Status: s; n2.",
@@ -389,9 +389,9 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_say_the_same_stand_together() {
-        let check = |failed: &[(&str, &str)], of: usize, expected: Option<&str>| {
-            assert_eq!(failure(failed, of).as_deref(), expected);
+    fn equal_errors_are_grouped() {
+        let check = |failed: &[(&str, &str)], total: usize, expected: Option<&str>| {
+            assert_eq!(failure(failed, total).as_deref(), expected);
         };
         let dial = [("a", "dial 10.0.0.11:38"), ("b", "dial 10.0.0.12:4711")];
         check(&dial, 2, Some("dial 10.0.0.11:38"));
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_fails_holds_nobody_back() {
+    fn failed_node_does_not_block_progress() {
         check(
             "n1> Downloading/l/1; n2> Pull complete/l; n1! no space left; n2> Status: s; n2.",
             "Downloading/l/1; Pull complete/l; Pull complete/n2; Status: s; error: 1 of 2 nodes failed: n1: no space left",
@@ -427,19 +427,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_waits_for_its_turn_has_a_line_of_its_own() {
+    fn queued_node_has_its_own_line() {
         check(
             "n1+; n2+; n1> Downloading/l/5",
             "Downloading/l/5; error: the engine's answer broke off",
         );
-        check_turns(
+        check_queued(
             1,
             "n1+; n1> Pulling from x/latest; n1> Downloading/l/5; n1> Pull complete/l; n1> Status: s; n1.; n2+; \
              n2> Pulling from x/latest; n2> Downloading/l/2; n2> Pull complete/l; n2.",
             "Waiting for other nodes/n2; Pulling from x/latest; Downloading/l/5; Pull complete/l; Pull complete/n1; Pulling/n2; \
              Pull complete/n2; Status: s",
         );
-        check_turns(
+        check_queued(
             1,
             "n1+; n1> Status: s; n1.; n2! denied",
             "Waiting for other nodes/n2; Pull complete/n1; Pull failed/n2; Status: s; error: 1 of 2 nodes failed: n2: denied",
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_left_out_is_named() {
+    fn skipped_node_is_reported() {
         let nodes = || ["n1".to_owned()];
         let pull = Merger::pull(nodes(), 1).skipped("n2", "it is down");
         assert_eq!(pull, r#"{"status":"Skipped: it is down","id":"n2"}"#);
@@ -456,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_may_say_what_went_wrong() {
+    fn extracts_error_from_a_line() {
         let check = |line: &str, expected: Option<&str>| {
             assert_eq!(error(line.as_bytes()).as_deref(), expected, "{line}");
         };
@@ -467,9 +467,9 @@ mod tests {
     }
 
     #[test]
-    fn of_a_load_one_node_speaks_for_all() {
+    fn load_reports_one_representative_node() {
         let mut merger = Merger::load(["n1".to_owned(), "n2".to_owned()]);
-        let mut told = Vec::new();
+        let mut sent = Vec::new();
         for (node, line) in [
             (1, r#"{"status":"Loading layer","id":"l"}"#),
             (0, r#"{"status":"Loading layer","id":"l"}"#),
@@ -478,12 +478,12 @@ mod tests {
             (1, r#"{"status":"Loading layer","id":"m"}"#),
             (1, r#"{"stream":"Loaded image: x:1\n"}"#),
         ] {
-            told.extend(merger.line(node, line.as_bytes()));
+            sent.extend(merger.line(node, line.as_bytes()));
         }
-        told.extend(merger.ended(1, Ok(())));
+        sent.extend(merger.ended(1, Ok(())));
         let (last, error) = merger.finish();
         assert_eq!(
-            told,
+            sent,
             [
                 r#"{"status":"Loading layer","id":"l"}"#,
                 r#"{"stream":"Loaded image: x:1\n"}"#,

@@ -1,23 +1,23 @@
 //! The host address that lists show for a published port.
 //!
 //! An engine shows `0.0.0.0` and `::`, one row each, for a port that is published on every address. In a cluster that
-//! would not say which host, so one row with the node's address replaces them. A port that is published only on `::`
+//! would not identify the host, so one row with the node's address replaces them. A port that is published only on `::`
 //! cannot be reached at an IPv4 address and keeps its row.
 
 use std::net::Ipv6Addr;
 
-/// Returns true if an address stands for all addresses of the host, of at least one family.
+/// Returns true for an IPv4 or IPv6 wildcard address.
 fn is_wildcard(address: &str) -> bool {
-    matches!(address, "" | "0.0.0.0") || is_every_v6(address)
+    matches!(address, "" | "0.0.0.0") || is_ipv6_wildcard(address)
 }
 
-fn is_every_v6(address: &str) -> bool {
+fn is_ipv6_wildcard(address: &str) -> bool {
     matches!(address, "::" | "[::]")
 }
 
 /// Returns true if a port published on this address can be reached at `node`, an address or name of its host.
 pub fn is_reached_at(node: &str, published: &str) -> bool {
-    is_wildcard(published) && (!is_every_v6(published) || node.parse::<Ipv6Addr>().is_ok())
+    is_wildcard(published) && (!is_ipv6_wildcard(published) || node.parse::<Ipv6Addr>().is_ok())
 }
 
 /// Decides what each row in a list of published ports shows. Rows are passed in order.
@@ -25,11 +25,11 @@ pub fn is_reached_at(node: &str, published: &str) -> bool {
 pub(crate) struct Rows<'a, K> {
     address: &'a str,
     /// The ports that can be reached at that address.
-    reached: Vec<K>,
+    reachable: Vec<K>,
     seen: Vec<K>,
 }
 
-/// The decision about one row.
+/// The action to take on a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Row<'a> {
     /// Keep it: it names a host already, or cannot be reached at the node's address.
@@ -43,17 +43,17 @@ pub(crate) enum Row<'a> {
 impl<'a, K: PartialEq> Rows<'a, K> {
     /// `all` are the rows, each with a key that identifies the port.
     pub(crate) fn new<T: AsRef<str>>(address: &'a str, all: impl Iterator<Item = (T, K)>) -> Self {
-        let reached = all.filter(|(published, _)| is_reached_at(address, published.as_ref()));
+        let reachable = all.filter(|(published, _)| is_reached_at(address, published.as_ref()));
         Self {
             address,
-            reached: reached.map(|(_, port)| port).collect(),
+            reachable: reachable.map(|(_, port)| port).collect(),
             seen: Vec::new(),
         }
     }
 
     /// `port` is the key that rows of the same port share.
     pub(crate) fn next(&mut self, address: &str, port: K) -> Row<'a> {
-        if !is_wildcard(address) || !self.reached.contains(&port) {
+        if !is_wildcard(address) || !self.reachable.contains(&port) {
             return Row::Keep;
         }
         if self.seen.contains(&port) {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_address_is_shown_for_what_is_there() {
+    fn node_address_replaces_reachable_wildcards() {
         let v4 = "192.0.2.7";
         check(v4, &["0.0.0.0 80", ":: 80"], &["192.0.2.7 80"]);
         check(v4, &[":: 80", "0.0.0.0 80"], &["192.0.2.7 80"]);

@@ -62,19 +62,19 @@ impl Query {
         (Self { pairs }, problem)
     }
 
-    /// The first value of `key`.
+    /// Returns the first value of `key`.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.pairs()
             .find(|(name, _)| *name == key)
             .map(|(_, value)| value)
     }
 
-    /// The first value of `key`, empty if there is none: Go's `Form.Get`.
+    /// Returns the first value of `key`, empty if there is none: Go's `Form.Get`.
     pub fn text(&self, key: &str) -> &str {
         self.get(key).unwrap_or_default()
     }
 
-    /// All values of `key` in order.
+    /// Returns all values of `key` in order.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.pairs
             .iter()
@@ -87,14 +87,15 @@ impl Query {
         self.get(key).is_some()
     }
 
-    /// The pairs in order.
+    /// Returns the pairs in order.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.pairs
             .iter()
             .map(|pair| (pair.key.as_str(), pair.value.as_str()))
     }
 
-    /// A boolean as the engine reads it: false if absent, empty, `0`, `no`, `false` or `none` in any case; else true.
+    /// Returns a boolean as the engine reads it: false if absent, empty, `0`, `no`, `false` or `none` in any case; else
+    /// true.
     pub fn bool(&self, key: &str) -> bool {
         go_text::is_true(self.text(key))
     }
@@ -104,8 +105,8 @@ impl Query {
         self.get(key).map_or(absent, go_text::is_true)
     }
 
-    /// An integer; `None` if absent or empty. The error message is Go's. The status is 400, where an engine sends
-    /// 500.
+    /// Returns an integer, or `None` if absent or empty. The error message is Go's. The status is 400, where an engine
+    /// sends 500.
     pub fn int(&self, key: &str) -> Result<Option<i64>, ApiError> {
         match self.text(key) {
             "" => Ok(None),
@@ -159,7 +160,7 @@ impl Query {
     }
 }
 
-/// The characters that Go's `QueryEscape` does not escape, beside letters and digits.
+/// The characters that Go's `QueryEscape` does not escape, besides letters and digits.
 const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -194,11 +195,11 @@ mod tests {
 
     #[track_caller]
     fn check(raw: &str, expected: &str) {
-        let said = match Query::parse(raw) {
+        let actual = match Query::parse(raw) {
             Ok(query) => format!("{:?}", query.pairs().collect::<Vec<_>>()),
             Err(error) => error.to_string(),
         };
-        assert_eq!(said, expected, "{raw}");
+        assert_eq!(actual, expected, "{raw}");
     }
 
     #[test]
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_off_by_five_words() {
+    fn booleans_have_five_false_spellings() {
         let query = Query::parse_lossy("a&b=0&c=No&d=FALSE&e=none&f=1&g=True&h=off&i=%20&bad=%zz");
         for off in ["a", "b", "c", "d", "e", "i", "absent", "bad"] {
             assert!(!query.bool(off), "{off}");
@@ -224,23 +225,23 @@ mod tests {
     }
 
     #[test]
-    fn numbers_fail_in_gos_words() {
+    fn integer_errors_match_go() {
         let query = Query::parse_lossy("a=-1&b=x&c=99999999999999999999&d=");
         assert_eq!(query.int("a"), Ok(Some(-1)));
         assert_eq!(query.int("d"), Ok(None));
-        let words = |key| query.int(key).map_err(|error| error.message);
+        let parse = |key| query.int(key).map_err(|error| error.message);
         assert_eq!(
-            words("b"),
+            parse("b"),
             Err("strconv.Atoi: parsing \"x\": invalid syntax".to_owned())
         );
         assert_eq!(
-            words("c"),
+            parse("c"),
             Err("strconv.Atoi: parsing \"99999999999999999999\": value out of range".to_owned())
         );
     }
 
     #[test]
-    fn only_what_was_changed_is_written_anew() {
+    fn only_changed_pairs_are_reencoded() {
         let mut query = Query::parse_lossy("path=%ff+x&t=a&name=old&t=b&name=older");
         assert_eq!(query.encode(), "path=%ff+x&t=a&name=old&t=b&name=older");
         query.set("name", "n/ü");
@@ -251,7 +252,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_query_breaks_it(raw in "[&=;%+a-f0-9\\PC]{0,40}") {
+        fn arbitrary_queries_round_trip(raw in "[&=;%+a-f0-9\\PC]{0,40}") {
             let query = Query::parse_lossy(&raw);
             prop_assert_eq!(Query::parse_lossy(&query.encode()), query);
         }

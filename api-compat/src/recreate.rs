@@ -1,9 +1,8 @@
-//! Reads from an inspect how a container is made, as the body of a create.
+//! Reconstructs a container's create request from its inspect response.
 //!
 //! Source: Engine 28.5.2, observed; moby `runconfig/hostconfig_unix.go`, `daemon/commit.go`.
 //!
-//! **Invariant**: members that nobody here knows are kept. Left out is only what the engine has chosen by itself, and what
-//! it would refuse.
+//! **Invariant**: unknown members are preserved. Only values that the engine generated or would reject are omitted.
 
 use std::borrow::Cow;
 
@@ -11,8 +10,8 @@ use crate::json_edit::{Change, Edit, quote};
 use crate::json_view::{Malformed, View};
 use crate::labels;
 
-/// The members of `HostConfig` that clients may change later: what an update has, and the network that may be left.
-const CHANGED: [&str; 15] = [
+/// The `HostConfig` members that can change after creation, through an update or a network disconnect.
+const MUTABLE_FIELDS: [&str; 15] = [
     "BlkioWeight",
     "CpuShares",
     "NanoCpus",
@@ -31,7 +30,7 @@ const CHANGED: [&str; 15] = [
 ];
 
 /// The members of an endpoint that the engine fills in when the container joins the network.
-const OF_ENGINE: [&str; 10] = [
+const ENGINE_ASSIGNED_FIELDS: [&str; 10] = [
     "NetworkID",
     "EndpointID",
     "Gateway",
@@ -44,7 +43,7 @@ const OF_ENGINE: [&str; 10] = [
     "DNSNames",
 ];
 
-/// The body of a create that makes a container like the inspected one. `hostname` is the name of the engine's machine.
+/// Builds a create request that reproduces the inspected container. `hostname` is the hostname of the engine's machine.
 pub fn create_body(inspect: &[u8], hostname: &str) -> Result<Vec<u8>, Malformed> {
     let root = View::parse(inspect)?;
     let config = root.get("Config").map_or("{}", |config| config.as_json());
@@ -57,22 +56,22 @@ pub fn create_body(inspect: &[u8], hostname: &str) -> Result<Vec<u8>, Malformed>
         });
     }
     let host = root.get("HostConfig");
-    let of_host = |field: &str| host.map_or(Cow::Borrowed(""), |host| host.text_of(field));
-    let shares_network = of_host("NetworkMode").starts_with("container:");
+    let host_field = |field: &str| host.map_or(Cow::Borrowed(""), |host| host.text_of(field));
+    let shares_network = host_field("NetworkMode").starts_with("container:");
     let name = config.text_of("Hostname");
-    let is_made_up = shares_network
-        || of_host("UTSMode") == "host"
-        || (of_host("NetworkMode") == "host" && name == hostname)
+    let is_generated = shares_network
+        || host_field("UTSMode") == "host"
+        || (host_field("NetworkMode") == "host" && name == hostname)
         || root.text_of("Id").starts_with(&*name);
-    if is_made_up {
+    if is_generated {
         edit.remove(&["Hostname"]);
     }
     if shares_network {
-        // Those of the image are in the list too, and the engine refuses any.
+        // The list includes the image's ports, and the engine rejects exposed ports in this mode.
         edit.remove(&["ExposedPorts"]);
     }
     if config.get("Entrypoint").is_none() {
-        // Without this, an image's entry point would be used that the container does not have.
+        // Otherwise the new container would inherit the image's entrypoint.
         edit.set(&["Entrypoint"], r#"[""]"#);
     }
     let host = host.map_or(Ok(b"{}".to_vec()), |host| host_config(root, host))?;
@@ -81,32 +80,34 @@ pub fn create_body(inspect: &[u8], hostname: &str) -> Result<Vec<u8>, Malformed>
     Ok(edit.finish())
 }
 
-/// The body of a create with what has changed since: limits, restart policy and networks are those of the inspected
-/// container.
+/// Updates a create request with the inspected container's current limits, restart policy and networks.
 pub fn update_body(body: &[u8], inspect: &[u8]) -> Result<Vec<u8>, Malformed> {
     let inspected = View::parse(inspect)?;
     let mut edit = Edit::new(body)?;
     let root = edit.root();
-    let known = inspected.get("HostConfig");
-    let now = |field: &str| match field {
+    let inspected_host = inspected.get("HostConfig");
+    let current = |field: &str| match field {
         "NetworkMode" => Some(quote(&network_mode(inspected))),
-        _ => Some(known?.get(field)?.as_json().to_owned()),
+        _ => Some(inspected_host?.get(field)?.as_json().to_owned()),
     };
-    let now = CHANGED
+    let current = MUTABLE_FIELDS
         .iter()
-        .filter_map(|field| Some((*field, now(field)?)));
+        .filter_map(|field| Some((*field, current(field)?)));
     match root.member_folded("HostConfig").map(|host| host.value) {
         Some(host) if host.is_object() => {
-            let is_updated =
-                |name: &str| CHANGED.iter().any(|field| field.eq_ignore_ascii_case(name));
+            let is_updated = |name: &str| {
+                MUTABLE_FIELDS
+                    .iter()
+                    .any(|field| field.eq_ignore_ascii_case(name))
+            };
             edit.members(host, |name, _| match is_updated(name) {
                 true => Change::Drop,
                 false => Change::Keep,
             });
-            now.for_each(|(field, json)| edit.add(host, field, &json));
+            current.for_each(|(field, json)| edit.add(host, field, &json));
         }
         _ => {
-            let members: Vec<_> = now
+            let members: Vec<_> = current
                 .map(|(field, json)| format!("{}:{json}", quote(field)))
                 .collect();
             put(
@@ -123,7 +124,7 @@ pub fn update_body(body: &[u8], inspect: &[u8]) -> Result<Vec<u8>, Malformed> {
     Ok(edit.finish())
 }
 
-/// A network that a container joins after its create.
+/// A network to connect a container to after it is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// The network, as the body names it.
@@ -132,8 +133,8 @@ pub struct Endpoint {
     pub settings: String,
 }
 
-/// Splits a create for an engine that takes only one network there (API before 1.44): the body with the network of its
-/// network mode, and the other networks with their endpoints.
+/// Splits a create request for an engine that accepts only one network in it (API before 1.44). Returns the body with
+/// the network in `NetworkMode`, and the other endpoints.
 pub fn with_one_network(body: &[u8]) -> Result<(Vec<u8>, Vec<Endpoint>), Malformed> {
     let mut edit = Edit::new(body)?;
     let root = edit.root();
@@ -161,8 +162,8 @@ pub fn with_one_network(body: &[u8]) -> Result<(Vec<u8>, Vec<Endpoint>), Malform
     Ok((edit.finish(), others))
 }
 
-/// The body without networks that the container has left. If its network mode names one of them, it gets the first one that is left
-/// over, or none.
+/// Removes disconnected networks from a create request. If `NetworkMode` names one, it becomes the first remaining
+/// network, or `none`.
 pub fn without_networks(
     body: &[u8],
     has_left: impl Fn(&str) -> bool,
@@ -188,7 +189,7 @@ pub fn without_networks(
     Ok(edit.finish())
 }
 
-/// Sets a member of a body, whose names may be in any case.
+/// Sets a top-level member, matching its name case-insensitively.
 fn put(edit: &mut Edit<'_>, field: &str, json: &str) {
     let root = edit.root();
     match root.member_folded(field) {
@@ -220,7 +221,7 @@ fn networks(root: View<'_>) -> Option<View<'_>> {
     root.at(&["NetworkSettings", "Networks"])
 }
 
-/// The network mode, or a network that the container is in, if it has left the one that the mode names.
+/// Returns the network mode, or another attached network if the container was disconnected from that one.
 fn network_mode(root: View<'_>) -> Cow<'_, str> {
     let mode = root.at(&["HostConfig", "NetworkMode"]);
     let mode = mode.and_then(|mode| mode.str()).unwrap_or_default();
@@ -232,14 +233,14 @@ fn network_mode(root: View<'_>) -> Cow<'_, str> {
     };
     let mut joined = networks(root).into_iter().flat_map(|all| all.members());
     let first = joined.next().map(|network| network.key);
-    let is_in = first.as_deref() == Some(name) || joined.any(|network| network.key == name);
-    match is_in {
+    let is_attached = first.as_deref() == Some(name) || joined.any(|network| network.key == name);
+    match is_attached {
         true => mode,
         false => first.unwrap_or(Cow::Borrowed("none")),
     }
 }
 
-/// `NetworkingConfig`: the networks of the container, with what clients have set for them.
+/// Builds `NetworkingConfig` from the container's networks and their client-specified settings.
 fn networking(root: View<'_>) -> String {
     let id = root.text_of("Id");
     let joined = networks(root).into_iter().flat_map(|all| all.members());
@@ -252,12 +253,13 @@ fn networking(root: View<'_>) -> String {
 
 fn endpoint(endpoint: View<'_>, container: &str) -> String {
     let members = endpoint.members();
-    let own =
-        members.filter(|member| !OF_ENGINE.contains(&&*member.key) && !member.value.is_null());
+    let own = members.filter(|member| {
+        !ENGINE_ASSIGNED_FIELDS.contains(&&*member.key) && !member.value.is_null()
+    });
     let own = own.map(|member| {
         let json = match &*member.key {
             "Aliases" => {
-                // Old engines add the short id.
+                // Old engines add the short ID.
                 let aliases = member.value.elements().filter_map(|alias| alias.str());
                 let given =
                     aliases.filter(|alias| alias.len() < 12 || !container.starts_with(&**alias));
@@ -281,7 +283,7 @@ mod tests {
         serde_json::from_slice(body).expect("JSON")
     }
 
-    /// An inspect with these parts, for a container whose id begins with `0a1b2c3d4e5f`.
+    /// Returns an inspect response with these parts, for a container whose ID begins with `0a1b2c3d4e5f`.
     fn inspect(config: &Value, host: &Value, networks: &Value) -> Vec<u8> {
         let inspect = json!({
             "Id": format!("0a1b2c3d4e5f{}", "0".repeat(52)),
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_made_again_as_clients_made_it() {
+    fn create_request_is_reconstructed() {
         let config = json!({
             "Hostname": "0a1b2c3d4e5f", "Image": "busybox", "Cmd": ["top"], "Entrypoint": null, "New": 1,
             "Volumes": {"/data": {}}, "Labels": {"com.flotilla.id": "x", "tier": "one"},
@@ -318,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostname_is_kept_if_a_client_chose_it() {
+    fn only_explicit_hostname_is_preserved() {
         let check = |name: &str, mode: &str, uts: &str, expected: Option<&str>| {
             let config = json!({"Hostname": name, "ExposedPorts": {"80/tcp": {}}});
             let host = json!({"NetworkMode": mode, "UTSMode": uts});
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_create_is_brought_up_to_date() {
+    fn create_request_reflects_updates() {
         let check = |body: Value, expected: Value| {
             let host = json!({
                 "NetworkMode": "front", "Memory": 7, "RestartPolicy": {"Name": "no"}, "Binds": ["/not:/this"],
@@ -346,11 +348,11 @@ mod tests {
             let updated = update_body(body.to_string().as_bytes(), &inspect).expect("JSON");
             assert_eq!(read(&updated), expected);
         };
-        let now = json!({"EndpointsConfig": {"back": {"Aliases": ["api"]}}});
+        let current = json!({"EndpointsConfig": {"back": {"Aliases": ["api"]}}});
         let host = json!({"NetworkMode": "back", "Memory": 7, "RestartPolicy": {"Name": "no"}});
         check(
             json!({"Image": "x"}),
-            json!({"Image": "x", "HostConfig": host, "NetworkingConfig": now}),
+            json!({"Image": "x", "HostConfig": host, "NetworkingConfig": current}),
         );
         check(
             json!({
@@ -358,14 +360,14 @@ mod tests {
                 "NetworkingConfig": {"EndpointsConfig": {"front": {}}},
             }),
             json!({
-                "Image": "x", "NetworkingConfig": now,
+                "Image": "x", "NetworkingConfig": current,
                 "hostconfig": {"Init": true, "NetworkMode": "back", "Memory": 7, "RestartPolicy": {"Name": "no"}},
             }),
         );
     }
 
     #[test]
-    fn an_old_engine_is_given_one_network_at_a_time() {
+    fn networks_are_split_for_old_engines() {
         let check = |mode: &str, networks: Value, first: Value, expected: &str| {
             let body = |endpoints: Value| {
                 json!({
@@ -397,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_that_were_left_are_taken_out() {
+    fn disconnected_networks_are_removed() {
         let check = |mode: &str, networks: Value, expected: (&str, Value)| {
             let body = |mode: &str, endpoints: Value| {
                 json!({
@@ -417,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_has_left_its_first_network_is_made_in_another() {
+    fn network_mode_falls_back_after_disconnect() {
         let check = |mode: &str, networks: Value, expected: &str| {
             let inspect = inspect(&json!({}), &json!({"NetworkMode": mode}), &networks);
             let root = View::parse(&inspect).expect("JSON");

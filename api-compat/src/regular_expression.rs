@@ -4,9 +4,9 @@
 
 use regex::bytes::RegexBuilder;
 
-/// Limit for groups and repetitions within each other. The compiler recurses for each, and the crate's own limit overflows the
-/// stack of a build without optimisation.
-const NESTED_MAX: u32 = 50;
+/// The maximum nesting depth of groups and repetitions. The compiler is recursive, and the `regex` crate's default
+/// limit overflows the stack in unoptimised builds.
+const NESTING_MAX: u32 = 50;
 
 /// Prepares a pattern. Classes such as `\w` are ASCII, as in Go.
 pub(crate) fn builder(pattern: &str, max_bytes: usize) -> RegexBuilder {
@@ -14,7 +14,7 @@ pub(crate) fn builder(pattern: &str, max_bytes: usize) -> RegexBuilder {
     builder
         .unicode(false)
         .size_limit(max_bytes)
-        .nest_limit(NESTED_MAX);
+        .nest_limit(NESTING_MAX);
     builder
 }
 
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_that_is_nested_too_deeply_is_refused() {
+    fn deeply_nested_pattern_is_rejected() {
         let compiles = |depth| {
             builder(&format!("a{}", "+".repeat(depth)), 1 << 20)
                 .build()

@@ -1,10 +1,12 @@
 //! The fields of a container's create request that the cluster rewrites, as the client sent them.
 //!
-//! Tools such as Ansible compare an inspect with their request and recreate the container if the two differ. The original values
-//! travel in a hidden label, so they last as long as the container and need nothing from the manager that created it. Name
-//! servers and aliases ([`crate::asked_names`]) and the restart policy ([`crate::restart_policy`]) have labels of their own.
+//! Tools such as Ansible compare an inspect response with their request and recreate the container if the two differ.
+//! The original values are stored in a hidden label, so they last as long as the container and need nothing from the
+//! manager that created it. Name servers and aliases ([`crate::asked_names`]) and the restart policy
+//! ([`crate::restart_policy`]) have labels of their own.
 //!
-//! **Invariant**: the label applies only to the container that it was written for, not to one that inherits it from an image.
+//! **Invariant**: the label applies only to the container that it was written for, not to one that inherits it from an
+//! image.
 
 use std::collections::BTreeMap;
 
@@ -47,19 +49,21 @@ struct Binding {
 }
 
 impl Requested {
-    /// Returns the client's body after an edit, with a record of what the edit changed. A record that the client sent is replaced.
+    /// Returns the client's body after an edit, with a record of what the edit changed. A record that the client sent
+    /// is replaced.
     pub fn record_first(original: &[u8], edited: Vec<u8>) -> Vec<u8> {
         record(original, edited, |_| Self::default(), None)
     }
 
-    /// Returns a body after a further edit, with what that changed added to its record. Pass `id` when the body goes to an engine.
+    /// Returns a body after a further edit, with what that changed added to its record. Pass `id` when the body goes to
+    /// an engine.
     pub fn record_more(original: &[u8], edited: Vec<u8>, id: Option<&str>) -> Vec<u8> {
         record(original, edited, std::convert::identity, id)
     }
 
     fn add_changes(&mut self, before: View<'_>, after: View<'_>) {
         if let Some((before, after)) = changed(before, after, "Env") {
-            let (before, after) = (texts(before), texts(after));
+            let (before, after) = (strings(before), strings(after));
             let mut kept = after.iter().peekable();
             let entries = before.into_iter().enumerate();
             self.env = entries
@@ -82,7 +86,7 @@ impl Requested {
             self.network_mode = Some(text(mode)).filter(|mode| !mode.starts_with("container:"));
         }
         if let Some((containers, _)) = changed(before, after, "VolumesFrom") {
-            self.volumes_from = Some(texts(containers));
+            self.volumes_from = Some(strings(containers));
         }
         if let Some((Some(before), Some(after))) = changed(before, after, "Mounts") {
             for (index, (before, after)) in before.elements().zip(after.elements()).enumerate() {
@@ -93,17 +97,18 @@ impl Requested {
         }
     }
 
-    /// Puts the original values back into an inspect.
+    /// Puts the original values back into an inspect response.
     pub(crate) fn restore(edit: &mut Edit<'_>) {
         let root = edit.root();
         let all = root.at(&["Config", "Labels"]);
         let id = all.and_then(|all| all.get(labels::ID)?.str());
-        let is_its_own = |record: &Self| id.is_some() && record.id.as_deref() == id.as_deref();
-        let Some(record) = Self::in_labels(all).filter(is_its_own) else {
+        let belongs_to_container =
+            |record: &Self| id.is_some() && record.id.as_deref() == id.as_deref();
+        let Some(record) = Self::in_labels(all).filter(belongs_to_container) else {
             return;
         };
         if !record.env.is_empty() {
-            let mut env = texts(root.at(&["Config", "Env"]));
+            let mut env = strings(root.at(&["Config", "Env"]));
             for (index, entry) in record.env {
                 env.insert(index.min(env.len()), entry);
             }
@@ -160,7 +165,7 @@ fn record(
     labelled().unwrap_or(edited)
 }
 
-/// A field's value before and after an edit, if they differ.
+/// Returns a field's value before and after an edit, if they differ.
 fn changed<'a, 'b>(
     before: View<'a>,
     after: View<'b>,
@@ -192,7 +197,7 @@ fn text(value: Option<View<'_>>) -> String {
     text.unwrap_or_default().into_owned()
 }
 
-fn texts(list: Option<View<'_>>) -> Vec<String> {
+fn strings(list: Option<View<'_>>) -> Vec<String> {
     let entries = list.iter().flat_map(View::elements);
     entries.map(|entry| text(Some(entry))).collect()
 }
@@ -207,7 +212,7 @@ mod tests {
 
     use super::*;
 
-    /// The inspect of a container with this ID, created from `sent`.
+    /// Returns the inspect of a container with this ID, created from `sent`.
     fn inspect(sent: &[u8], id: &str) -> Value {
         let mut config: Value = serde_json::from_slice(sent).expect("JSON");
         config["Labels"][labels::ID] = json!(id);
@@ -223,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inspect_shows_the_request_after_several_edits() {
+    fn inspect_restores_the_request_after_several_edits() {
         let request = json!({
             "Image": "it:1",
             "Env": ["constraint:a==b", "TOKEN=hush", "affinity:image==x"],
@@ -246,17 +251,17 @@ mod tests {
             "Mounts": [{"Source": "data"}, {"Source": "sha256:2e"}],
         });
         let sent = Requested::record_more(&stored, bytes(&sent), Some("r1"));
-        let shown = inspect(&sent, "r1");
-        assert_eq!(shown["HostConfig"], request["HostConfig"]);
-        assert_eq!(shown["Config"]["Env"], request["Env"]);
-        assert_eq!(shown["Config"]["Image"], "it:1");
-        assert!(!shown["Config"]["Labels"].to_string().contains("hush"));
-        // This one has the label from an image that was committed from the first.
+        let restored = inspect(&sent, "r1");
+        assert_eq!(restored["HostConfig"], request["HostConfig"]);
+        assert_eq!(restored["Config"]["Env"], request["Env"]);
+        assert_eq!(restored["Config"]["Image"], "it:1");
+        assert!(!restored["Config"]["Labels"].to_string().contains("hush"));
+        // This container inherits the label from an image committed from the first.
         assert_eq!(inspect(&sent, "r2")["Config"]["Image"], "sha256:1f");
     }
 
     #[test]
-    fn a_client_cannot_supply_the_record() {
+    fn client_cannot_supply_the_record() {
         let forged = json!({"id": "r1", "image": "other"}).to_string();
         let request = bytes(&json!({"Image": "it", "Labels": {labels::REQUESTED: forged}}));
         let stored = Requested::record_first(&request, request.clone());
@@ -265,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_request_gets_no_label() {
+    fn unchanged_request_gets_no_label() {
         let request = bytes(&json!({"Image": "it", "HostConfig": {}}));
         let sent = Requested::record_more(&request, request.clone(), Some("r1"));
         assert_eq!(sent, request);

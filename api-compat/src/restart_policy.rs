@@ -1,8 +1,9 @@
-//! Restart policies, for containers that the cluster restarts in place of their engine.
+//! Restart policies, for containers that the cluster restarts instead of their engine.
 //!
 //! Source: moby `api/types/container/hostconfig.go` and `daemon/internal/restartmanager`, 28.5.
 //!
-//! **Invariant**: a policy that an engine would refuse is none here, so that the engine is given it and says why.
+//! **Invariant**: a policy that an engine would reject parses as `None`, so it is forwarded and the engine reports the
+//! error.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +14,7 @@ use crate::json_edit::Edit;
 use crate::json_view::{Malformed, View};
 use crate::labels;
 
-/// When a container starts again after it has ended.
+/// When to restart a container after it exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RestartPolicy {
     /// Never.
@@ -21,54 +22,54 @@ pub enum RestartPolicy {
     No,
     /// Always.
     Always,
-    /// Always, unless somebody has stopped it.
+    /// Always, unless it was stopped explicitly.
     UnlessStopped,
     /// If its exit code is not 0.
     OnFailure {
-        /// Limit for the restarts in a row. 0 means none.
+        /// The maximum number of consecutive restarts; 0 means unlimited.
         most: u32,
     },
 }
 
-/// An inspect with the policy that a client asked for in place of the engine's.
+/// Replaces the engine's restart policy in an inspect response with the requested one.
 pub fn shown_in(inspect: &[u8], policy: RestartPolicy) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     edit.set(&["HostConfig", "RestartPolicy"], &policy.to_json());
     Ok(edit.finish())
 }
 
-/// The policy that a client asked for, from the inspect of a container that the cluster restarts. `None` for any other.
+/// Returns the requested policy from an inspect response, or `None` unless the cluster restarts the container.
 pub fn kept_in(inspect: &[u8]) -> Option<RestartPolicy> {
     let root = View::parse(inspect).ok()?;
     let label = root.at(&["Config", "Labels"])?.get(labels::RESTART)?;
     label.str()?.parse().ok()
 }
 
-/// Takes the restart policy out of the body of an update. `None` for the policy if the body has none, or one that the engine
-/// has to refuse: then the body is as it was.
+/// Removes the restart policy from an update request and returns both. If the policy is absent or invalid, returns the
+/// body unchanged and `None`.
 pub fn take(update: &[u8]) -> Result<(Vec<u8>, Option<RestartPolicy>), Malformed> {
     let mut edit = Edit::new(update)?;
     let root = edit.root();
     let given = root.get_folded("RestartPolicy");
     // An update without a name leaves the policy as it is.
-    let names_one = |policy: &View<'_>| {
+    let has_name = |policy: &View<'_>| {
         let name = policy.get_folded("Name").and_then(|name| name.str());
         name.is_some_and(|name| !name.is_empty())
     };
-    let policy = given.filter(names_one).and_then(RestartPolicy::read);
+    let policy = given.filter(has_name).and_then(RestartPolicy::read);
     if let Some(given) = given.filter(|_| policy.is_some()) {
         edit.replace(given, "{}");
     }
     Ok((edit.finish(), policy))
 }
 
-/// The error for a text that is no restart policy.
+/// The error for an invalid restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no restart policy")]
 pub struct NoPolicy;
 
 impl RestartPolicy {
-    /// Reads `RestartPolicy` of a create or an update, with fields in any case.
+    /// Reads the `RestartPolicy` of a create request or update request. Field names are case-insensitive.
     pub fn read(policy: View<'_>) -> Option<Self> {
         let name = policy.get_folded("Name").and_then(|name| name.str());
         let most = policy.get_folded("MaximumRetryCount");
@@ -82,7 +83,7 @@ impl RestartPolicy {
         }
     }
 
-    /// The policy as an engine writes it.
+    /// Returns the policy as an engine writes it.
     pub fn to_json(self) -> String {
         let most = match self {
             Self::OnFailure { most } => most,
@@ -92,8 +93,8 @@ impl RestartPolicy {
         format!(r#"{{"Name":"{name}","MaximumRetryCount":{most}}}"#)
     }
 
-    /// Returns true if a container starts again that ends with this code, after so many restarts since somebody has started
-    /// it. Nobody has stopped it.
+    /// Returns true if a container that exited on its own with `exit_code` should restart. `restarts` counts the
+    /// restarts since the last explicit start.
     pub fn restarts(self, exit_code: i32, restarts: u32) -> bool {
         match self {
             Self::No => false,
@@ -112,7 +113,7 @@ impl RestartPolicy {
     }
 }
 
-/// As `docker run --restart` takes it.
+/// Uses the syntax of `docker run --restart`.
 impl fmt::Display for RestartPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -158,17 +159,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_reads_back_as_it_was_written() {
+    fn policy_round_trips() {
         let check = |json: &str, text: Option<&str>| {
             let view = View::parse(json.as_bytes()).expect("JSON");
             let policy = RestartPolicy::read(view);
-            let shown = policy.map(|policy| policy.to_string());
-            assert_eq!(shown.as_deref(), text, "{json}");
+            let formatted = policy.map(|policy| policy.to_string());
+            assert_eq!(formatted.as_deref(), text, "{json}");
             if let Some(policy) = policy {
                 assert_eq!(text.map(str::parse), Some(Ok(policy)));
-                let shown = policy.to_json();
-                let shown = View::parse(shown.as_bytes()).expect("JSON");
-                assert_eq!(RestartPolicy::read(shown), Some(policy));
+                let formatted = policy.to_json();
+                let formatted = View::parse(formatted.as_bytes()).expect("JSON");
+                assert_eq!(RestartPolicy::read(formatted), Some(policy));
             }
         };
         check("{}", Some("no"));
@@ -180,14 +181,14 @@ mod tests {
             r#"{"Name":"on-failure","MaximumRetryCount":3}"#,
             Some("on-failure:3"),
         );
-        // What engines refuse.
+        // Engines reject these.
         check(r#"{"Name":"always","MaximumRetryCount":3}"#, None);
         check(r#"{"Name":"on-failure","MaximumRetryCount":-1}"#, None);
         check(r#"{"Name":"often"}"#, None);
     }
 
     #[test]
-    fn an_update_leaves_the_engines_policy_alone() {
+    fn policy_is_removed_from_updates() {
         let check = |body: &str, rest: &str, expected: Option<&str>| {
             let (left, policy) = take(body.as_bytes()).expect("JSON");
             assert_eq!(String::from_utf8_lossy(&left), rest);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_restarts_as_its_policy_says() {
+    fn restart_decision_follows_the_policy() {
         let check = |policy: &str, code: i32, restarts: u32, expected: bool| {
             let policy: RestartPolicy = policy.parse().expect("a policy");
             assert_eq!(policy.restarts(code, restarts), expected, "{policy} {code}");

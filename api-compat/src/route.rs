@@ -1,15 +1,15 @@
-//! The route table: the operation for a method and path, and the path of an operation on an engine.
+//! The route table: maps a method and path to an operation, and an operation to its path on an engine.
 //!
 //! Source: the routers of moby 28.5.2 and gorilla/mux as `CreateMux` uses it. Consequences:
 //!
-//! - The *decoded* path is matched, so `%2f` is a slash. It is cleaned first (`//`, `.`, `..`); a path that changes by
-//!   that is answered 301 to the clean one, for every method. A trailing slash survives: `/containers/json/` is 404,
-//!   `/networks/` has a route of its own.
-//! - `{name:.*}` may hold slashes and may be empty (`DELETE /containers/`), and takes as much as it can
-//!   (`/containers/a/json/json` inspects `a/json`). It never holds a line feed. `{id}` is one segment, not empty.
-//! - No route, or none with this method: 404 `page not found`, without the headers of the version middleware and
-//!   without a look at the version. `OPTIONS` has a route for every path.
-//! - A path that cannot be decoded is refused by Go's server before any of this: 400 in plain text.
+//! - The *decoded* path is matched, so `%2f` is a slash. It is cleaned first (`//`, `.`, `..`); if that changes it, the
+//!   response is a 301 redirect, for every method. A trailing slash is preserved: `/containers/json/` is 404, and
+//!   `/networks/` has its own route.
+//! - `{name:.*}` may contain slashes, may be empty (`DELETE /containers/`) and is greedy (`/containers/a/json/json`
+//!   inspects `a/json`). It never matches a line feed. `{id}` is one non-empty segment.
+//! - An unknown path or method is 404 `page not found`, without a version check or the version middleware's headers.
+//!   `OPTIONS` matches every path.
+//! - Go's server rejects an undecodable path before routing, with a plain-text 400.
 //!
 //! **Invariant**: a path sent to an engine is built from an operation and names, never by replacing text in a path.
 
@@ -80,12 +80,12 @@ macro_rules! operations {
             /// Every operation, in the order of the table.
             pub const ALL: &[Self] = &[$(Self::$operation),*];
 
-            /// A short constant name for logs and metrics, such as `container.inspect`.
+            /// Returns a short constant name for logs and metrics, such as `container.inspect`.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$operation => $name,)* }
             }
 
-            /// The API version that added the operation, if later than [`ApiVersion::MIN`].
+            /// Returns the API version that added the operation, if later than [`ApiVersion::MIN`].
             ///
             /// Engine 28 serves its routes to every version. From 29 on, an older version gets 404.
             pub fn min_version(self) -> Option<ApiVersion> {
@@ -238,12 +238,12 @@ struct Route {
     operation: Operation,
     verb: Verb,
     literals: Vec<&'static str>,
-    hole: Hole,
+    placeholder: Placeholder,
 }
 
 /// The text that a placeholder accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Hole {
+enum Placeholder {
     /// `{name:.*}`
     Any,
     /// `{name:.+}`
@@ -254,10 +254,10 @@ enum Hole {
 
 impl Route {
     fn new(operation: Operation, pattern: &'static str) -> Self {
-        let hole = match pattern {
-            _ if pattern.contains(":.*}") => Hole::Any,
-            _ if pattern.contains(":.+}") => Hole::Some,
-            _ => Hole::Segment,
+        let placeholder = match pattern {
+            _ if pattern.contains(":.*}") => Placeholder::Any,
+            _ if pattern.contains(":.+}") => Placeholder::Some,
+            _ => Placeholder::Segment,
         };
         let literals = pattern
             .split('{')
@@ -267,32 +267,33 @@ impl Route {
             operation,
             verb: operation.verb(),
             literals,
-            hole,
+            placeholder,
         }
     }
 
-    /// The names in `path`; `None` if the route does not match. A pattern with a greedy placeholder has no other one.
+    /// Returns the names in `path`, or `None` if the route does not match. A pattern with a greedy placeholder has no
+    /// other one.
     fn capture<'p>(&self, path: &'p str) -> Option<(&'p str, &'p str)> {
         match *self.literals.as_slice() {
             [whole] => (path == whole).then_some(("", "")),
             [before, after] => {
                 let name = path.strip_prefix(before)?.strip_suffix(after)?;
-                self.fits(name).then_some((name, ""))
+                self.accepts(name).then_some((name, ""))
             }
             [before, between, after] => {
                 let names = path.strip_prefix(before)?.strip_suffix(after)?;
                 let (first, second) = names.split_once(between)?;
-                (self.fits(first) && self.fits(second)).then_some((first, second))
+                (self.accepts(first) && self.accepts(second)).then_some((first, second))
             }
             _ => None,
         }
     }
 
-    fn fits(&self, name: &str) -> bool {
-        match self.hole {
-            Hole::Any => !name.contains('\n'),
-            Hole::Some => !name.is_empty() && !name.contains('\n'),
-            Hole::Segment => !name.is_empty() && !name.contains('/'),
+    fn accepts(&self, name: &str) -> bool {
+        match self.placeholder {
+            Placeholder::Any => !name.contains('\n'),
+            Placeholder::Some => !name.is_empty() && !name.contains('\n'),
+            Placeholder::Segment => !name.is_empty() && !name.contains('/'),
         }
     }
 }
@@ -361,7 +362,7 @@ fn verb(method: &Method) -> Option<Verb> {
 }
 
 impl Operation {
-    /// The method of the operation.
+    /// Returns the method of the operation.
     pub fn method(self) -> Method {
         match self.verb() {
             Verb::Get => Method::GET,
@@ -372,13 +373,13 @@ impl Operation {
         }
     }
 
-    /// The path of the operation on an engine, such as `/v1.44/containers/<id>/json`: the version, then
+    /// Returns the path of the operation on an engine, such as `/v1.44/containers/<id>/json`: the version, then
     /// [`Self::target`].
     pub fn path(self, version: ApiVersion, names: &[&str]) -> String {
         format!("/v{version}{}", self.target(names))
     }
 
-    /// The path of the operation without a version, such as `/containers/<id>/json`.
+    /// Returns the path of the operation without a version, such as `/containers/<id>/json`.
     ///
     /// `names` fill the pattern in order and are escaped here, except for slashes, which image names contain. Extra
     /// names are ignored and missing ones are empty.
@@ -399,7 +400,7 @@ impl Operation {
     }
 }
 
-/// The characters that Go does not escape in a path, beside letters and digits.
+/// The characters that Go does not escape in a path, besides letters and digits.
 const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -424,17 +425,17 @@ fn escapes_are_valid(path: &str) -> bool {
 
 /// gorilla/mux's `cleanPath`: Go's `path.Clean`, but with the trailing slash kept.
 fn clean(path: &str) -> String {
-    let mut kept: Vec<&str> = Vec::new();
+    let mut segments: Vec<&str> = Vec::new();
     for segment in path.split('/') {
         match segment {
             "" | "." => {}
             ".." => {
-                kept.pop();
+                segments.pop();
             }
-            name => kept.push(name),
+            name => segments.push(name),
         }
     }
-    let mut clean = format!("/{}", kept.join("/"));
+    let mut clean = format!("/{}", segments.join("/"));
     if path.ends_with('/') && clean != "/" {
         clean.push('/');
     }
@@ -448,7 +449,7 @@ mod tests {
     use super::*;
 
     /// Looks up `METHOD path[?query]` and formats the result as one line.
-    fn told(request: &str) -> String {
+    fn describe(request: &str) -> String {
         let (method, target) = request.split_once(' ').expect("a method and a target");
         let (path, query) = match target.split_once('?') {
             Some((path, query)) => (path, Some(query)),
@@ -473,11 +474,11 @@ mod tests {
 
     #[track_caller]
     fn check(request: &str, expected: &str) {
-        assert_eq!(told(request), expected, "{request}");
+        assert_eq!(describe(request), expected, "{request}");
     }
 
     #[test]
-    fn names_hold_slashes_and_take_as_much_as_they_can() {
+    fn names_are_greedy_and_may_contain_slashes() {
         check("GET /v1.41/containers/json", "v1.41 container.list \"\"");
         check("GET /containers/web/json", "container.inspect \"web\"");
         check(
@@ -507,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_may_be_called_like_a_part_of_a_path() {
+    fn container_names_may_equal_route_segments() {
         for name in [
             "json",
             "containers",
@@ -581,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_route_is_not_found_whatever_its_version() {
+    fn unknown_routes_are_not_found_in_any_version() {
         check("GET /", "NotFound");
         check("GET /v1.41", "NotFound");
         check("GET /v1.41/", "NotFound");
@@ -597,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_found_by_the_path_it_builds() {
+    fn every_operation_path_round_trips() {
         for &operation in Operation::ALL {
             let path = operation.path(ApiVersion::MAX, &["one", "two"]);
             let Lookup::Found(found) = lookup(&operation.method(), &path, None) else {
@@ -611,12 +612,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_path_breaks_the_lookup(path in "[/%.a-z0-9\\PC]{0,40}") {
+        fn arbitrary_paths_do_not_panic(path in "[/%.a-z0-9\\PC]{0,40}") {
             let _ = lookup(&Method::GET, &path, Some("x"));
         }
 
         #[test]
-        fn a_name_survives_the_way_to_an_engine_and_back(name in "[a-zA-Z0-9 %?#üß:@+_-]{1,20}") {
+        fn escaped_names_round_trip(name in "[a-zA-Z0-9 %?#üß:@+_-]{1,20}") {
             let path = Operation::ImageInspect.path(ApiVersion::MAX, &[&name]);
             let Lookup::Found(found) = lookup(&Method::GET, &path, None) else { panic!("{path}") };
             prop_assert_eq!(found.name, name);

@@ -1,4 +1,4 @@
-//! The frames of a multiplexed stream: attach, exec and logs of containers without a terminal.
+//! The frames of a multiplexed stream: attach, exec and logs of containers without a TTY.
 //!
 //! A frame consists of eight bytes, `[stream, 0, 0, 0, length as big-endian u32]`, and then `length` bytes. Source:
 //! moby 28.5.2 `pkg/stdcopy`.
@@ -28,13 +28,13 @@ pub struct Header {
     pub length: u32,
 }
 
-/// The error for a header whose first byte names no stream: the stream has no frames, or we lost our position in it.
+/// The error for a header whose first byte names no stream: the stream has no frames, or the decoder is out of sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("unrecognized stream: {0}")]
 pub struct UnknownStream(pub u8);
 
 impl Header {
-    /// Reads a header.
+    /// Decodes a header.
     pub fn decode(bytes: [u8; HEADER_LENGTH]) -> Result<Self, UnknownStream> {
         let [stream, _, _, _, a, b, c, d] = bytes;
         let stream = match stream {
@@ -63,7 +63,7 @@ impl Header {
     }
 }
 
-/// Splits a stream into frames as its bytes arrive, in pieces of any size, without buffering them.
+/// Splits a stream into frames as its bytes arrive, in chunks of any size, without buffering them.
 #[derive(Debug, Clone, Default)]
 pub struct Decoder {
     header: [u8; HEADER_LENGTH],
@@ -83,7 +83,7 @@ pub struct Chunk<'a> {
 }
 
 impl Decoder {
-    /// Takes the next part of one frame from the front of `input`; `None` when the input is used up.
+    /// Takes the next part of one frame from the front of `input`; `None` when the input is exhausted.
     pub fn next<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Chunk<'a>>, UnknownStream> {
         let Some(frame) = self.frame else {
             let taken = input.len().min(HEADER_LENGTH - self.filled);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_eight_bytes() {
+    fn header_is_eight_bytes() {
         let header = Header {
             stream: Stream::Stderr,
             length: 0x0102_0304,
@@ -160,9 +160,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_survive_any_cutting(
+        fn frames_survive_any_chunking(
             frames in proptest::collection::vec((0..4_u8, proptest::collection::vec(any::<u8>(), 0..20)), 0..8),
-            cut in 1..30_usize,
+            chunk_size in 1..30_usize,
         ) {
             let mut wire = Vec::new();
             for (number, bytes) in &frames {
@@ -171,7 +171,7 @@ mod tests {
             }
             let mut decoder = Decoder::default();
             let (mut seen, mut open) = (Vec::new(), Vec::new());
-            for mut piece in wire.chunks(cut) {
+            for mut piece in wire.chunks(chunk_size) {
                 while let Some(chunk) = decoder.next(&mut piece).expect("known streams") {
                     open.extend_from_slice(chunk.bytes);
                     if chunk.ends_frame {
@@ -185,7 +185,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_break_it(bytes in proptest::collection::vec(0..6_u8, 0..64)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(0..6_u8, 0..64)) {
             let (mut decoder, mut input) = (Decoder::default(), bytes.as_slice());
             while let Ok(Some(_)) = decoder.next(&mut input) {}
         }

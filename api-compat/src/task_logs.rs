@@ -1,8 +1,8 @@
-//! The logs of a service's tasks: the lines of several containers, joined in the form in which swarm mode sends them.
+//! Formats the log lines of a service's containers as swarm mode does.
 //!
-//! Engines are asked for time stamps and details. A line is then `STAMP DETAILS TEXT`: the details are pairs like `a=b,c=d`, or
-//! nothing. Swarm mode puts the ids of node, service and task among them; the CLI reads these from each line, and fails on a
-//! line without them.
+//! Logs are requested from the engines with timestamps and details. A line is then `STAMP DETAILS TEXT`: the details
+//! are pairs like `a=b,c=d`, or nothing. Swarm mode puts the IDs of node, service and task among them; the CLI reads
+//! these from each line, and fails on a line without them.
 //!
 //! Source: moby 28.5.2 `httputils.WriteLogStream`, `cluster.ServiceLogs`.
 //!
@@ -15,29 +15,29 @@ use crate::stream::{Header, Stream};
 /// The task that wrote a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Writer {
-    /// The id of its node.
+    /// The node ID.
     pub node: String,
-    /// The id of its service.
+    /// The service ID.
     pub service: String,
-    /// Its own id.
+    /// The task ID.
     pub task: String,
 }
 
-/// The form of the lines that a client wants.
+/// The log format that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Form {
-    /// Each line begins with its time.
+    /// Prefix each line with its timestamp.
     pub timestamps: bool,
-    /// Each line has the ids of its writer.
+    /// Include the node, service and task IDs.
     pub details: bool,
-    /// Each line has a header that names its stream. False for tasks with a terminal.
+    /// Prefix each line with a stream header. False for tasks with a TTY.
     pub framed: bool,
 }
 
 /// A line of a container's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// The time at which it was written. The epoch if the engine did not say it.
+    /// The line's timestamp, or the Unix epoch if the engine sent none.
     pub at: Timestamp,
     /// The stream to which it was written.
     pub stream: Stream,
@@ -46,12 +46,12 @@ pub struct Line {
 }
 
 impl Line {
-    /// Reads what an engine sent: one frame, or one line of a terminal.
+    /// Parses one frame, or one line of TTY output.
     pub fn read(stream: Stream, bytes: Vec<u8>) -> Self {
-        let stamp = parts(&bytes).0;
-        let at = std::str::from_utf8(stamp)
+        let time = parts(&bytes).0;
+        let at = std::str::from_utf8(time)
             .ok()
-            .and_then(|stamp| stamp.parse().ok());
+            .and_then(|time| time.parse().ok());
         Self {
             at: at.unwrap_or(Timestamp::UNIX_EPOCH),
             stream,
@@ -59,30 +59,30 @@ impl Line {
         }
     }
 
-    /// Makes a line of the cluster's own.
+    /// Creates a line with a message from the cluster.
     pub fn notice(at: Timestamp, text: &str) -> Self {
-        let stamp = crate::timestamp::rfc3339_nano(at);
+        let time = crate::timestamp::rfc3339_nano(at);
         Self {
             at,
             stream: Stream::Stderr,
-            bytes: format!("{stamp}  {text}\n").into_bytes(),
+            bytes: format!("{time}  {text}\n").into_bytes(),
         }
     }
 
-    /// Writes the line for a client.
-    pub fn write(&self, writer: &Writer, form: Form) -> Vec<u8> {
-        let (stamp, details, text) = parts(&self.bytes);
+    /// Formats the line for a client.
+    pub fn write(&self, source: &Writer, options: Form) -> Vec<u8> {
+        let (time, details, text) = parts(&self.bytes);
         let mut line = Vec::with_capacity(self.bytes.len() + 192);
-        if form.timestamps {
-            line.extend_from_slice(stamp);
+        if options.timestamps {
+            line.extend_from_slice(time);
             line.push(b' ');
         }
-        if form.details {
+        if options.details {
             let Writer {
                 node,
                 service,
                 task,
-            } = writer;
+            } = source;
             let ids = format!(
                 "com.docker.swarm.node.id={node},com.docker.swarm.service.id={service},com.docker.swarm.task.id={task}"
             );
@@ -94,7 +94,7 @@ impl Line {
             line.push(b' ');
         }
         line.extend_from_slice(text);
-        if !form.framed {
+        if !options.framed {
             return line;
         }
         let header = Header {
@@ -105,17 +105,17 @@ impl Line {
     }
 }
 
-/// The time, the details and the text of a line.
+/// Splits a line into timestamp, details and text.
 fn parts(line: &[u8]) -> (&[u8], &[u8], &[u8]) {
-    let blank = |from: &[u8]| from.iter().position(|byte| *byte == b' ');
-    let split = |from: &'_ [u8]| blank(from).map(|at| (at, at + 1));
+    let space = |from: &[u8]| from.iter().position(|byte| *byte == b' ');
+    let split = |from: &'_ [u8]| space(from).map(|at| (at, at + 1));
     let Some((end, next)) = split(line) else {
         return (&[], &[], line);
     };
-    let (stamp, rest) = (&line[..end], &line[next..]);
+    let (time, rest) = (&line[..end], &line[next..]);
     match split(rest) {
-        Some((end, next)) => (stamp, &rest[..end], &rest[next..]),
-        None => (stamp, &[], rest),
+        Some((end, next)) => (time, &rest[..end], &rest[next..]),
+        None => (time, &[], rest),
     }
 }
 
@@ -130,26 +130,26 @@ mod tests {
     };
 
     #[track_caller]
-    fn check(line: &str, form: Form, expected: &str) {
-        let writer = Writer {
+    fn check(line: &str, options: Form, expected: &str) {
+        let source = Writer {
             node: "n".to_owned(),
             service: "s".to_owned(),
             task: "t".to_owned(),
         };
         let line = Line::read(Stream::Stdout, line.as_bytes().to_vec());
-        let written = line.write(&writer, form);
+        let written = line.write(&source, options);
         assert_eq!(String::from_utf8_lossy(&written), expected);
     }
 
     #[test]
-    fn a_line_says_who_wrote_it() {
+    fn lines_identify_their_task() {
         let ids =
             "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t";
-        let stamp = "2026-01-02T03:04:05.000000006Z";
-        let plain = format!("{stamp}  two  words\n");
-        check(&plain, ALL, &format!("{stamp} {ids} two  words\n"));
-        let with_own = format!("{stamp} a=b text\n");
-        check(&with_own, ALL, &format!("{stamp} {ids},a=b text\n"));
+        let time = "2026-01-02T03:04:05.000000006Z";
+        let plain = format!("{time}  two  words\n");
+        check(&plain, ALL, &format!("{time} {ids} two  words\n"));
+        let with_own = format!("{time} a=b text\n");
+        check(&with_own, ALL, &format!("{time} {ids},a=b text\n"));
         let bare = Form {
             timestamps: false,
             details: false,
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_ordered_by_their_time() {
+    fn lines_are_ordered_by_timestamp() {
         let at = |text: &str| Line::read(Stream::Stderr, text.as_bytes().to_vec()).at;
         assert!(at("2026-01-02T03:04:05.1Z  a") < at("2026-01-02T04:04:05.2+01:00  b"));
         assert_eq!(at("no time"), Timestamp::UNIX_EPOCH);

@@ -1,8 +1,8 @@
 //! Timestamps in the forms that clients use: `since`, `until`, and the `until` of prunes.
 //!
 //! Source: moby 28.5.2 `api/types/time/timestamp.go` and Go's `time.Parse` and `time.ParseDuration`. For events and
-//! logs, engines accept only Unix times, and the CLI converts the other forms. Prunes accept every form. Times
-//! without a zone are read as UTC, where an engine would use its host's zone.
+//! logs, engines accept only Unix times, and the CLI converts the other forms. Prunes accept every form. Times without
+//! a zone are read as UTC, where an engine would use its host's zone.
 
 use jiff::Timestamp;
 use jiff::civil;
@@ -26,7 +26,7 @@ pub fn parse(value: &str, now: Timestamp) -> Result<Option<Timestamp>, ApiError>
     read(value, now).map(Some).map_err(ApiError::bad_parameter)
 }
 
-/// The time as Go's `RFC3339Nano` prints it in UTC: no trailing zeros.
+/// Returns the time as Go's `RFC3339Nano` prints it in UTC: no trailing zeros.
 pub fn rfc3339_nano(time: Timestamp) -> String {
     time.to_string()
 }
@@ -72,13 +72,13 @@ pub fn parse_go_duration(text: &str) -> Option<i64> {
         } else {
             whole.parse::<i64>().ok()?.into()
         };
-        let kept = &fraction[..fraction.len().min(18)];
-        let part: i128 = if kept.is_empty() {
+        let truncated = &fraction[..fraction.len().min(18)];
+        let part: i128 = if truncated.is_empty() {
             0
         } else {
-            kept.parse::<i64>().ok()?.into()
+            truncated.parse::<i64>().ok()?.into()
         };
-        let scale = 10_i128.pow(u32::try_from(kept.len()).ok()?);
+        let scale = 10_i128.pow(u32::try_from(truncated.len()).ok()?);
         total += whole * nanos + part * nanos / scale;
         if total > i128::from(i64::MAX) {
             return None;
@@ -89,17 +89,17 @@ pub fn parse_go_duration(text: &str) -> Option<i64> {
 }
 
 fn unix(value: &str) -> Result<Timestamp, String> {
-    let words = |error: go_text::BadText| error.with_function("strconv.ParseInt");
+    let go_error = |error: go_text::ParseError| error.with_function("strconv.ParseInt");
     let (seconds, fraction) = value
         .split_once('.')
         .map_or((value, None), |(s, n)| (s, Some(n)));
-    let seconds = go_text::parse_int(seconds).map_err(words)?;
+    let seconds = go_text::parse_int(seconds).map_err(go_error)?;
     let nanos = match fraction {
         None => 0,
         Some(text) => {
             let digits = i32::try_from(text.len()).unwrap_or(i32::MAX);
-            // As the engine does: scaled as a float, so more than nine digits are cut.
-            (go_text::parse_int(text).map_err(words)? as f64
+            // As the engine does: scaled as a float, so more than nine digits are truncated.
+            (go_text::parse_int(text).map_err(go_error)? as f64
                 * 10_f64.powi(9_i32.saturating_sub(digits))) as i64
         }
     };
@@ -141,7 +141,7 @@ fn read(value: &str, now: Timestamp) -> Result<Timestamp, String> {
     }
 }
 
-/// The layout that the engine chooses for a value, in Go's notation.
+/// Returns the layout that the engine chooses for a value, in Go's notation.
 fn layout(value: &str) -> &'static str {
     let zoned = value.contains(['z', 'Z', '+']) || value.matches('-').count() == 3;
     if value.contains('.') {
@@ -174,14 +174,14 @@ fn layout(value: &str) -> &'static str {
 
 /// Go's `time.Parse` for the layouts above.
 fn read_layout(value: &str, layout: &str) -> Result<Timestamp, String> {
-    const PIECES: [&str; 8] = ["2006", "01", "02", "15", "04", "05", ".999999999", "Z07:00"];
-    let cannot = |rest: &str, piece: &str| {
+    const ELEMENTS: [&str; 8] = ["2006", "01", "02", "15", "04", "05", ".999999999", "Z07:00"];
+    let parse_error = |rest: &str, element: &str| {
         format!(
             "parsing time {} as {}: cannot parse {} as {}",
             quote(value),
             quote(layout),
             quote(rest),
-            quote(piece)
+            quote(element)
         )
     };
     let out_of_range = |what: &str| format!("parsing time {}: {what} out of range", quote(value));
@@ -189,43 +189,46 @@ fn read_layout(value: &str, layout: &str) -> Result<Timestamp, String> {
     let (mut nanos, mut offset) = (0_i64, 0_i64);
     let (mut pattern, mut rest) = (layout, value);
     while !pattern.is_empty() {
-        let Some(piece) = PIECES.iter().position(|piece| pattern.starts_with(piece)) else {
+        let Some(element) = ELEMENTS
+            .iter()
+            .position(|element| pattern.starts_with(element))
+        else {
             let literal = &pattern[..1];
             rest = rest
                 .strip_prefix(literal)
-                .ok_or_else(|| cannot(rest, literal))?;
+                .ok_or_else(|| parse_error(rest, literal))?;
             pattern = &pattern[1..];
             continue;
         };
-        pattern = &pattern[PIECES[piece].len()..];
+        pattern = &pattern[ELEMENTS[element].len()..];
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        match piece {
+        match element {
             6 => (nanos, rest) = fraction(rest),
-            7 => (offset, rest) = zone(rest).ok_or_else(|| cannot(rest, PIECES[piece]))?,
+            7 => (offset, rest) = zone(rest).ok_or_else(|| parse_error(rest, ELEMENTS[element]))?,
             _ => {
-                let width = match piece {
+                let width = match element {
                     0 => 4,
                     3 if digits == 1 => 1,
                     _ => 2,
                 };
                 if digits < width {
-                    return Err(cannot(rest, PIECES[piece]));
+                    return Err(parse_error(rest, ELEMENTS[element]));
                 }
-                fields[piece] = rest[..width]
+                fields[element] = rest[..width]
                     .parse()
-                    .map_err(|_| cannot(rest, PIECES[piece]))?;
+                    .map_err(|_| parse_error(rest, ELEMENTS[element]))?;
                 rest = &rest[width..];
-                let (name, range) = match piece {
+                let (name, range) = match element {
                     1 => ("month", 1..=12),
                     3 => ("hour", 0..=23),
                     4 => ("minute", 0..=59),
                     5 => ("second", 0..=59),
                     _ => ("", i64::MIN..=i64::MAX),
                 };
-                if !range.contains(&fields[piece]) {
+                if !range.contains(&fields[element]) {
                     return Err(out_of_range(name));
                 }
-                if piece == 5 && !pattern.starts_with('.') {
+                if element == 5 && !pattern.starts_with('.') {
                     (nanos, rest) = fraction(rest);
                 }
             }
@@ -310,16 +313,16 @@ mod tests {
 
     #[track_caller]
     fn check(value: &str, expected: &str) {
-        let said = match parse(value, now()) {
+        let actual = match parse(value, now()) {
             Ok(Some(time)) => rfc3339_nano(time),
             Ok(None) => String::new(),
             Err(error) => error.message,
         };
-        assert_eq!(said, expected, "{value}");
+        assert_eq!(actual, expected, "{value}");
     }
 
     #[test]
-    fn every_form_is_read() {
+    fn parses_every_format() {
         check("", "");
         check("0", "1970-01-01T00:00:00Z");
         check("1136073600", "2006-01-01T00:00:00Z");
@@ -341,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_times_are_refused_in_gos_words() {
+    fn errors_match_go() {
         check(
             "yesterday",
             "failed to parse value as time or duration: \"yesterday\"",
@@ -379,13 +382,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_value_breaks_it(value in "[-+0-9TZz:.,hmsnuµ ]{0,24}") {
+        fn arbitrary_values_do_not_panic(value in "[-+0-9TZz:.,hmsnuµ ]{0,24}") {
             let _ = parse(&value, now());
             let _ = parse_unix(&value);
         }
 
         #[test]
-        fn what_is_printed_is_read(second in -60_000_000_000_i64..200_000_000_000, nano in 0..1_000_000_000_i32) {
+        fn timestamps_round_trip(second in -60_000_000_000_i64..200_000_000_000, nano in 0..1_000_000_000_i32) {
             let time = Timestamp::new(second, nano).expect("in range");
             prop_assert_eq!(parse(&rfc3339_nano(time), now()).map_err(|e| e.message), Ok(Some(time)));
         }

@@ -1,9 +1,9 @@
 //! API versions: the prefix of a path, the supported range, and the error outside it.
 //!
 //! Source: the engine registers every route with and without `/v{version:[0-9.]+}` (moby 28.5.2, `CreateMux`). Its
-//! version middleware compares dotted numbers. A missing part counts as zero, an absurd one as the largest number.
+//! version middleware compares dotted numbers. A missing part counts as zero, an overflowing one as the largest number.
 //!
-//! **Invariant**: a version is checked only on a path that has a route. For other paths the engine answers 404 first.
+//! **Invariant**: a version is checked only on a path that has a route. For other paths the engine returns 404 first.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use crate::error::ApiError;
 
 /// An Engine API version such as `1.51`.
 ///
-/// The engine's pattern allows more parts (`1.41.7`). They count only when the range is checked, because every
-/// feature of the engine is tied to a version of two parts.
+/// The engine's pattern allows more parts (`1.41.7`). They count only when the range is checked, because every feature
+/// of the engine is tied to a version of two parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApiVersion {
     /// The part before the dot.
@@ -22,12 +22,12 @@ pub struct ApiVersion {
 }
 
 impl ApiVersion {
-    /// The oldest version that the engine, and so Flotilla, can speak.
+    /// The oldest version that the engine, and so Flotilla, supports.
     pub const MIN: Self = Self::new(1, 24);
-    /// The newest version that Flotilla speaks: that of Engine 28.5.
+    /// The newest version that Flotilla supports: that of Engine 28.5.
     pub const MAX: Self = Self::new(1, 51);
 
-    /// The version `major.minor`.
+    /// Creates the version `major.minor`.
     pub const fn new(major: u32, minor: u32) -> Self {
         Self { major, minor }
     }
@@ -44,7 +44,7 @@ impl ApiVersion {
         ))
     }
 
-    /// Chooses the version for an answer. `raw` is the version in the path; `None` means `max`.
+    /// Chooses the version for a response. `raw` is the version in the path; `None` means `max`.
     ///
     /// The error is the engine's 400, as plain text below 1.24 (see [`Unsupported::error`]).
     pub fn negotiate(raw: Option<&str>, max: Self) -> Result<Self, Unsupported> {
@@ -52,13 +52,13 @@ impl ApiVersion {
         let version = Self::parse(raw).unwrap_or(Self::new(0, 0));
         if version < Self::MIN {
             return Err(Unsupported {
-                asked: raw.to_owned(),
+                requested: raw.to_owned(),
                 bound: Bound::TooOld(Self::MIN),
             });
         }
         if version > max || (version == max && parts(raw).skip(2).any(|part| part > 0)) {
             return Err(Unsupported {
-                asked: raw.to_owned(),
+                requested: raw.to_owned(),
                 bound: Bound::TooNew(max),
             });
         }
@@ -66,8 +66,8 @@ impl ApiVersion {
     }
 }
 
-/// The numbers between the dots. As with Go's `Atoi` without its error, an empty part is 0 and one that is too large
-/// is the maximum.
+/// Returns the numbers between the dots. As with Go's `Atoi` without its error, an empty part is 0 and one that is too
+/// large is the maximum.
 fn parts(text: &str) -> impl Iterator<Item = u32> {
     text.split('.').map(|part| {
         if part.is_empty() {
@@ -87,7 +87,7 @@ impl fmt::Display for ApiVersion {
 /// The error for a version outside the supported range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unsupported {
-    asked: String,
+    requested: String,
     bound: Bound,
 }
 
@@ -98,13 +98,13 @@ enum Bound {
 }
 
 impl Unsupported {
-    /// The engine's answer.
+    /// Returns the engine's response.
     pub fn error(&self) -> ApiError {
         ApiError::bad_parameter(self.to_string())
     }
 
-    /// Returns true if the engine writes this error as plain text. It does so for clients below 1.24, which do not
-    /// know JSON errors.
+    /// Returns true if the engine writes this error as plain text. It does so for clients below 1.24, which do not know
+    /// JSON errors.
     pub fn is_plain_text(&self) -> bool {
         matches!(self.bound, Bound::TooOld(_))
     }
@@ -112,17 +112,17 @@ impl Unsupported {
 
 impl fmt::Display for Unsupported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let asked = &self.asked;
+        let requested = &self.requested;
         match self.bound {
             Bound::TooOld(min) => write!(
                 f,
-                "client version {asked} is too old. Minimum supported API version is {min}, \
+                "client version {requested} is too old. Minimum supported API version is {min}, \
                  please upgrade your client to a newer version"
             ),
             Bound::TooNew(max) => {
                 write!(
                     f,
-                    "client version {asked} is too new. Maximum supported API version is {max}"
+                    "client version {requested} is too new. Maximum supported API version is {max}"
                 )
             }
         }
@@ -131,7 +131,7 @@ impl fmt::Display for Unsupported {
 
 impl std::error::Error for Unsupported {}
 
-/// Splits `/v1.41/info` into `1.41` and `/info`. Returns a path without a version whole.
+/// Splits `/v1.41/info` into `1.41` and `/info`. Returns a path without a version unchanged.
 ///
 /// `/v2/info` has the version `2`, `/v./info` the version `.`; `/v1.41` alone and `/v/info` have none.
 pub fn split_version_prefix(path: &str) -> (Option<&str>, &str) {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_digits_and_dots_between_v_and_a_slash() {
+    fn splits_version_prefix() {
         split("/v1.41/info", Some("1.41"), "/info");
         split("/v2/info", Some("2"), "/info");
         split("/v./info", Some("."), "/info");
@@ -173,7 +173,7 @@ mod tests {
 
     #[track_caller]
     fn negotiated(raw: &str, expected: &str) {
-        let said = match ApiVersion::negotiate(Some(raw), ApiVersion::MAX) {
+        let actual = match ApiVersion::negotiate(Some(raw), ApiVersion::MAX) {
             Ok(version) => version.to_string(),
             Err(error) => format!(
                 "{error}{}",
@@ -184,11 +184,11 @@ mod tests {
                 }
             ),
         };
-        assert_eq!(said, expected, "{raw}");
+        assert_eq!(actual, expected, "{raw}");
     }
 
     #[test]
-    fn the_window_is_checked_with_the_engines_words() {
+    fn range_errors_match_the_engine() {
         negotiated("1.24", "1.24");
         negotiated("1.51", "1.51");
         negotiated("1.51.0", "1.51");

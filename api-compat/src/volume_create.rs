@@ -1,11 +1,11 @@
-//! `POST /volumes/create`: parses the body and refuses what an engine would refuse before it creates anything.
+//! `POST /volumes/create`: parses the body and rejects what an engine would reject before it creates anything.
 //!
-//! Source: moby 28.5.2 `volume/local/local.go`, `local_unix.go`, `volume/service/store.go`; the messages were
-//! compared with an engine of that version. If a body has several errors, an engine reports any one of them.
+//! Source: moby 28.5.2 `volume/local/local.go`, `local_unix.go`, `volume/service/store.go`; the messages were compared
+//! with an engine of that version. If a body has several errors, an engine reports any one of them.
 //!
-//! Stricter than the engine: a field that occurs twice is refused.
+//! Stricter than the engine: a field that occurs twice is rejected.
 //!
-//! **Invariant**: an engine refuses a request that passes here only for reasons that depend on its host.
+//! **Invariant**: an engine rejects a request that passes here only for reasons that depend on its host.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub struct VolumeCreate {
 }
 
 impl VolumeCreate {
-    /// Parses a body. As on an engine, an empty one asks for an anonymous volume.
+    /// Parses a body. As on an engine, an empty one requests an anonymous volume.
     pub fn parse(body: &[u8]) -> Result<Self, ApiError> {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
@@ -41,7 +41,7 @@ impl VolumeCreate {
         let root = View::parse(body)
             .map_err(|malformed| ApiError::bad_parameter(syntax_error(body, &malformed)))?;
         if !root.is_object() && !root.is_null() {
-            return Err(mistyped(root, "value of type volume.CreateOptions"));
+            return Err(type_error(root, "value of type volume.CreateOptions"));
         }
         if let Some(field) = root.repeated_field() {
             return Err(ApiError::bad_parameter(format!(
@@ -61,10 +61,10 @@ impl VolumeCreate {
     }
 }
 
-/// Refuses a name that the local driver refuses, with the same message.
+/// Rejects a name that the local driver rejects, with the same message.
 pub fn check_local_name(name: &str) -> Result<(), ApiError> {
     if name.len() < 2 {
-        return Err(refused(
+        return Err(create_error(
             name,
             "volume name is too short, names should be at least two alphanumeric characters",
         ));
@@ -73,44 +73,45 @@ pub fn check_local_name(name: &str) -> Result<(), ApiError> {
     if name.as_bytes()[0].is_ascii_alphanumeric() && name.bytes().all(allowed) {
         return Ok(());
     }
-    let why = format!(
+    let reason = format!(
         "{} includes invalid characters for a local volume name, only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you \
          intended to pass a host directory, use absolute path",
         go_text::quote(name)
     );
-    Err(refused(name, &why))
+    Err(create_error(name, &reason))
 }
 
-/// Refuses options that the local driver refuses, with the same message. Support for `size` depends on the host and
-/// is not checked.
+/// Rejects options that the local driver rejects, with the same message. Support for `size` depends on the host and is
+/// not checked.
 pub fn check_local_options(name: &str, options: &BTreeMap<String, String>) -> Result<(), ApiError> {
-    const NEEDED_BY: [(&str, &[&str]); 3] = [
+    const REQUIRED_OPTIONS: [(&str, &[&str]); 3] = [
         ("device", &["type"]),
         ("o", &["device", "type"]),
         ("type", &["device"]),
     ];
-    let known = |option: &&String| !matches!(option.as_str(), "device" | "o" | "size" | "type");
-    if let Some(unknown) = options.keys().find(known) {
-        let why = format!("invalid option: {}", go_text::quote(unknown));
-        return Err(refused(name, &why));
+    let is_unknown =
+        |option: &&String| !matches!(option.as_str(), "device" | "o" | "size" | "type");
+    if let Some(unknown) = options.keys().find(is_unknown) {
+        let reason = format!("invalid option: {}", go_text::quote(unknown));
+        return Err(create_error(name, &reason));
     }
     if let Some(size) = options.get("size").filter(|size| !is_size(size)) {
-        return Err(refused(name, &format!("invalid size: '{size}'")));
+        return Err(create_error(name, &format!("invalid size: '{size}'")));
     }
-    let needed = NEEDED_BY
+    let needed = REQUIRED_OPTIONS
         .iter()
         .filter(|(option, _)| options.contains_key(*option))
         .flat_map(|(_, needed)| *needed);
     for option in needed {
         if !options.contains_key(*option) {
-            let why = format!("missing required option: {}", go_text::quote(option));
-            return Err(refused(name, &why));
+            let reason = format!("missing required option: {}", go_text::quote(option));
+            return Err(create_error(name, &reason));
         }
     }
     Ok(())
 }
 
-/// The engine's error for an unknown driver.
+/// Returns the engine's error for an unknown driver.
 pub fn unknown_driver(name: &str, driver: &str) -> ApiError {
     let quoted = go_text::quote(driver);
     ApiError::not_found(format!(
@@ -118,14 +119,14 @@ pub fn unknown_driver(name: &str, driver: &str) -> ApiError {
     ))
 }
 
-fn refused(name: &str, why: &str) -> ApiError {
-    ApiError::bad_parameter(format!("create {name}: {why}"))
+fn create_error(name: &str, reason: &str) -> ApiError {
+    ApiError::bad_parameter(format!("create {name}: {reason}"))
 }
 
 /// Returns true for a number with a unit, such as `10m`, `1.5GB` or `4 KiB`.
 fn is_size(text: &str) -> bool {
     let number_ends = text
-        .find(|letter: char| !letter.is_ascii_digit() && letter != '.')
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
     let (number, unit) = text.split_at(number_ends);
     let unit = unit.strip_prefix(' ').unwrap_or(unit).to_ascii_lowercase();
@@ -145,7 +146,7 @@ fn text(root: View<'_>, field: &str) -> Result<String, ApiError> {
             .str()
             .map(std::borrow::Cow::into_owned)
             .ok_or_else(|| {
-                mistyped(
+                type_error(
                     value,
                     &format!("struct field CreateOptions.{field} of type string"),
                 )
@@ -159,7 +160,7 @@ fn map(root: View<'_>, field: &str) -> Result<Option<BTreeMap<String, String>>, 
     };
     if !value.is_object() {
         let target = format!("struct field CreateOptions.{field} of type map[string]string");
-        return Err(mistyped(value, &target));
+        return Err(type_error(value, &target));
     }
     let entry = |member: crate::json_view::Member<'_>| {
         let is_text = member.value.is_null() || member.value.str().is_some();
@@ -168,7 +169,7 @@ fn map(root: View<'_>, field: &str) -> Result<Option<BTreeMap<String, String>>, 
                 "struct field CreateOptions.{field}.{} of type string",
                 member.key
             );
-            return Err(mistyped(member.value, &target));
+            return Err(type_error(member.value, &target));
         }
         let text = member.value.str().unwrap_or_default().into_owned();
         Ok((member.key.into_owned(), text))
@@ -180,7 +181,7 @@ fn map(root: View<'_>, field: &str) -> Result<Option<BTreeMap<String, String>>, 
         .map(Some)
 }
 
-fn mistyped(value: View<'_>, target: &str) -> ApiError {
+fn type_error(value: View<'_>, target: &str) -> ApiError {
     ApiError::bad_parameter(format!(
         "invalid JSON: json: cannot unmarshal {} into Go {target}",
         kind_of(value)
@@ -192,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_read_as_an_engine_reads_it() {
+    fn parsing_matches_the_engine() {
         let body = br#"{"name":"data","Driver":"local","DriverOpts":{"type":"nfs"},"Labels":null,"New":1}"#;
         let read = VolumeCreate::parse(body).expect("reads");
         assert_eq!((&*read.name, &*read.driver), ("data", "local"));
@@ -206,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_body_is_refused_in_the_engines_words() {
-        for (body, said) in [
+    fn body_errors_match_the_engine() {
+        for (body, expected) in [
             (
                 r#"{"Name":5}"#,
                 "invalid JSON: json: cannot unmarshal number into Go struct field CreateOptions.Name of type string",
@@ -226,24 +227,24 @@ mod tests {
                 "invalid JSON: the field \"name\" is given twice",
             ),
         ] {
-            let refused = VolumeCreate::parse(body.as_bytes()).map_err(|error| error.message);
-            assert_eq!(refused, Err(said.to_owned()), "{body}");
+            let create_error = VolumeCreate::parse(body.as_bytes()).map_err(|error| error.message);
+            assert_eq!(create_error, Err(expected.to_owned()), "{body}");
         }
     }
 
     #[track_caller]
-    fn check(name: &str, options: &[(&str, &str)], said: &str) {
+    fn check(name: &str, options: &[(&str, &str)], expected: &str) {
         let options = options
             .iter()
             .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
         let checked = check_local_name(name)
             .and_then(|()| check_local_options(name, &options.collect()))
             .map_or_else(|error| error.message, |()| "good".to_owned());
-        assert_eq!(checked, said);
+        assert_eq!(checked, expected);
     }
 
     #[test]
-    fn the_local_driver_has_its_words() {
+    fn local_driver_errors_match_the_engine() {
         let short =
             "volume name is too short, names should be at least two alphanumeric characters";
         check("data", &[], "good");

@@ -1,6 +1,6 @@
-//! Checks the labels that a client gives a volume, in a volume create or in a container's mounts.
+//! Checks the labels that a client gives a volume, in a volume create request or in a container's mounts.
 //!
-//! **Invariant**: the kind of a volume is stored in one spelling, because the replicated state compares it exactly.
+//! **Invariant**: the kind of a volume is stored in canonical form, because the replicated state compares it exactly.
 
 use crate::create::Body;
 use crate::error::ApiError;
@@ -8,14 +8,14 @@ use crate::json_edit::{Edit, quote};
 use crate::json_view::View;
 use crate::{labels, lenient};
 
-/// The stored spelling of a value of [`labels::VOLUME`]. `None` for an unknown kind.
+/// Returns the canonical form of a value of [`labels::VOLUME`], or `None` for an unknown kind.
 pub fn kind(text: &str) -> Option<&'static str> {
     let mut kinds = ["shared", "per-node"].into_iter();
     kinds.find(|kind| lenient::is_keyword(text, kind))
 }
 
-/// Checks the body of a volume create. Returns a new body if a label had to be respelled. Leaves malformed JSON to the
-/// caller.
+/// Checks the body of a volume create request. Returns a new body if a label had to be normalised. Leaves malformed
+/// JSON to the caller.
 pub fn normalise_create(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
     let Ok(mut edit) = Edit::new(body) else {
         return Ok(None);
@@ -25,7 +25,7 @@ pub fn normalise_create(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
     Ok(is_changed.then(|| edit.finish()))
 }
 
-/// Checks the mounts of a container create. Returns true if a label had to be respelled.
+/// Checks the mounts of a container create request. Returns true if a label had to be normalised.
 pub fn normalise_mounts(body: &mut Body<'_>) -> Result<bool, ApiError> {
     let host = body.edit().root().get_folded("HostConfig");
     let mounts = host.and_then(|host| host.get_folded("Mounts"));
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_is_stored_in_one_spelling() {
+    fn volume_kind_is_normalised() {
         let volume = |kind: &str| format!(r#"{{"Labels":{{"com.flotilla.volume":"{kind}"}}}}"#);
         let check = |kind: &str| normalise_create(volume(kind).as_bytes());
         assert_eq!(check("shared"), Ok(None));
@@ -73,8 +73,8 @@ mod tests {
             check("Per_Node "),
             Ok(Some(volume("per-node").into_bytes()))
         );
-        let refused = check("mine").expect_err("unknown").message;
-        assert!(refused.contains("is \"mine\""), "{refused}");
+        let rejected = check("mine").expect_err("unknown").message;
+        assert!(rejected.contains("is \"mine\""), "{rejected}");
 
         let container = |kind: &str| {
             format!(

@@ -1,4 +1,4 @@
-//! The volumes of several nodes as one list.
+//! Filters and renders the volumes of several nodes as one list.
 //!
 //! Source: moby 28.5.2 `volume/service/convert.go` (filters) and `volume/service/errors.go`.
 //!
@@ -24,7 +24,7 @@ pub struct Volume<'a> {
 }
 
 impl<'a> Volume<'a> {
-    /// Reads an element of the list of `node`.
+    /// Reads a list item from `node`.
     pub fn of(view: View<'a>, node: usize) -> Self {
         Self {
             name: view.text_of("Name"),
@@ -34,13 +34,13 @@ impl<'a> Volume<'a> {
     }
 
     /// Appends the volume's JSON with this name.
-    pub fn render(&self, out: &mut Vec<u8>, shown_as: &str) -> Result<(), Malformed> {
-        if shown_as == self.name {
+    pub fn render(&self, out: &mut Vec<u8>, display_name: &str) -> Result<(), Malformed> {
+        if display_name == self.name {
             out.extend_from_slice(self.view.as_json().as_bytes());
             return Ok(());
         }
         let mut edit = Edit::new(self.view.as_json().as_bytes())?;
-        edit.set(&["Name"], &quote(shown_as));
+        edit.set(&["Name"], &quote(display_name));
         out.extend_from_slice(&edit.finish());
         Ok(())
     }
@@ -68,16 +68,16 @@ impl VolumeQuery {
         })
     }
 
-    /// The filters as parsed.
+    /// Returns the filters as parsed.
     pub fn filters(&self) -> &Filters {
         &self.filters
     }
 
     /// Returns true for unused volumes only, false for used ones only, and `None` for both. The engines' lists do not
-    /// say which volumes are in use.
+    /// report which volumes are in use.
     pub fn dangling(&self) -> Option<bool> {
-        let wanted = || self.filters.bool_or("dangling", false).ok();
-        self.filters.contains("dangling").then(wanted).flatten()
+        let value = || self.filters.bool_or("dangling", false).ok();
+        self.filters.contains("dangling").then(value).flatten()
     }
 
     /// Returns true if volumes of this node are shown.
@@ -85,12 +85,12 @@ impl VolumeQuery {
         self.filters.exact_match("node", name) || self.filters.exact_match("node", id)
     }
 
-    /// Returns true if the volume matches. Ignores the filters for use and node.
-    pub fn matches(&self, volume: &Volume<'_>, shown_as: &str) -> bool {
+    /// Returns true if the volume matches. Ignores the `dangling` and `node` filters.
+    pub fn matches(&self, volume: &Volume<'_>, display_name: &str) -> bool {
         self.filters
             .exact_match("driver", &volume.view.text_of("Driver"))
-            && (self.names.is_match(&volume.name) || self.names.is_match(shown_as))
-            && labels::all_hold(&self.filters, "label", volume.view.get("Labels"))
+            && (self.names.is_match(&volume.name) || self.names.is_match(display_name))
+            && labels::all_match(&self.filters, "label", volume.view.get("Labels"))
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     fn check(filters: &str, expected: &str) {
         let mut query = Query::default();
         query.set("filters", filters);
-        let said = VolumeQuery::parse(&query).map_or_else(
+        let actual = VolumeQuery::parse(&query).map_or_else(
             |error| error.to_string(),
             |query| {
                 let all = volumes();
@@ -133,11 +133,11 @@ mod tests {
                     .join(" ")
             },
         );
-        assert_eq!(said, expected, "{filters}");
+        assert_eq!(actual, expected, "{filters}");
     }
 
     #[test]
-    fn each_filter_has_the_engines_rule() {
+    fn filters_match_the_engine() {
         check("", "n1/data own n2/data far");
         check(r#"{"name":["ow","fa"]}"#, "own far");
         check(r#"{"driver":["nfs"]}"#, "far");

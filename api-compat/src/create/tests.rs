@@ -2,13 +2,13 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn refused(body: &str) -> String {
+fn parse_error(body: &str) -> String {
     let read = Body::parse(body.as_bytes()).and_then(|body| body.read().map(|_| ()));
     read.map_or_else(|error| error.message, |()| "read".to_owned())
 }
 
 #[test]
-fn networks_are_told_in_their_engines_terms() {
+fn network_references_are_rewritten() {
     #[track_caller]
     fn check(body: &str, expected: &str) {
         let mut edited = Body::parse(body.as_bytes()).expect("a body");
@@ -52,7 +52,7 @@ fn networks_are_told_in_their_engines_terms() {
 }
 
 #[test]
-fn mounted_images_are_told_in_their_engines_terms() {
+fn mounted_image_references_are_rewritten() {
     let mounts = |first: &str| {
         format!(
             r#"{{"Image":"it","HostConfig":{{"Mounts":[{{"Type":"image","Source":"{first}","Target":"/a"}},{{"Type":"volume","Source":"it"}}]}}}}"#
@@ -66,7 +66,7 @@ fn mounted_images_are_told_in_their_engines_terms() {
 }
 
 #[test]
-fn containers_are_told_in_their_engines_terms() {
+fn container_references_are_rewritten() {
     #[track_caller]
     fn check(body: &str, expected: &str) {
         let mut edited = Body::parse(body.as_bytes()).expect("a body");
@@ -100,9 +100,9 @@ fn containers_are_told_in_their_engines_terms() {
 }
 
 #[test]
-fn a_body_without_a_config_is_refused() {
+fn invalid_bodies_are_rejected() {
     let empty = "config cannot be empty in order to create a container";
-    for (body, said) in [
+    for (body, message) in [
         ("", "invalid JSON: got EOF while reading request body"),
         (
             r#"{"Image":5}"#,
@@ -160,12 +160,12 @@ fn a_body_without_a_config_is_refused() {
             "invalid port specification: \"9-8\"",
         ),
     ] {
-        assert_eq!(refused(body), said, "{body}");
+        assert_eq!(parse_error(body), message, "{body}");
     }
 }
 
 #[test]
-fn headers_and_names_are_refused_in_the_engines_words() {
+fn header_and_name_errors_match_the_engine() {
     let header =
         |value, has_body| check_content_type(value, has_body).map_err(|error| error.message);
     assert_eq!(header(None, false), Ok(()));
@@ -185,9 +185,9 @@ fn headers_and_names_are_refused_in_the_engines_words() {
         assert_eq!(check_name(good), Ok(()), "{good}");
     }
     for bad in ["", "/", "a", "host1/web", "-ab", "//ab", "a b", "ä1"] {
-        let said = check_name(bad).map_err(|error| error.message);
+        let message = check_name(bad).map_err(|error| error.message);
         assert_eq!(
-            said,
+            message,
             Err(format!(
                 "Invalid container name ({bad}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
             ))
@@ -196,7 +196,7 @@ fn headers_and_names_are_refused_in_the_engines_words() {
 }
 
 #[test]
-fn placing_reads_all_it_needs() {
+fn reads_all_placement_fields() {
     let body = r#"{"Image":"busybox","Env":["a=b"],"Labels":{"x":"y"},"ExposedPorts":{"80/tcp":{}},"New":1,
         "HostConfig":{"Memory":64,"NanoCpus":5,"NetworkMode":"front","PidMode":"container:p","IpcMode":"shareable",
           "Links":["db:alias"],"VolumesFrom":["src:ro"],"AutoRemove":true,"RestartPolicy":{"Name":"always"},
@@ -252,7 +252,7 @@ fn placing_reads_all_it_needs() {
 }
 
 #[test]
-fn the_default_network_is_no_wish() {
+fn default_network_does_not_constrain_placement() {
     let network = |mode: &str| {
         let body = format!(
             r#"{{"Image":"a","HostConfig":{{"NetworkMode":"{mode}"}},"NetworkingConfig":{{"EndpointsConfig":{{"default":{{}}}}}}}}"#
@@ -279,7 +279,7 @@ fn changed(body: &str, expected: &str) {
 }
 
 #[test]
-fn labels_and_ports_are_put_into_the_bytes() {
+fn labels_and_ports_are_edited_in_place() {
     changed(
         r#"{"Image":"a" }"#,
         r#"{"Image":"a","Labels":{"i":"1","c":"2"} }"#,
@@ -306,8 +306,8 @@ fn labels_and_ports_are_put_into_the_bytes() {
 fn exposed_ports_are_bound() {
     let bound = |body: &str| {
         let mut body = Body::parse(body.as_bytes()).expect("a body");
-        let wanted = body.read().expect("readable");
-        let keys: Vec<_> = wanted
+        let request = body.read().expect("readable");
+        let keys: Vec<_> = request
             .published_besides()
             .map(|port| port.0.to_owned())
             .collect();
@@ -346,7 +346,7 @@ fn exposed_ports_are_bound() {
 
 proptest! {
     #[test]
-    fn no_body_breaks_it(body in r#"\{("(Image|HostConfig|Labels|hostconfig|Binds)":[\[\]{}:,"a0]{0,8},?){0,3}\}?"#) {
+    fn arbitrary_bodies_stay_valid_json(body in r#"\{("(Image|HostConfig|Labels|hostconfig|Binds)":[\[\]{}:,"a0]{0,8},?){0,3}\}?"#) {
         if let Ok(mut parsed) = Body::parse(body.as_bytes()) {
             let _ = parsed.read();
             parsed.add_labels(&[("a", "b")]);
@@ -356,7 +356,7 @@ proptest! {
 }
 
 #[test]
-fn volumes_without_a_name_are_noticed() {
+fn detects_anonymous_volumes() {
     let check = |config: &str, host: &str, expected: bool| {
         let body = format!(r#"{{"Image":"x"{config},"HostConfig":{host}}}"#);
         let body = Body::parse(body.as_bytes()).expect("a body");

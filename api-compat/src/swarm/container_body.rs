@@ -1,7 +1,7 @@
-//! The container of a task, as the body of a create.
+//! Builds the container create request for a task.
 //!
-//! The body is one that a client could have sent: it names networks as clients know them and leaves ports open, so that the
-//! cluster treats it like any other create.
+//! The body is one that a client could have sent: it uses client-visible network names and leaves host ports
+//! unassigned, so that the cluster treats it like any other request.
 //!
 //! Source: moby 28.5.2 `daemon/cluster/executor/container`, observed.
 //!
@@ -30,30 +30,30 @@ use crate::labels;
 /// The task that the container is for.
 #[derive(Debug, Clone, Copy)]
 pub struct TaskContext<'a> {
-    /// The spec of its service as sent, in the version that the task runs.
+    /// The service spec as sent, in the version that the task runs.
     pub spec: &'a str,
-    /// The published ports, with the numbers that the cluster has chosen.
+    /// The published ports, with their allocated numbers.
     pub ports: &'a [PortConfig],
-    /// The service's id.
+    /// The service ID.
     pub service_id: &'a str,
-    /// The service's name.
+    /// The service name.
     pub service_name: &'a str,
-    /// The task's id.
+    /// The task ID.
     pub task_id: &'a str,
-    /// The task's number. `None` for global services.
+    /// The slot number; `None` for global services.
     pub slot: Option<u64>,
-    /// Its node. Before it has one, [`NodeFacts::default`] leads to the same body but for templates.
+    /// The task's node. Before scheduling, [`NodeFacts::default`] yields the same body except for template values.
     pub node: NodeFacts<'a>,
-    /// The generic resources that it was given, by kind, as in `gpu` and `UUID1,UUID2`.
+    /// The assigned generic resources by kind, such as `UUID1,UUID2` for `gpu`.
     pub generic: &'a BTreeMap<String, String>,
 }
 
 /// The node of a task.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NodeFacts<'a> {
-    /// Its id.
+    /// The ID.
     pub id: &'a str,
-    /// The host's name.
+    /// The hostname.
     pub hostname: &'a str,
     /// `x86_64`, `aarch64` …
     pub architecture: &'a str,
@@ -63,8 +63,8 @@ pub struct NodeFacts<'a> {
     pub address: Option<IpAddr>,
 }
 
-/// Stands for the facts of a node that is not known yet.
-const ANY_NODE: NodeFacts<'_> = NodeFacts {
+/// Placeholder values for a task that has no node yet.
+const PLACEHOLDER_NODE: NodeFacts<'_> = NodeFacts {
     id: "node",
     hostname: "node",
     architecture: "x86_64",
@@ -72,25 +72,30 @@ const ANY_NODE: NodeFacts<'_> = NodeFacts {
     address: None,
 };
 
-/// The task can never start. It becomes [`super::task_state::TaskState::Rejected`] with this sentence as its error.
+/// A permanent failure. The task becomes [`super::task_state::TaskState::Rejected`] with this message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Rejected(pub String);
 
 impl TaskContext<'_> {
-    /// The name of the task: `web.1.TASK`, or `web.NODE.TASK` for global services.
+    /// Returns the name of the task: `web.1.TASK`, or `web.NODE.TASK` for global services.
     pub fn name(&self) -> String {
-        format!("{}.{}.{}", self.service_name, self.place(), self.task_id)
+        format!(
+            "{}.{}.{}",
+            self.service_name,
+            self.slot_or_node(),
+            self.task_id
+        )
     }
 
-    fn place(&self) -> String {
+    fn slot_or_node(&self) -> String {
         let slot = self.slot.map(|slot| slot.to_string());
         slot.unwrap_or_else(|| self.node.id.to_owned())
     }
 
     pub(super) fn templates(&self, spec: &ServiceSpec) -> Context {
         let node = match self.node.id {
-            "" => ANY_NODE,
+            "" => PLACEHOLDER_NODE,
             _ => self.node,
         };
         Context::new(&Facts {
@@ -103,12 +108,12 @@ impl TaskContext<'_> {
             os: node.os,
             task_id: self.task_id,
             task_name: &self.name(),
-            task_slot: &self.place(),
+            task_slot: &self.slot_or_node(),
         })
     }
 }
 
-/// The body of the create. The container's name is [`TaskContext::name`]. Its secrets and configs are not in it, see
+/// Builds the create request. The container's name is [`TaskContext::name`]. Secrets and configs are added by
 /// [`task_files::with_mounts`].
 pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
     let spec = ServiceSpec::parse(task.spec).map_err(|error| Rejected(error.message))?;
@@ -118,7 +123,7 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
     let mut put = |name: &str, value: Value| body.insert(name.to_owned(), value);
     put("Image", json!(image(&container.image)));
     put("Env", json!(env(expanded.env, task.generic)));
-    put("Labels", json!(labels_of(task, &spec)));
+    put("Labels", json!(build_labels(task, &spec)));
     if !expanded.hostname.is_empty() {
         put("Hostname", json!(expanded.hostname));
     }
@@ -141,11 +146,11 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
         host.insert("LogConfig".to_owned(), config);
     }
     host.insert("NetworkMode".to_owned(), json!(networks.mode));
-    // Whoever reaches such a port can forge the header.
-    let only_at = spec.entry().proxy_protocol.and(task.node.address);
+    // Any client that can reach the port could forge the PROXY header.
+    let bind_address = spec.entry().proxy_protocol.and(task.node.address);
     host.insert(
         "PortBindings".to_owned(),
-        json!(bindings(task.ports, only_at)),
+        json!(bindings(task.ports, bind_address)),
     );
     host.insert("RestartPolicy".to_owned(), json!({"Name": "no"}));
     merge(
@@ -160,7 +165,7 @@ pub fn create_body(task: &TaskContext<'_>) -> Result<Vec<u8>, Rejected> {
     Ok(Value::Object(body).to_string().into_bytes())
 }
 
-/// A mount whose volume has its kind in the stored spelling, see [`crate::volume_labels`].
+/// Normalises the volume kind label of a mount, see [`crate::volume_labels`].
 fn with_normalised_kind(mut mount: Value) -> Value {
     let all = mount.pointer_mut("/VolumeOptions/Labels");
     if let Some(label) = all.and_then(|all| all.get_mut(labels::VOLUME))
@@ -171,7 +176,7 @@ fn with_normalised_kind(mut mount: Value) -> Value {
     mount
 }
 
-/// Refuses a spec whose containers could never be made: a broken template, a path that is none, two mounts at one path.
+/// Rejects a spec whose containers could never be created: an invalid template or path, or a duplicate mount point.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
     let service_name = if spec.name.is_empty() {
         "service"
@@ -185,7 +190,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
         service_name,
         task_id: "task",
         slot: Some(1),
-        node: ANY_NODE,
+        node: PLACEHOLDER_NODE,
         generic: &BTreeMap::new(),
     };
     let container = &spec.task.container;
@@ -199,13 +204,18 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
     host_config_label(spec).map(drop)
 }
 
-/// The service's labels that tell the cluster how to treat its containers.
-pub(super) fn labels_for_us(spec: &ServiceSpec) -> impl Iterator<Item = (&String, &String)> {
-    let is_ours = |label: &str| label == labels::HOST_CONFIG || generic::resource(label).is_some();
-    spec.labels.iter().filter(move |(label, _)| is_ours(label))
+/// Returns the service labels that affect its containers.
+pub(super) fn container_affecting_labels(
+    spec: &ServiceSpec,
+) -> impl Iterator<Item = (&String, &String)> {
+    let is_relevant =
+        |label: &str| label == labels::HOST_CONFIG || generic::resource(label).is_some();
+    spec.labels
+        .iter()
+        .filter(move |(label, _)| is_relevant(label))
 }
 
-/// The parts of a container that may have templates, after these were expanded.
+/// The templated fields of a container, after expansion.
 struct Expanded {
     env: Vec<String>,
     hostname: String,
@@ -314,7 +324,7 @@ fn check_mount(kind: &str, source: &str, target: &str) -> Result<(), String> {
     }
 }
 
-/// An object within another. Clients may write names in any case.
+/// Returns a nested object, matching its name case-insensitively.
 fn member<'a>(
     object: &'a mut Map<String, Value>,
     name: &str,
@@ -324,7 +334,7 @@ fn member<'a>(
     value.as_object_mut()
 }
 
-/// Replaces a member, whatever the case of its name.
+/// Replaces a member, matching its name case-insensitively.
 fn set(object: &mut Map<String, Value>, name: &str, value: Value) {
     object.retain(|key, _| !key.eq_ignore_ascii_case(name));
     object.insert(name.to_owned(), value);
@@ -341,7 +351,7 @@ fn env(mut env: Vec<String>, generic: &BTreeMap<String, String>) -> Vec<String> 
     env
 }
 
-fn labels_of(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, String> {
+fn build_labels(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, String> {
     let ingress = task
         .ports
         .iter()
@@ -356,16 +366,16 @@ fn labels_of(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, Str
         .labels
         .iter()
         .filter(|(label, _)| generic::resource(label).is_some());
-    let of_container = spec.task.container.labels.iter();
-    let own =
-        own.chain(of_container.filter(|(label, _)| !crate::internal_objects::is_reserved(label)));
-    // The scheduler reads generic resources there, as of any container.
+    let container_labels = spec.task.container.labels.iter();
+    let own = own
+        .chain(container_labels.filter(|(label, _)| !crate::internal_objects::is_reserved(label)));
+    // The scheduler reads generic resources from labels, as for any container.
     let reserved = spec.task.resources.reserved_generic.iter();
     let reserved =
         reserved.map(|(kind, amount)| (format!("{}{kind}", generic::PREFIX), amount.to_string()));
     let mut all: BTreeMap<_, _> = reserved.collect();
     all.extend(own.map(|(key, value)| (key.clone(), value.clone())));
-    let of_task = [
+    let task_labels = [
         ("com.docker.swarm.node.id", task.node.id),
         (labels::SERVICE_ID, task.service_id),
         ("com.docker.swarm.service.name", task.service_name),
@@ -374,7 +384,7 @@ fn labels_of(task: &TaskContext<'_>, spec: &ServiceSpec) -> BTreeMap<String, Str
         (labels::TASK_NAME, &task.name()),
         (labels::INGRESS, &ingress::write(&ingress)),
     ];
-    all.extend(of_task.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    all.extend(task_labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
     all
 }
 
@@ -392,8 +402,8 @@ fn key(port: &PortConfig) -> String {
     format!("{}/{}", port.target, port.protocol)
 }
 
-/// Ports of the service lead from the managers to the task, which has any free port of its node for them.
-fn bindings(ports: &[PortConfig], only_at: Option<IpAddr>) -> BTreeMap<String, Vec<Value>> {
+/// Builds `PortBindings`. Ingress ports get an ephemeral host port, to which the managers route.
+fn bindings(ports: &[PortConfig], bind_address: Option<IpAddr>) -> BTreeMap<String, Vec<Value>> {
     let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for port in ports {
         let number = match port.mode {
@@ -401,7 +411,7 @@ fn bindings(ports: &[PortConfig], only_at: Option<IpAddr>) -> BTreeMap<String, V
             PublishMode::Host | PublishMode::Ingress => String::new(),
         };
         let all = bindings.entry(key(port)).or_default();
-        let binding = match only_at.filter(|_| port.mode == PublishMode::Ingress) {
+        let binding = match bind_address.filter(|_| port.mode == PublishMode::Ingress) {
             Some(address) => json!({"HostIp": address.to_string(), "HostPort": number}),
             None => json!({"HostPort": number}),
         };
@@ -426,7 +436,7 @@ impl Networks {
             .map(|first| first.target.clone())
             .unwrap_or_default();
         let mut names = joined.iter().map(|network| &*network.target);
-        let Some(alone) = names.find(|name| matches!(*name, "host" | "none")) else {
+        let Some(exclusive) = names.find(|name| matches!(*name, "host" | "none")) else {
             let endpoints = joined.iter();
             let endpoints =
                 endpoints.map(|network| (network.target.clone(), endpoint(task, network)));
@@ -435,12 +445,16 @@ impl Networks {
                 endpoints: endpoints.collect(),
             });
         };
-        let refuse = |why: &str| Err(Rejected(format!("a service in the network {alone} {why}")));
+        let reject = |reason: &str| {
+            Err(Rejected(format!(
+                "a service in the network {exclusive} {reason}"
+            )))
+        };
         if joined.len() > 1 {
-            return refuse("cannot be in other networks too");
+            return reject("cannot be in other networks too");
         }
         if !task.ports.is_empty() {
-            return refuse("cannot publish ports: leave the ports out");
+            return reject("cannot publish ports: leave the ports out");
         }
         Ok(Self {
             mode,
@@ -451,7 +465,7 @@ impl Networks {
 
 fn endpoint(task: &TaskContext<'_>, network: &NetworkAttachment) -> Value {
     let mut endpoint = json!({});
-    // Engines know no names in their own bridge.
+    // The default bridge does not support aliases.
     if network.target != "bridge" {
         let service = task.service_name;
         let mut aliases = vec![service.to_owned(), format!("tasks.{service}")];
@@ -465,8 +479,8 @@ fn endpoint(task: &TaskContext<'_>, network: &NetworkAttachment) -> Value {
     endpoint
 }
 
-/// Members of `HostConfig` that the spec decides.
-const OF_SPEC: [&str; 6] = [
+/// The `HostConfig` members that are derived from the spec.
+const SPEC_FIELDS: [&str; 6] = [
     "Binds",
     "LogConfig",
     "Mounts",
@@ -475,39 +489,43 @@ const OF_SPEC: [&str; 6] = [
     "RestartPolicy",
 ];
 
-/// The members of `HostConfig` that a label of the service asks for.
+/// Parses the `HostConfig` overrides in the service's label.
 fn host_config_label(spec: &ServiceSpec) -> Result<Map<String, Value>, ApiError> {
-    let refuse = |why: &str| {
-        let message = format!("the label {}: {why}", labels::HOST_CONFIG);
+    let reject = |reason: &str| {
+        let message = format!("the label {}: {reason}", labels::HOST_CONFIG);
         Err(ApiError::bad_parameter(message))
     };
     let Some(text) = spec.labels.get(labels::HOST_CONFIG) else {
         return Ok(Map::new());
     };
     let Ok(Value::Object(members)) = serde_json::from_str(text) else {
-        return refuse(r#"it is no JSON object, as in {"ShmSize":67108864}"#);
+        return reject(r#"it is no JSON object, as in {"ShmSize":67108864}"#);
     };
-    let is_of_spec = |name: &&String| OF_SPEC.iter().any(|field| field.eq_ignore_ascii_case(name));
-    match members.keys().find(is_of_spec) {
-        Some(name) => refuse(&format!(
+    let is_spec_field = |name: &&String| {
+        SPEC_FIELDS
+            .iter()
+            .any(|field| field.eq_ignore_ascii_case(name))
+    };
+    match members.keys().find(is_spec_field) {
+        Some(name) => reject(&format!(
             "{name} cannot be set there, because the service has options for it"
         )),
         None => Ok(members),
     }
 }
 
-/// Sets members. Lists are joined.
+/// Merges members into `host`, concatenating arrays.
 fn merge(host: &mut Map<String, Value>, members: Map<String, Value>) {
     for (name, value) in members {
-        let known = host
+        let existing = host
             .keys()
             .find(|key| key.eq_ignore_ascii_case(&name))
             .cloned();
-        let known = known.unwrap_or(name);
-        match (host.get_mut(&known), value) {
+        let existing = existing.unwrap_or(name);
+        match (host.get_mut(&existing), value) {
             (Some(Value::Array(all)), Value::Array(more)) => all.extend(more),
             (_, value) => {
-                host.insert(known, value);
+                host.insert(existing, value);
             }
         }
     }

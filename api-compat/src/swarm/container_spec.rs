@@ -1,10 +1,10 @@
-//! The container of a service's tasks.
+//! The container spec of a service.
 //!
-//! What only the engine cares about is translated here, once, into the members of a create. The cluster itself reads the rest.
+//! Fields that only the engine uses are translated once into members of a create request. The cluster reads the rest.
 //!
 //! Source: moby 28.5.2 `daemon/cluster/convert/container.go` and `executor/container`.
 //!
-//! **Invariant**: two specs that lead to the same container are equal, also if different clients wrote them.
+//! **Invariant**: two specs that produce the same container are equal, even if different clients wrote them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub struct ContainerSpec {
     pub env: Vec<String>,
     /// The host name. May contain templates.
     pub hostname: String,
-    /// The time between the stop signal and the end by force. `None` for the engine's 10 seconds.
+    /// The grace period between the stop signal and `SIGKILL`; `None` for the engine's default of 10 seconds.
     pub stop_grace: Option<Duration>,
     /// Mounts.
     pub mounts: Vec<Mount>,
@@ -38,7 +38,7 @@ pub struct ContainerSpec {
     pub secrets: Vec<FileReference>,
     /// Configs.
     pub configs: Vec<FileReference>,
-    /// Other members of the create's body.
+    /// Other top-level members of the create request.
     pub(super) config: Map<String, Value>,
     /// Other members of `HostConfig`.
     pub(super) host: Map<String, Value>,
@@ -57,72 +57,72 @@ pub struct Mount {
     pub(super) labels: BTreeMap<String, String>,
     /// Options for the driver of a new volume. May contain templates.
     pub(super) driver_options: BTreeMap<String, String>,
-    /// The whole mount, as an engine takes it.
+    /// The complete mount in the engine's format.
     pub(crate) json: Map<String, Value>,
 }
 
-/// A secret or a config that becomes a file of a task.
+/// A secret or config that is mounted as a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FileReference {
-    /// The object's id.
+    /// The object ID.
     pub id: String,
-    /// The object's name.
+    /// The object name.
     pub name: String,
-    /// The path: an absolute one, or one below `/run/secrets` for secrets and below `/` for configs.
+    /// The path: absolute, or relative to `/run/secrets` for secrets and to `/` for configs.
     pub target: String,
-    /// The owner's number.
+    /// The user ID.
     pub uid: String,
-    /// The group's number.
+    /// The group ID.
     pub gid: String,
     /// The permissions.
     pub mode: u32,
 }
 
-/// The type of a field that goes to the engine as it is.
+/// The type of a field that is passed to the engine unchanged.
 #[derive(Clone, Copy)]
 enum Type {
     Text,
-    Texts,
-    Switch,
+    Strings,
+    Bool,
     Number,
     Map,
 }
 
-/// The time in which engines have a container stop, unless told otherwise.
-const ENGINES_GRACE: Duration = Duration::from_secs(10);
-/// Fields that an engine has too, with their names there.
-const OF_CONFIG: [(&str, Type, &str); 7] = [
-    ("Args", Type::Texts, "Cmd"),
-    ("Command", Type::Texts, "Entrypoint"),
+/// The engine's default stop grace period.
+const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
+/// Fields copied to the container config: spec name, type and engine name.
+const CONFIG_FIELDS: [(&str, Type, &str); 7] = [
+    ("Args", Type::Strings, "Cmd"),
+    ("Command", Type::Strings, "Entrypoint"),
     ("Dir", Type::Text, "WorkingDir"),
-    ("OpenStdin", Type::Switch, "OpenStdin"),
+    ("OpenStdin", Type::Bool, "OpenStdin"),
     ("StopSignal", Type::Text, "StopSignal"),
-    ("TTY", Type::Switch, "Tty"),
+    ("TTY", Type::Bool, "Tty"),
     ("User", Type::Text, "User"),
 ];
-/// Fields that an engine has in `HostConfig`.
-const OF_HOST: [(&str, Type, &str); 6] = [
-    ("CapabilityAdd", Type::Texts, "CapAdd"),
-    ("CapabilityDrop", Type::Texts, "CapDrop"),
-    ("Groups", Type::Texts, "GroupAdd"),
+/// Fields copied to `HostConfig`.
+const HOST_CONFIG_FIELDS: [(&str, Type, &str); 6] = [
+    ("CapabilityAdd", Type::Strings, "CapAdd"),
+    ("CapabilityDrop", Type::Strings, "CapDrop"),
+    ("Groups", Type::Strings, "GroupAdd"),
     ("OomScoreAdj", Type::Number, "OomScoreAdj"),
-    ("ReadOnly", Type::Switch, "ReadonlyRootfs"),
+    ("ReadOnly", Type::Bool, "ReadonlyRootfs"),
     ("Sysctls", Type::Map, "Sysctls"),
 ];
-/// The same for `DNSConfig`.
-const OF_DNS: [(&str, Type, &str); 3] = [
-    ("Nameservers", Type::Texts, "Dns"),
-    ("Options", Type::Texts, "DnsOptions"),
-    ("Search", Type::Texts, "DnsSearch"),
+/// Fields copied from `DNSConfig` to `HostConfig`.
+const DNS_FIELDS: [(&str, Type, &str); 3] = [
+    ("Nameservers", Type::Strings, "Dns"),
+    ("Options", Type::Strings, "DnsOptions"),
+    ("Search", Type::Strings, "DnsSearch"),
 ];
 
 impl ContainerSpec {
-    /// Returns true if the spec has a health check of its own.
+    /// Returns true if the spec defines a health check.
     pub fn has_healthcheck(&self) -> bool {
         self.health_test().is_some_and(|first| first != "NONE")
     }
 
-    /// Returns true if the spec switches off the image's health check.
+    /// Returns true if the spec disables the image's health check.
     pub fn no_healthcheck(&self) -> bool {
         self.health_test() == Some("NONE")
     }
@@ -138,13 +138,13 @@ impl ContainerSpec {
     pub(super) fn read(container: &Fields<'_>) -> Result<Self, ApiError> {
         let mut config = Map::new();
         let mut host = Map::new();
-        copy(container, &OF_CONFIG, &mut config)?;
-        copy(container, &OF_HOST, &mut host)?;
-        copy(&container.object("DNSConfig")?, &OF_DNS, &mut host)?;
+        copy(container, &CONFIG_FIELDS, &mut config)?;
+        copy(container, &HOST_CONFIG_FIELDS, &mut host)?;
+        copy(&container.object("DNSConfig")?, &DNS_FIELDS, &mut host)?;
         let health = healthcheck(&container.object("Healthcheck")?)?;
         put(&mut config, "Healthcheck", Value::Object(health));
         if container.value("Init").is_some() {
-            host.insert("Init".to_owned(), json!(container.switch("Init")?));
+            host.insert("Init".to_owned(), json!(container.bool("Init")?));
         }
         let isolation = container.text("Isolation")?.to_ascii_lowercase();
         if !matches!(&*isolation, "" | "default") {
@@ -157,7 +157,7 @@ impl ContainerSpec {
         put(
             &mut host,
             "ExtraHosts",
-            json!(extra_hosts(&container.texts("Hosts")?)),
+            json!(extra_hosts(&container.strings("Hosts")?)),
         );
         put(
             &mut host,
@@ -169,15 +169,15 @@ impl ContainerSpec {
         Ok(Self {
             image,
             labels: container.map("Labels")?,
-            env: container.texts("Env")?,
+            env: container.strings("Env")?,
             hostname: container.text("Hostname")?,
-            // Some clients write the engine's default out when they send a spec back.
+            // Some clients set the default explicitly when they send a spec back.
             stop_grace: container
                 .duration(
                     "StopGracePeriod",
                     "ContainerSpec: stop-grace-period cannot be negative",
                 )?
-                .filter(|grace| *grace != ENGINES_GRACE),
+                .filter(|grace| *grace != DEFAULT_STOP_GRACE),
             mounts: container.objects("Mounts", Mount::read)?,
             secrets: references(container, "secret", "Secrets")?,
             configs: references(container, "config", "Configs")?,
@@ -196,8 +196,8 @@ fn copy(
     for (field, kind, name) in fields {
         let value = match kind {
             Type::Text => json!(from.text(field)?),
-            Type::Texts => json!(from.texts(field)?),
-            Type::Switch => json!(from.switch(field)?),
+            Type::Strings => json!(from.strings(field)?),
+            Type::Bool => json!(from.bool(field)?),
             Type::Number => json!(from.int(field)?),
             Type::Map => json!(from.map(field)?),
         };
@@ -222,38 +222,38 @@ fn put(members: &mut Map<String, Value>, name: &str, value: Value) {
 }
 
 fn check_image(image: &str) -> Result<(), ApiError> {
-    let refuse = |why: String| Err(ApiError::bad_parameter(format!("ContainerSpec: {why}")));
+    let reject = |reason: String| Err(ApiError::bad_parameter(format!("ContainerSpec: {reason}")));
     if image.is_empty() {
-        return refuse("image reference must be provided".to_owned());
+        return reject("image reference must be provided".to_owned());
     }
     match ImageRef::parse(image) {
         Ok(_) => Ok(()),
-        Err(_) => refuse(format!("{} is not a valid repository/tag", quote(image))),
+        Err(_) => reject(format!("{} is not a valid repository/tag", quote(image))),
     }
 }
 
-/// `Healthcheck`, which an engine takes in the same form.
+/// Validates `Healthcheck`, which has the same format on the engine.
 fn healthcheck(health: &Fields<'_>) -> Result<Map<String, Value>, ApiError> {
-    const SHORTEST: i64 = 1_000_000;
-    let refuse = |why: String| Err(ApiError::bad_parameter(format!("ContainerSpec: {why}")));
+    const MIN_NANOS: i64 = 1_000_000;
+    let reject = |reason: String| Err(ApiError::bad_parameter(format!("ContainerSpec: {reason}")));
     let mut checked = Map::new();
-    put(&mut checked, "Test", json!(health.texts("Test")?));
+    put(&mut checked, "Test", json!(health.strings("Test")?));
     for field in ["Interval", "Timeout", "StartPeriod", "StartInterval"] {
         let nanos = health.int(field)?;
-        if nanos != 0 && nanos < SHORTEST {
-            return refuse(format!("{field} in HealthConfig cannot be less than 1ms"));
+        if nanos != 0 && nanos < MIN_NANOS {
+            return reject(format!("{field} in HealthConfig cannot be less than 1ms"));
         }
         put(&mut checked, field, json!(nanos));
     }
     let retries = health.int("Retries")?;
     if retries < 0 {
-        return refuse("Retries in HealthConfig cannot be negative".to_owned());
+        return reject("Retries in HealthConfig cannot be negative".to_owned());
     }
     put(&mut checked, "Retries", json!(retries));
     Ok(checked)
 }
 
-/// `10.0.0.1 db main` as `db:10.0.0.1` and `main:10.0.0.1`. Swarm mode forgets all names but the first.
+/// Converts `10.0.0.1 db main` to `db:10.0.0.1` and `main:10.0.0.1`. Swarm mode keeps only the first name.
 fn extra_hosts(hosts: &[String]) -> Vec<String> {
     let entries = hosts.iter().flat_map(|entry| {
         let mut parts = entry.split_whitespace();
@@ -263,11 +263,11 @@ fn extra_hosts(hosts: &[String]) -> Vec<String> {
     entries.collect()
 }
 
-/// `Privileges` as security options.
+/// Converts `Privileges` to security options.
 fn security(privileges: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     let mut options = credentials(&privileges.object("CredentialSpec")?)?;
     let selinux = privileges.object("SELinuxContext")?;
-    if selinux.switch("Disable")? {
+    if selinux.bool("Disable")? {
         options.push("label=disable".to_owned());
     }
     for (field, name) in [
@@ -299,7 +299,7 @@ fn security(privileges: &Fields<'_>) -> Result<Vec<String>, ApiError> {
         "disabled" => options.push("apparmor=unconfined".to_owned()),
         other => return Err(unknown("AppArmor mode", other, "default or disabled")),
     }
-    if privileges.switch("NoNewPrivileges")? {
+    if privileges.bool("NoNewPrivileges")? {
         options.push("no-new-privileges=true".to_owned());
     }
     Ok(options)
@@ -311,9 +311,9 @@ fn seccomp_profile(seccomp: &Fields<'_>) -> Result<String, ApiError> {
     profile.ok_or_else(|| ApiError::bad_parameter("the seccomp profile is not base64 of a text"))
 }
 
-/// `CredentialSpec`, for containers of Windows.
+/// Converts the `CredentialSpec` of a Windows container to security options.
 fn credentials(spec: &Fields<'_>) -> Result<Vec<String>, ApiError> {
-    if !spec.is_given() {
+    if !spec.is_present() {
         return Ok(Vec::new());
     }
     let (file, registry) = (spec.text("File")?, spec.text("Registry")?);
@@ -369,14 +369,14 @@ impl Mount {
             driver_options: driver.map("Options")?,
             json: match normalize::mount(mount.view()) {
                 Some(normalized) => Fields::parse(&normalized, "Mount")?.compact(),
-                // An earlier release has stored it. The engine reports what is invalid.
+                // An invalid mount stored by an earlier release. The engine reports the error.
                 None => mount.compact(),
             },
         })
     }
 }
 
-/// Secrets or configs.
+/// Parses secret or config references.
 fn references(
     container: &Fields<'_>,
     kind: &str,
@@ -385,17 +385,17 @@ fn references(
     let field = |end: &str| format!("{}{end}", &list[..list.len() - 1]);
     let references = container.objects(list, |reference| {
         let file = reference.object("File")?;
-        let mode = file.count_if_given("Mode")?.unwrap_or(0o444);
+        let mode = file.optional_count("Mode")?.unwrap_or(0o444);
         let (id, name) = (reference.text(&field("ID"))?, reference.text(&field("Name"))?);
         if id.is_empty() || name.is_empty() {
             return Err(ApiError::bad_parameter(format!("malformed {kind} reference")));
         }
-        if reference.object("Runtime")?.is_given() {
+        if reference.object("Runtime")?.is_present() {
             return Err(ApiError::not_implemented(format!(
                 "{kind} {name}: only credential specs are for the runtime, and those cannot come from a {kind} here"
             )));
         }
-        if !file.is_given() {
+        if !file.is_present() {
             return Err(ApiError::bad_parameter(format!("malformed {kind} reference, no target provided")));
         }
         let target = file.text("Name")?;
@@ -423,7 +423,7 @@ fn references(
     Ok(references)
 }
 
-/// The number of an owner or a group.
+/// Parses a numeric user or group ID.
 fn owner(file: &Fields<'_>, field: &str) -> Result<String, ApiError> {
     let owner = file.text(field)?;
     if owner.is_empty() {

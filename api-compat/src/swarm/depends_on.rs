@@ -1,6 +1,6 @@
-//! Reads the label by which a service waits for others. `docker stack deploy` drops `depends_on` of a compose file.
+//! Parses the label that declares a service's dependencies, since `docker stack deploy` drops Compose's `depends_on`.
 //!
-//! **Invariant**: a service of a stack names services of the same stack only.
+//! **Invariant**: a service in a stack can depend only on services in that stack.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const STACK: &str = "com.docker.stack.namespace";
 /// A service that another one waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dependency {
-    /// Its full name.
+    /// The full name.
     pub service: String,
     /// The state that it has to reach.
     pub condition: Condition,
@@ -25,9 +25,9 @@ pub struct Dependency {
 pub enum Condition {
     /// One of its tasks has started.
     Started,
-    /// One of its tasks runs, and has passed its health check if it has one.
+    /// One of its tasks is running and has passed its health check, if any.
     Healthy,
-    /// All its tasks have ended with 0.
+    /// All its tasks have exited with code 0.
     Completed,
 }
 
@@ -36,15 +36,16 @@ pub fn read(name: &str, labels: &BTreeMap<String, String>) -> Result<Vec<Depende
     let Some(text) = labels.get(DEPENDS_ON) else {
         return Ok(Vec::new());
     };
-    let refusal = |why| ApiError::bad_parameter(format!("the label {DEPENDS_ON}={text} {why}"));
+    let invalid =
+        |reason| ApiError::bad_parameter(format!("the label {DEPENDS_ON}={text} {reason}"));
     let stack = labels.get(STACK).map(String::as_str);
     let all =
         lenient::trim(text)
             .split(',')
             .map(|one| match dependency(lenient::trim(one), stack) {
-                Some(one) if one.service == name => Err(refusal("names the service itself")),
+                Some(one) if one.service == name => Err(invalid("names the service itself")),
                 Some(one) => Ok(one),
-                None => Err(refusal(
+                None => Err(invalid(
                     "must be a list such as cache:started,db:healthy,migrate:completed",
                 )),
             });
@@ -63,7 +64,7 @@ fn dependency(text: &str, stack: Option<&str>) -> Option<Dependency> {
         ("service_completed_successfully", Condition::Completed),
     ];
     let condition = lenient::keyword(condition, &conditions)?;
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     let service = stack.map_or_else(|| name.to_owned(), |stack| format!("{stack}_{name}"));
     (!name.is_empty() && name.chars().all(is_allowed)).then_some(Dependency { service, condition })
 }

@@ -1,6 +1,6 @@
-//! Reads the labels by which a service says what the managers do with the clients of its published ports.
+//! Parses the labels that configure ingress for a service's published ports.
 //!
-//! **Invariant**: a label that would have no effect is refused.
+//! **Invariant**: a label that would have no effect is rejected.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::error::ApiError;
 use crate::labels::{BACKEND_PROTOCOL, HTTP, LISTEN, PROXY_PROTOCOL, ROUTE, TLS, TRUSTED_PROXIES};
 use crate::lenient;
 
-/// All labels that are read here.
+/// The ingress labels.
 pub(super) const LABELS: [&str; 7] = [
     HTTP,
     ROUTE,
@@ -25,19 +25,19 @@ pub(super) const LABELS: [&str; 7] = [
 ];
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-/// What a service wants of the entry point.
+/// The ingress configuration of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EntrySpec {
     http: HttpPorts,
-    /// The requests that are for this service. With none, it has its ports to itself.
+    /// The HTTP routes. A service without routes does not share its ports.
     pub routes: Vec<Route>,
-    /// The source of its certificates, if clients have to use HTTPS.
+    /// The certificate source, if HTTPS is required.
     pub tls: Option<Tls>,
-    /// The header that tells tasks of their client, on TCP ports that are not in HTTP mode.
+    /// The PROXY protocol version sent to tasks, on TCP ports that are not in HTTP mode.
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// The only address on which its ports are open.
+    /// The address to bind the published ports to.
     pub listen: Option<IpAddr>,
-    /// The version of HTTP that its tasks get. Without one it depends on the request.
+    /// The HTTP version used towards tasks. If unset, it depends on the request.
     pub backend_protocol: Option<BackendProtocol>,
     trusted_proxies: Vec<Subnet>,
 }
@@ -50,30 +50,30 @@ enum HttpPorts {
     Only(Vec<u16>),
 }
 
-/// A host and the beginning of a path.
+/// A host and a path prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Route {
     /// A name in lower-case ASCII (Punycode), which may begin with `*.`. Empty for all hosts.
     pub host: String,
-    /// Whole segments, without a slash at the end. Empty for all paths.
+    /// Whole segments, without a trailing slash. Empty for all paths.
     pub path: String,
 }
 
 /// The source of certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tls {
-    /// The secret of this name has the chain and the key.
+    /// The name of a secret that holds the certificate chain and key.
     Secret(String),
-    /// The authority with this directory URL issues one for the host of each route.
+    /// The directory URL of an ACME CA, which issues a certificate for each route's host.
     Acme(String),
 }
 
 /// A version of the PROXY protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProxyProtocol {
-    /// A line of text.
+    /// The text format.
     V1,
-    /// Binary.
+    /// The binary format.
     V2,
 }
 
@@ -137,9 +137,9 @@ impl EntrySpec {
             )?
             .unwrap_or_default(),
         };
-        match read.lack(ports) {
-            Some((name, what)) => Err(ApiError::bad_parameter(format!(
-                "the label {name} needs {what}"
+        match read.unmet_requirement(ports) {
+            Some((name, requirement)) => Err(ApiError::bad_parameter(format!(
+                "the label {name} needs {requirement}"
             ))),
             None => Ok(read),
         }
@@ -160,8 +160,8 @@ impl EntrySpec {
         subnets.any(|subnet| subnet.contains(address.to_canonical()))
     }
 
-    /// The first label that cannot work, and what it needs.
-    fn lack(&self, ports: &[PortConfig]) -> Option<(&'static str, &'static str)> {
+    /// Returns the first label with an unmet requirement, and that requirement.
+    fn unmet_requirement(&self, ports: &[PortConfig]) -> Option<(&'static str, &'static str)> {
         let ingress = || {
             ports
                 .iter()
@@ -174,17 +174,17 @@ impl EntrySpec {
         };
         let has_http = tcp().any(|port| self.is_http(port));
         let has_other = tcp().any(|port| !self.is_http(port));
-        let has_its_ports = match &self.http {
+        let http_ports_published = match &self.http {
             HttpPorts::None => true,
             HttpPorts::All => has_http,
             HttpPorts::Only(named) => named.iter().all(|one| tcp().any(|port| port == *one)),
         };
-        let has_names = !self.routes.is_empty() && self.routes.iter().all(Route::has_one_host);
+        let has_names = !self.routes.is_empty() && self.routes.iter().all(Route::has_exact_host);
         let is_acme = matches!(self.tls, Some(Tls::Acme(_)));
         let http_port = "a published port in HTTP mode, as by -p 80:8080";
         let http_mode =
             "a published port in HTTP mode, as by -p 80:8080 and com.flotilla.http=true";
-        let lacks = [
+        let requirements = [
             (!self.routes.is_empty() && !has_http, ROUTE, http_port),
             (self.tls.is_some() && !has_http, TLS, http_port),
             (
@@ -198,7 +198,7 @@ impl EntrySpec {
                 http_mode,
             ),
             (
-                !has_its_ports,
+                !http_ports_published,
                 HTTP,
                 "its TCP ports published, as by -p 80:8080",
             ),
@@ -218,14 +218,14 @@ impl EntrySpec {
                 "a port that is published in ingress mode",
             ),
         ];
-        lacks
+        requirements
             .into_iter()
-            .find_map(|(is_so, name, what)| is_so.then_some((name, what)))
+            .find_map(|(is_unmet, name, requirement)| is_unmet.then_some((name, requirement)))
     }
 }
 
 impl ServiceSpec {
-    /// Returns true if the service publishes a port at the managers.
+    /// Returns true if the service publishes a port in ingress mode.
     pub fn has_ingress_ports(&self) -> bool {
         self.ports
             .iter()
@@ -242,18 +242,18 @@ fn label<T>(
     let Some(text) = labels.get(name) else {
         return Ok(None);
     };
-    let refusal = || ApiError::bad_parameter(format!("the label {name}={text} must be {form}"));
-    read(lenient::trim(text)).map(Some).ok_or_else(refusal)
+    let invalid = || ApiError::bad_parameter(format!("the label {name}={text} must be {form}"));
+    read(lenient::trim(text)).map(Some).ok_or_else(invalid)
 }
 
-/// Reads a list that is not empty. Spaces separate items too.
+/// Parses a non-empty list. Spaces also separate items.
 fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
     let items = lenient::list(text).flat_map(str::split_whitespace);
     let items: Vec<T> = items.map(read).collect::<Option<_>>()?;
     (!items.is_empty()).then_some(items)
 }
 
-/// Reads an IP address. That of IPv6 may be in brackets.
+/// Parses an IP address, optionally in brackets.
 fn address(text: &str) -> Option<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
     bare.unwrap_or(text).parse().ok()
@@ -274,7 +274,8 @@ impl HttpPorts {
 }
 
 impl Route {
-    /// Reads `example.org/api`, `*.example.org` or `/api`. Hosts and paths are converted to the ASCII that clients send.
+    /// Parses `example.org/api`, `*.example.org` or `/api`. Hosts and paths are converted to the ASCII that clients
+    /// send.
     pub fn read(text: &str) -> Option<Self> {
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
         let host = match host.strip_prefix("*.") {
@@ -292,7 +293,7 @@ impl Route {
         })
     }
 
-    fn has_one_host(&self) -> bool {
+    fn has_exact_host(&self) -> bool {
         !self.host.is_empty() && !self.host.starts_with('*')
     }
 }
@@ -358,7 +359,7 @@ impl BackendProtocol {
 }
 
 impl Subnet {
-    /// Reads `10.0.0.0/8`, or a single address.
+    /// Parses `10.0.0.0/8`, or a single address.
     fn read(text: &str) -> Option<Self> {
         let (first, prefix) = text
             .split_once('/')
@@ -401,20 +402,20 @@ mod tests {
         EntrySpec::read(&pairs.collect(), &ports)
     }
 
-    /// `expected` has the ports in HTTP mode, or words of the refusal.
+    /// `expected` is the list of ports in HTTP mode, or part of the error message.
     fn check(labels: &str, expected: &str) {
-        let said = match read(&labels.replace(' ', "|")) {
+        let actual = match read(&labels.replace(' ', "|")) {
             Ok(spec) => format!(
                 "{:?}",
                 Vec::from_iter([22, 80].into_iter().filter(|port| spec.is_http(*port)))
             ),
             Err(error) => error.message,
         };
-        assert!(said.contains(expected), "{labels}: {said}");
+        assert!(actual.contains(expected), "{labels}: {actual}");
     }
 
     #[test]
-    fn a_label_works_or_is_refused() {
+    fn ineffective_labels_are_rejected() {
         check("listen=::1", "[]");
         check("http=true", "[22, 80]");
         check("route=a.org/x,b.org tls=acme", "[22, 80]");
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn ordinary_variations_mean_the_same() {
+    fn spelling_variants_are_equivalent() {
         for (typed, plain) in [
             ("http=True", "http=true"),
             ("http= yes\r\n", "http=true"),

@@ -1,6 +1,6 @@
-//! The fields of a spec, read as Go reads those of a struct: names in any case, and an error for a value of another type.
+//! Reads spec fields as Go decodes a struct: names are case-insensitive, and a type mismatch is an error.
 //!
-//! **Invariant**: an absent field, a `null` and the type's empty value are the same, where a reader does not say otherwise.
+//! **Invariant**: unless a method documents otherwise, an absent field, `null` and the zero value are equivalent.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,54 +12,54 @@ use crate::create::{kind_of, syntax_error};
 use crate::error::ApiError;
 use crate::json_view::{Member, View, fold};
 
-/// An object of a spec, or its absence. Knows its place in the body for messages.
+/// An optional object in a spec, with its path for error messages.
 #[derive(Debug, Clone)]
 pub(super) struct Fields<'a> {
     object: Option<View<'a>>,
     /// The members by their folded names. A spec has many fields, and each lookup in the text would scan all of it.
     members: BTreeMap<String, View<'a>>,
-    place: String,
+    path: String,
 }
 
 impl<'a> Fields<'a> {
-    /// Reads a whole body. `name` is what Go calls its type.
+    /// Parses a request body. `name` is its Go type name.
     pub(super) fn parse(body: &'a str, name: &str) -> Result<Self, ApiError> {
         let root = View::parse(body.as_bytes())
             .map_err(|error| ApiError::bad_parameter(syntax_error(body.as_bytes(), &error)))?;
         Self::of(Some(root), name.to_owned())
     }
 
-    fn of(object: Option<View<'a>>, place: String) -> Result<Self, ApiError> {
+    fn of(object: Option<View<'a>>, path: String) -> Result<Self, ApiError> {
         let object = object.filter(|object| !object.is_null());
         if let Some(other) = object.filter(|object| !object.is_object()) {
-            return Err(wrong_type(other, &place, "object"));
+            return Err(wrong_type(other, &path, "object"));
         }
         let mut members = BTreeMap::new();
         for Member { key, value, .. } in object.iter().flat_map(View::members) {
             if members.insert(fold(&key), value).is_some() {
                 return Err(ApiError::bad_parameter(format!(
-                    "invalid JSON: the field {place}.{key} is given twice"
+                    "invalid JSON: the field {path}.{key} is given twice"
                 )));
             }
         }
         Ok(Self {
             object,
             members,
-            place,
+            path,
         })
     }
 
-    /// Returns true if the object is there, empty or not.
-    pub(super) fn is_given(&self) -> bool {
+    /// Returns true if the object is present, even if empty.
+    pub(super) fn is_present(&self) -> bool {
         self.object.is_some()
     }
 
-    /// The object itself.
+    /// Returns the object itself.
     pub(super) fn view(&self) -> Option<View<'a>> {
         self.object
     }
 
-    /// The value of a field, whatever it is.
+    /// Returns a field's value, of any type.
     pub(super) fn value(&self, field: &str) -> Option<View<'a>> {
         let (_, value) = self
             .members
@@ -68,12 +68,12 @@ impl<'a> Fields<'a> {
         (!value.is_null()).then_some(*value)
     }
 
-    /// An object within this one.
+    /// Reads a nested object.
     pub(super) fn object(&self, field: &str) -> Result<Self, ApiError> {
-        Self::of(self.value(field), self.place_of(field))
+        Self::of(self.value(field), self.path_of(field))
     }
 
-    /// The objects of a list, each read by `read`.
+    /// Reads an array of objects, converting each with `read`.
     pub(super) fn objects<T>(
         &self,
         field: &str,
@@ -81,30 +81,30 @@ impl<'a> Fields<'a> {
     ) -> Result<Vec<T>, ApiError> {
         let elements = self.elements(field)?.into_iter();
         elements
-            .map(|element| read(&Self::of(Some(element), self.place_of(field))?))
+            .map(|element| read(&Self::of(Some(element), self.path_of(field))?))
             .collect()
     }
 
-    /// A string.
+    /// Reads a string.
     pub(super) fn text(&self, field: &str) -> Result<String, ApiError> {
         self.read(field, "string", |value| value.str().map(Cow::into_owned))
     }
 
-    /// A list of strings.
-    pub(super) fn texts(&self, field: &str) -> Result<Vec<String>, ApiError> {
+    /// Reads an array of strings.
+    pub(super) fn strings(&self, field: &str) -> Result<Vec<String>, ApiError> {
         let elements = self.elements(field)?.into_iter();
         elements
             .map(|element| self.text_in(field, element))
             .collect()
     }
 
-    /// A map of strings. As in Go, the last of two equal names counts.
+    /// Reads a string map. As in Go, the last duplicate key wins.
     pub(super) fn map(&self, field: &str) -> Result<BTreeMap<String, String>, ApiError> {
         let Some(map) = self.value(field) else {
             return Ok(BTreeMap::new());
         };
         if !map.is_object() {
-            return Err(wrong_type(map, &self.place_of(field), "map[string]string"));
+            return Err(wrong_type(map, &self.path_of(field), "map[string]string"));
         }
         let members = map.members();
         members
@@ -112,37 +112,37 @@ impl<'a> Fields<'a> {
             .collect()
     }
 
-    /// A truth value.
-    pub(super) fn switch(&self, field: &str) -> Result<bool, ApiError> {
+    /// Reads a boolean.
+    pub(super) fn bool(&self, field: &str) -> Result<bool, ApiError> {
         self.read(field, "bool", |value| value.bool())
     }
 
-    /// A signed integer.
+    /// Reads a signed integer.
     pub(super) fn int(&self, field: &str) -> Result<i64, ApiError> {
         self.read(field, "int64", |value| value.i64())
     }
 
-    /// An integer that is not negative.
+    /// Reads an unsigned integer.
     pub(super) fn count(&self, field: &str) -> Result<u64, ApiError> {
         self.read(field, "uint64", |value| value.as_json().parse().ok())
     }
 
-    /// A count, `None` if the field is absent.
-    pub(super) fn count_if_given(&self, field: &str) -> Result<Option<u64>, ApiError> {
+    /// Reads an optional unsigned integer.
+    pub(super) fn optional_count(&self, field: &str) -> Result<Option<u64>, ApiError> {
         let given = self.value(field).map(|_| self.count(field));
         given.transpose()
     }
 
-    /// A fraction.
+    /// Reads a float.
     pub(super) fn ratio(&self, field: &str) -> Result<f64, ApiError> {
         self.read(field, "float32", |value| value.as_json().parse().ok())
     }
 
-    /// A duration in nanoseconds, `None` if absent. `refusal` is the message for a negative one.
+    /// Reads an optional duration in nanoseconds. A negative value fails with `negative_message`.
     pub(super) fn duration(
         &self,
         field: &str,
-        refusal: &str,
+        negative_message: &str,
     ) -> Result<Option<Duration>, ApiError> {
         if self.value(field).is_none() {
             return Ok(None);
@@ -150,10 +150,10 @@ impl<'a> Fields<'a> {
         let nanos = u64::try_from(self.int(field)?);
         nanos
             .map(|nanos| Some(Duration::from_nanos(nanos)))
-            .map_err(|_| ApiError::bad_parameter(refusal))
+            .map_err(|_| ApiError::bad_parameter(negative_message))
     }
 
-    /// The object as it is, without what is absent as good as empty. So equal objects of different clients are equal here.
+    /// Returns the object without zero values, so that equivalent objects from different clients compare equal.
     pub(super) fn compact(&self) -> Map<String, Value> {
         let json = self.object.map_or("{}", |object| object.as_json());
         match serde_json::from_str(json).map(compacted) {
@@ -162,15 +162,15 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn place_of(&self, field: &str) -> String {
-        [&self.place, field].join(".")
+    fn path_of(&self, field: &str) -> String {
+        [&self.path, field].join(".")
     }
 
     fn elements(&self, field: &str) -> Result<Vec<View<'a>>, ApiError> {
         match self.value(field) {
             None => Ok(Vec::new()),
             Some(list) if list.is_array() => Ok(list.elements().collect()),
-            Some(other) => Err(wrong_type(other, &self.place_of(field), "list")),
+            Some(other) => Err(wrong_type(other, &self.path_of(field), "list")),
         }
     }
 
@@ -178,7 +178,7 @@ impl<'a> Fields<'a> {
         match value.str() {
             Some(text) => Ok(text.into_owned()),
             None if value.is_null() => Ok(String::new()),
-            None => Err(wrong_type(value, &self.place_of(field), "string")),
+            None => Err(wrong_type(value, &self.path_of(field), "string")),
         }
     }
 
@@ -190,26 +190,24 @@ impl<'a> Fields<'a> {
     ) -> Result<T, ApiError> {
         match self.value(field) {
             None => Ok(T::default()),
-            Some(value) => {
-                read(value).ok_or_else(|| wrong_type(value, &self.place_of(field), kind))
-            }
+            Some(value) => read(value).ok_or_else(|| wrong_type(value, &self.path_of(field), kind)),
         }
     }
 }
 
-/// Drops members that are empty. Maps of strings keep theirs: an empty label is a label.
+/// Drops zero values, except in string maps, where an empty value is significant.
 fn compacted(value: Value) -> Option<Value> {
     let is_map = |name: &str| ["labels", "options"].contains(&&*name.to_ascii_lowercase());
     match value {
         Value::Object(members) => {
-            let kept = members.into_iter().filter_map(|(name, value)| match value {
+            let retained = members.into_iter().filter_map(|(name, value)| match value {
                 Value::Object(map) if is_map(&name) => {
                     (!map.is_empty()).then_some((name, Value::Object(map)))
                 }
                 value => Some((name, compacted(value)?)),
             });
-            let kept: Map<_, _> = kept.collect();
-            (!kept.is_empty()).then_some(Value::Object(kept))
+            let retained: Map<_, _> = retained.collect();
+            (!retained.is_empty()).then_some(Value::Object(retained))
         }
         Value::Null | Value::Bool(false) => None,
         Value::String(text) => (!text.is_empty()).then_some(Value::String(text)),
@@ -219,13 +217,13 @@ fn compacted(value: Value) -> Option<Value> {
     }
 }
 
-pub(super) fn wrong_type(value: View<'_>, place: &str, kind: &str) -> ApiError {
-    let is_whole = kind.contains("int");
+pub(super) fn wrong_type(value: View<'_>, path: &str, kind: &str) -> ApiError {
+    let is_integer = kind.contains("int");
     let found = match kind_of(value) {
-        "number" if is_whole => format!("number {}", value.as_json()),
+        "number" if is_integer => format!("number {}", value.as_json()),
         other => other.to_owned(),
     };
     ApiError::bad_parameter(format!(
-        "invalid JSON: json: cannot unmarshal {found} into Go struct field {place} of type {kind}"
+        "invalid JSON: json: cannot unmarshal {found} into Go struct field {path} of type {kind}"
     ))
 }

@@ -2,7 +2,7 @@
 //!
 //! Source: swarmkit `manager/controlapi/secret.go`, `config.go` and `api/validation`.
 //!
-//! **Invariant**: the data of a spec that exists has a size that swarm mode allows.
+//! **Invariant**: the data of a parsed spec is within swarm mode's size limits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::fields::Fields;
 use super::names;
 use crate::error::ApiError;
 
-/// Secrets and configs differ in little but their name.
+/// Distinguishes secrets from configs, which are otherwise handled alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -37,12 +37,12 @@ impl fmt::Display for Kind {
 }
 
 impl Kind {
-    /// Another object of this kind has the name.
+    /// Returns the error for a name conflict.
     pub fn taken(self, name: &str) -> ApiError {
         ApiError::conflict(format!("{self} {name} already exists"))
     }
 
-    /// It cannot be removed while these services have it.
+    /// Returns the error for removing an object that these services use.
     pub fn in_use(self, name: &str, services: &[String]) -> ApiError {
         let word = if services.len() == 1 {
             "service"
@@ -55,7 +55,7 @@ impl Kind {
         ))
     }
 
-    /// A service refers to objects that do not exist, or that have another id.
+    /// Returns the error for references to objects that do not exist or have a different ID.
     pub fn missing(self, names: &[&str]) -> ApiError {
         let plural = if names.len() == 1 { "" } else { "s" };
         ApiError::bad_parameter(format!("{self}{plural} not found: {}", names.join(", ")))
@@ -65,17 +65,17 @@ impl Kind {
 /// The spec of a secret or a config.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FileSpec {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its labels.
+    /// The labels.
     pub labels: BTreeMap<String, String>,
-    /// Its data.
+    /// The data.
     pub data: Vec<u8>,
     /// True if the data is a template, which is expanded for each task.
     pub is_template: bool,
 }
 
-/// The data is left out: it must not reach a log.
+/// Omits the data, which must never be logged.
 impl fmt::Debug for FileSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileSpec")
@@ -85,24 +85,24 @@ impl fmt::Debug for FileSpec {
 }
 
 impl FileSpec {
-    /// Reads the spec of a create.
+    /// Parses the spec of a create request.
     pub fn parse(kind: Kind, json: &str) -> Result<Self, ApiError> {
         let spec = Self::read(kind, json)?;
         names::check_file(&spec.name)?;
-        let most = if kind == Kind::Secret {
+        let limit = if kind == Kind::Secret {
             500 * 1024
         } else {
             1000 * 1024
         };
-        match spec.data.is_empty() || spec.data.len() >= most {
+        match spec.data.is_empty() || spec.data.len() >= limit {
             true => Err(ApiError::bad_parameter(format!(
-                "{kind} data must be larger than 0 and less than {most} bytes"
+                "{kind} data must be larger than 0 and less than {limit} bytes"
             ))),
             false => Ok(spec),
         }
     }
 
-    /// The spec as clients see it. Empty data is left out: that of secrets is never shown.
+    /// Renders the spec for clients. Empty data is omitted; a secret's data is never returned.
     pub fn shown(&self) -> String {
         let mut spec = json!({"Name": self.name, "Labels": self.labels});
         if !self.data.is_empty() {
@@ -114,7 +114,7 @@ impl FileSpec {
         spec.to_string()
     }
 
-    /// Reads the spec of an update, and returns the labels. Nothing else may change; the data may be left out.
+    /// Parses an update and returns its labels. Nothing else may change; the data may be omitted.
     pub fn labels_of_update(
         &self,
         kind: Kind,
@@ -137,7 +137,7 @@ impl FileSpec {
             "ConfigSpec"
         };
         let spec = Fields::parse(json, name)?;
-        if kind == Kind::Secret && spec.object("Driver")?.is_given() {
+        if kind == Kind::Secret && spec.object("Driver")?.is_present() {
             return Err(ApiError::not_implemented(
                 "secret drivers are not supported: create the secret with its data",
             ));
@@ -152,7 +152,7 @@ impl FileSpec {
         Ok(Self {
             name: spec.text("Name")?,
             labels: spec.map("Labels")?,
-            // The decoder's own words would show a part of the data.
+            // The decoder's error would leak part of the data.
             data: data.map_err(|_| ApiError::bad_parameter("invalid JSON: illegal base64 data"))?,
             is_template,
         })
@@ -163,7 +163,7 @@ impl FileSpec {
 mod tests {
     use super::*;
 
-    fn said(kind: Kind, json: &str) -> String {
+    fn describe(kind: Kind, json: &str) -> String {
         match FileSpec::parse(kind, json) {
             Ok(spec) => format!("{} {} {}", spec.name, spec.data.len(), spec.is_template),
             Err(error) => error.message,
@@ -178,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_has_a_name_and_data() {
-        let check = |json: &str, expected: &str| assert_eq!(said(Kind::Secret, json), expected);
+    fn secret_requires_name_and_data() {
+        let check = |json: &str, expected: &str| assert_eq!(describe(Kind::Secret, json), expected);
         check(
             r#"{"Name":"a.b","Labels":{"x":"y"},"Data":"c2Vj"}"#,
             "a.b 3 false",
@@ -209,10 +209,10 @@ mod tests {
 
     #[test]
     fn sizes_are_limited() {
-        let check = |kind: Kind, size: usize, is_good: bool| {
+        let check = |kind: Kind, size: usize, is_valid: bool| {
             assert_eq!(
                 FileSpec::parse(kind, &with_size(size)).is_ok(),
-                is_good,
+                is_valid,
                 "{kind} {size}"
             );
         };
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_swarm_modes_words() {
+    fn errors_match_swarm_mode() {
         let check = |error: ApiError, expected: &str| {
             assert_eq!(format!("{} {error}", error.status.as_u16()), expected);
         };
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_is_shown_as_it_was_sent() {
+    fn spec_round_trips() {
         let check = |json: &str| {
             let spec = FileSpec::parse(Kind::Config, json).expect("valid");
             let [shown, sent] = [spec.shown(), json.to_owned()]
@@ -259,12 +259,12 @@ mod tests {
     }
 
     #[test]
-    fn only_labels_change() {
+    fn only_labels_can_be_updated() {
         let spec = FileSpec::parse(Kind::Config, r#"{"Name":"a","Data":"c2Vj"}"#).expect("valid");
-        let is_good = |json: &str| spec.labels_of_update(Kind::Config, json).is_ok();
-        assert!(is_good(r#"{"Name":"a","Labels":{"x":"y"}}"#));
-        assert!(is_good(r#"{"Name":"a","Data":"c2Vj"}"#));
-        assert!(!is_good(r#"{"Name":"b"}"#));
-        assert!(!is_good(r#"{"Name":"a","Data":"AAAA"}"#));
+        let is_valid = |json: &str| spec.labels_of_update(Kind::Config, json).is_ok();
+        assert!(is_valid(r#"{"Name":"a","Labels":{"x":"y"}}"#));
+        assert!(is_valid(r#"{"Name":"a","Data":"c2Vj"}"#));
+        assert!(!is_valid(r#"{"Name":"b"}"#));
+        assert!(!is_valid(r#"{"Name":"a","Data":"AAAA"}"#));
     }
 }

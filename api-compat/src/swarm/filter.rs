@@ -1,9 +1,8 @@
-//! The filters of the lists of services, tasks, nodes, secrets and configs.
+//! List filters for services, tasks, nodes, secrets and configs.
 //!
-//! Source: moby 28.5.2 `daemon/cluster/filters.go`; swarmkit `manager/controlapi`. Names and ids match by their beginnings.
+//! Source: moby 28.5.2 `daemon/cluster/filters.go`; swarmkit `manager/controlapi`. Names and IDs match by prefix.
 //!
-//! **Invariant**: a filter with several keys matches what all of them match. Of several values for one key, one is enough; only
-//! labels must all be there.
+//! **Invariant**: all keys must match. Within a key any value may match, except for labels, which must all match.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -18,27 +17,27 @@ type Labels = BTreeMap<String, String>;
 #[derive(Debug, Clone)]
 pub struct Services(Filters);
 
-/// The facts about a service that filters ask for.
+/// The filterable fields of a service.
 #[derive(Debug, Clone, Copy)]
 pub struct Service<'a> {
-    /// Its id.
+    /// The ID.
     pub id: &'a str,
-    /// Its name.
+    /// The name.
     pub name: &'a str,
-    /// Its labels.
+    /// The labels.
     pub labels: &'a Labels,
-    /// Its mode, see [`super::service_spec::Mode::name`].
+    /// The mode, see [`super::service_spec::Mode::name`].
     pub mode: &'a str,
 }
 
 impl Services {
-    /// Refuses unknown keys.
+    /// Rejects unknown keys.
     pub fn parse(filters: &Filters) -> Result<Self, ApiError> {
         filters.validate(filters::SERVICES)?;
         Ok(Self(filters.clone()))
     }
 
-    /// Returns true if the service is listed.
+    /// Returns true if the service matches.
     pub fn matches(&self, service: &Service<'_>) -> bool {
         is_named(&self.0, service.id, service.name)
             && has_labels(&self.0, "label", service.labels)
@@ -47,34 +46,34 @@ impl Services {
     }
 }
 
-/// Filters of `GET /tasks`. Services and nodes are ids there: the caller has looked up what the client asked for.
+/// Filters of `GET /tasks`. The caller must first resolve service and node names to IDs.
 #[derive(Debug, Clone)]
 pub struct Tasks {
     filters: Filters,
     desired: Vec<TaskState>,
 }
 
-/// The facts about a task that filters ask for.
+/// The filterable fields of a task.
 #[derive(Debug, Clone, Copy)]
 pub struct Task<'a> {
-    /// Its id.
+    /// The ID.
     pub id: &'a str,
-    /// Its name: `web.1.TASK`.
+    /// The name: `web.1.TASK`.
     pub name: &'a str,
     /// The labels of its container.
     pub labels: &'a Labels,
-    /// Its service's id.
+    /// The service ID.
     pub service: &'a str,
-    /// Its node's id, if it has one.
+    /// The node's ID, if it has one.
     pub node: Option<&'a str>,
-    /// The state that it should have.
+    /// The desired state.
     pub desired: TaskState,
-    /// True if it runs what its service wants now.
+    /// True if the task runs the service's current spec.
     pub is_up_to_date: bool,
 }
 
 impl Tasks {
-    /// Refuses unknown keys and states.
+    /// Rejects unknown keys and states.
     pub fn parse(filters: &Filters) -> Result<Self, ApiError> {
         filters.validate(filters::TASKS)?;
         let states = filters
@@ -87,7 +86,7 @@ impl Tasks {
         })
     }
 
-    /// Returns true if the task is listed.
+    /// Returns true if the task matches.
     pub fn matches(&self, task: &Task<'_>) -> bool {
         let filters = &self.filters;
         is_named(filters, task.id, task.name)
@@ -104,23 +103,23 @@ impl Tasks {
 #[derive(Debug, Clone)]
 pub struct Nodes(Filters);
 
-/// The facts about a node that filters ask for.
+/// The filterable fields of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a> {
-    /// Its id.
+    /// The ID.
     pub id: &'a str,
-    /// The host's name.
+    /// The hostname.
     pub hostname: &'a str,
     /// The labels of its engine.
     pub engine_labels: &'a Labels,
-    /// Its labels.
+    /// The labels.
     pub labels: &'a Labels,
     /// `worker` or `manager`.
     pub role: &'a str,
 }
 
 impl Nodes {
-    /// Refuses unknown keys and roles.
+    /// Rejects unknown keys and roles.
     pub fn parse(filters: &Filters) -> Result<Self, ApiError> {
         filters.validate(filters::NODES)?;
         for (key, known) in [
@@ -136,7 +135,7 @@ impl Nodes {
         Ok(Self(filters.clone()))
     }
 
-    /// Returns true if the node is listed.
+    /// Returns true if the node matches.
     pub fn matches(&self, node: &Node<'_>) -> bool {
         is_named(&self.0, node.id, node.hostname)
             && has_labels(&self.0, "label", node.engine_labels)
@@ -150,37 +149,39 @@ impl Nodes {
 #[derive(Debug, Clone)]
 pub struct Objects(Filters);
 
-/// The facts about a secret or a config that filters ask for.
+/// The filterable fields of a secret or config.
 #[derive(Debug, Clone, Copy)]
 pub struct Object<'a> {
-    /// Its id.
+    /// The ID.
     pub id: &'a str,
-    /// Its name.
+    /// The name.
     pub name: &'a str,
-    /// Its labels.
+    /// The labels.
     pub labels: &'a Labels,
 }
 
 impl Objects {
-    /// Refuses unknown keys: `accepted` is [`filters::SECRETS`] or [`filters::CONFIGS`].
+    /// Rejects unknown keys: `accepted` is [`filters::SECRETS`] or [`filters::CONFIGS`].
     pub fn parse(filters: &Filters, accepted: &[&str]) -> Result<Self, ApiError> {
         filters.validate(accepted)?;
         Ok(Self(filters.clone()))
     }
 
-    /// Returns true if the object is listed. Here one of its names or ids is enough, whatever the key.
+    /// Returns true if the object matches. A match on any of `names`, `name` and `id` is sufficient.
     pub fn matches(&self, object: &Object<'_>) -> bool {
         let filters = &self.0;
-        let mut asked = ["names", "name", "id"]
+        let mut values = ["names", "name", "id"]
             .into_iter()
             .flat_map(|key| filters.get(key))
             .peekable();
-        let is_named = asked.peek().is_none()
+        let is_named = values.peek().is_none()
             || filters.get("names").any(|name| object.name == name)
             || filters
                 .get("name")
-                .any(|start| object.name.starts_with(start))
-            || filters.get("id").any(|start| object.id.starts_with(start));
+                .any(|prefix| object.name.starts_with(prefix))
+            || filters
+                .get("id")
+                .any(|prefix| object.id.starts_with(prefix));
         is_named && has_labels(filters, "label", object.labels)
     }
 }
@@ -190,26 +191,26 @@ fn invalid(key: &str, value: impl Display) -> ApiError {
 }
 
 fn is_named(filters: &Filters, id: &str, name: &str) -> bool {
-    let begins = |key: &str, text: &str| {
-        let mut starts = filters.get(key).peekable();
-        starts.peek().is_none() || starts.any(|start| text.starts_with(start))
+    let has_prefix = |key: &str, text: &str| {
+        let mut prefixes = filters.get(key).peekable();
+        prefixes.peek().is_none() || prefixes.any(|prefix| text.starts_with(prefix))
     };
-    begins("id", id) && begins("name", name)
+    has_prefix("id", id) && has_prefix("name", name)
 }
 
-/// Compares without case, and ignores empty values as engines do.
+/// Compares case-insensitively, and ignores empty values as engines do.
 fn is_one_of(filters: &Filters, key: &str, value: &str) -> bool {
-    let mut wanted = filters
+    let mut expected = filters
         .get(key)
-        .filter(|wanted| !wanted.is_empty())
+        .filter(|expected| !expected.is_empty())
         .peekable();
-    wanted.peek().is_none() || wanted.any(|wanted| wanted.eq_ignore_ascii_case(value))
+    expected.peek().is_none() || expected.any(|expected| expected.eq_ignore_ascii_case(value))
 }
 
 /// Each value is `name` or `name=value`. An empty value matches any.
 fn has_labels(filters: &Filters, key: &str, labels: &Labels) -> bool {
-    filters.get(key).all(|wanted| {
-        let (name, value) = wanted.split_once('=').unwrap_or((wanted, ""));
+    filters.get(key).all(|expected| {
+        let (name, value) = expected.split_once('=').unwrap_or((expected, ""));
         labels
             .get(name)
             .is_some_and(|found| value.is_empty() || found == value)
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn services_match_by_beginnings_labels_and_mode() {
+    fn services_match_by_prefix_label_and_mode() {
         let labels = labels(&[("tier", "front"), ("x", "")]);
         let service = Service {
             id: "abc1",
@@ -254,12 +255,12 @@ mod tests {
         check(r#"{"mode":["global","replicated"]}"#, true);
         check(r#"{"mode":["replicated"]}"#, false);
         check(r#"{"runtime":["plugin"]}"#, false);
-        let refused = Services::parse(&filters(r#"{"x":["y"]}"#)).map_err(|error| error.message);
-        assert_eq!(refused.err().as_deref(), Some("invalid filter 'x'"));
+        let rejected = Services::parse(&filters(r#"{"x":["y"]}"#)).map_err(|error| error.message);
+        assert_eq!(rejected.err().as_deref(), Some("invalid filter 'x'"));
     }
 
     #[test]
-    fn tasks_match_by_what_they_belong_to() {
+    fn tasks_match_by_service_node_and_state() {
         let labels = labels(&[("com.docker.stack.namespace", "app")]);
         let task = Task {
             id: "t1",
@@ -281,16 +282,16 @@ mod tests {
         check(r#"{"desired-state":["shutdown"]}"#, false);
         check(r#"{"label":["com.docker.stack.namespace=app"]}"#, true);
         check(r#"{"_up-to-date":["true"]}"#, false);
-        let refused =
+        let rejected =
             Tasks::parse(&filters(r#"{"desired-state":["x"]}"#)).map_err(|error| error.message);
         assert_eq!(
-            refused.err().as_deref(),
+            rejected.err().as_deref(),
             Some("Invalid desired-state filter: 'x'")
         );
     }
 
     #[test]
-    fn nodes_match_by_both_kinds_of_labels() {
+    fn nodes_match_by_engine_and_node_labels() {
         let (engine_labels, labels) = (labels(&[("a", "1")]), labels(&[("zone", "b")]));
         let node = Node {
             id: "n1",

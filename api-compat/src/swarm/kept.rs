@@ -1,8 +1,8 @@
-//! The text of a spec, as it is stored: what the client sent, with few changes.
+//! Edits stored service specs, which are the client's JSON with minimal changes.
 //!
 //! Source: moby 28.5.2 `daemon/server/router/swarm/helpers.go`, `daemon/cluster/services.go`; swarmkit `api/defaults`.
 //!
-//! **Invariant**: members that nobody here knows stay as they are.
+//! **Invariant**: unknown members are preserved.
 
 use crate::error::ApiError;
 use crate::json_edit::{Change, Edit, quote};
@@ -11,7 +11,7 @@ use crate::version::ApiVersion;
 
 use super::service_spec::{Mode, ServiceSpec};
 
-/// The text of a new spec: with a name, labels and a mode, which all clients expect to find.
+/// Fills in the name, labels and mode of a new spec, which clients expect to be present.
 pub fn completed(text: &str, spec: &ServiceSpec, name: &str) -> Result<String, ApiError> {
     edited(text, |edit| {
         let root = edit.root();
@@ -19,7 +19,7 @@ pub fn completed(text: &str, spec: &ServiceSpec, name: &str) -> Result<String, A
         if root.get_folded("Labels").is_none() {
             put(edit, root, "Labels", "{}");
         }
-        // Replicas may be absent there, and clients crash without.
+        // The request may omit `Replicas`, and clients crash without it.
         put(edit, root, "Mode", &mode(spec.mode));
     })
 }
@@ -38,8 +38,9 @@ fn mode(mode: Mode) -> String {
     }
 }
 
-/// Fields that came with a version of the API, by the object that they are in. An older client does not know what it sends.
-const NEWER: [(u32, &[&str], &[&str]); 9] = [
+/// Fields that are ignored in requests from older clients: the API minor version that added them, the parent path and
+/// the names.
+const VERSIONED_FIELDS: [(u32, &[&str], &[&str]); 9] = [
     (40, &["TaskTemplate", "ContainerSpec"], &["Sysctls"]),
     (40, &["TaskTemplate", "Placement"], &["MaxReplicas"]),
     (
@@ -71,12 +72,12 @@ const NEWER: [(u32, &[&str], &[&str]); 9] = [
     ),
 ];
 
-/// The spec without fields that the client's version of the API does not have.
+/// Removes the fields that the client's API version does not support.
 pub fn for_version(text: &str, version: ApiVersion) -> Result<String, ApiError> {
     let is_older = |minor: u32| version < ApiVersion::new(1, minor);
     let adjusted = edited(text, |edit| {
-        for (minor, path, fields) in NEWER {
-            let objects = along(edit.root(), path)
+        for (minor, path, fields) in VERSIONED_FIELDS {
+            let objects = objects_at(edit.root(), path)
                 .into_iter()
                 .filter(|_| is_older(minor));
             for object in objects {
@@ -105,8 +106,8 @@ pub fn for_version(text: &str, version: ApiVersion) -> Result<String, ApiError> 
     }
 }
 
-/// The objects at the end of a path. It goes through all elements of a list.
-fn along<'a>(root: View<'a>, path: &[&str]) -> Vec<View<'a>> {
+/// Returns the objects at `path`, descending into every element of an array.
+fn objects_at<'a>(root: View<'a>, path: &[&str]) -> Vec<View<'a>> {
     let start = vec![root];
     path.iter().fold(start, |objects, field| {
         let next = objects
@@ -120,7 +121,7 @@ fn along<'a>(root: View<'a>, path: &[&str]) -> Vec<View<'a>> {
     })
 }
 
-/// The networks of a spec, as the client named them.
+/// Returns the networks of a spec, as the client named them.
 pub fn networks(text: &str) -> Vec<String> {
     let root = View::parse(text.as_bytes()).ok();
     let networks = root.map(network_lists).unwrap_or_default();
@@ -130,7 +131,7 @@ pub fn networks(text: &str) -> Vec<String> {
     targets.map(|target| target.into_owned()).collect()
 }
 
-/// The spec with ids in place of the names of networks, as engines keep them. `id` has the id for a name or an id.
+/// Replaces network names with IDs, as engines do. `id` resolves a name or ID.
 pub fn with_network_ids(
     text: &str,
     id: impl Fn(&str) -> Result<String, ApiError>,
@@ -150,7 +151,7 @@ pub fn with_network_ids(
     result.map(|()| edited)
 }
 
-/// The spec without its attachments to these networks.
+/// Removes the attachments to these networks.
 pub fn without_networks(text: &str, targets: &[String]) -> Result<String, ApiError> {
     edited(text, |edit| {
         let root = edit.root();
@@ -169,21 +170,21 @@ pub fn without_networks(text: &str, targets: &[String]) -> Result<String, ApiErr
 }
 
 fn network_lists(root: View<'_>) -> Vec<View<'_>> {
-    let mut networks = along(root, &["TaskTemplate", "Networks"]);
-    networks.extend(along(root, &["Networks"]));
+    let mut networks = objects_at(root, &["TaskTemplate", "Networks"]);
+    networks.extend(objects_at(root, &["Networks"]));
     networks
 }
 
-/// The spec with another image, such as one with a digest.
+/// Replaces the image, for example to pin its digest.
 pub fn with_image(text: &str, image: &str) -> Result<String, ApiError> {
     edited(text, |edit| {
-        for container in along(edit.root(), &["TaskTemplate", "ContainerSpec"]) {
+        for container in objects_at(edit.root(), &["TaskTemplate", "ContainerSpec"]) {
             put(edit, container, "Image", &quote(image));
         }
     })
 }
 
-/// The warning of a create or an update whose image no registry knows. Clients show its lines as they are.
+/// Returns the warning for an image whose digest could not be resolved. Clients print it verbatim.
 pub fn digest_warning(image: &str) -> String {
     format!(
         "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} \
@@ -191,7 +192,7 @@ pub fn digest_warning(image: &str) -> String {
     )
 }
 
-/// The defaults that `insertDefaults` shows: where they belong, the member, and its value.
+/// The defaults for `insertDefaults`: parent path, member name and value.
 const DEFAULTS: [(&[&str], &str, &str); 15] = [
     (
         &["TaskTemplate", "ContainerSpec"],
@@ -219,11 +220,11 @@ const DEFAULTS: [(&[&str], &str, &str); 15] = [
 ];
 const UPDATE: &str = r#"{"Parallelism":1,"FailureAction":"pause","Monitor":5000000000,"MaxFailureRatio":0,"Order":"stop-first"}"#;
 
-/// The spec with swarm mode's defaults where it says nothing.
+/// Fills unset fields with swarm mode's defaults.
 pub fn with_defaults(text: &str) -> Result<String, ApiError> {
     edited(text, |edit| {
         for (path, name, value) in DEFAULTS {
-            let objects = along(edit.root(), path).into_iter();
+            let objects = objects_at(edit.root(), path).into_iter();
             for object in
                 objects.filter(|object| object.is_object() && object.get_folded(name).is_none())
             {
@@ -241,7 +242,7 @@ fn edited(text: &str, change: impl FnOnce(&mut Edit<'_>)) -> Result<String, ApiE
     String::from_utf8(edit.finish()).map_err(|error| invalid(&error))
 }
 
-/// Sets a member, whatever the case of its name.
+/// Sets a member, matching its name case-insensitively.
 fn put<'a>(edit: &mut Edit<'a>, object: View<'a>, name: &str, json: &str) {
     match object.member_folded(name) {
         Some(member) => edit.replace(member.value, json),
@@ -254,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kept_spec_has_what_clients_expect() {
+    fn stored_spec_has_name_labels_and_mode() {
         let check = |text: &str, expected: &str| {
             let spec = ServiceSpec::parse(text).expect("valid");
             assert_eq!(completed(text, &spec, "calm_fox").expect("JSON"), expected);
@@ -270,15 +271,15 @@ mod tests {
     }
 
     #[test]
-    fn an_old_client_knows_no_new_fields() {
+    fn newer_fields_are_dropped_for_old_clients() {
         let text = r#"{"Mode":{"Global":{}},"TaskTemplate":{"ContainerSpec":{"Image":"a","sysctls":{"x":"1"},"OomScoreAdj":5,
             "Mounts":[{"TmpfsOptions":{"Mode":1,"Options":[["noexec"]]}},{"Type":"bind"}],"Healthcheck":{"Test":[],"StartInterval":1}}}}"#;
-        let check = |minor: u32, gone: &[&str]| {
+        let check = |minor: u32, removed: &[&str]| {
             let adjusted = for_version(text, ApiVersion::new(1, minor)).expect("JSON");
             for field in ["sysctls", "OomScoreAdj", "noexec", "StartInterval"] {
                 assert_eq!(
                     adjusted.contains(field),
-                    !gone.contains(&field),
+                    !removed.contains(&field),
                     "{minor} {field}"
                 );
             }
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_become_ids() {
+    fn network_names_become_ids() {
         let text = r#"{"TaskTemplate":{"Networks":[{"Target":"front","Aliases":["a"]},{"Target":"back"}]}}"#;
         assert_eq!(networks(text), ["front", "back"]);
         let changed = with_network_ids(text, |name| Ok(format!("id-{name}"))).expect("known");
@@ -310,27 +311,27 @@ mod tests {
     }
 
     #[test]
-    fn defaults_stand_where_nothing_was_said() {
+    fn defaults_fill_unset_fields() {
         let read = |text: &str| -> serde_json::Value {
             serde_json::from_str(&with_defaults(text).expect("JSON")).expect("JSON")
         };
-        let shown = read(
+        let filled = read(
             r#"{"TaskTemplate":{"ContainerSpec":{"Image":"a","DNSConfig":{"Search":["x"]}},"RestartPolicy":{"Condition":"none"}}}"#,
         );
         assert_eq!(
-            shown["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"],
+            filled["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"],
             10_000_000_000_u64
         );
         assert_eq!(
-            shown["TaskTemplate"]["ContainerSpec"]["DNSConfig"]["Search"][0],
+            filled["TaskTemplate"]["ContainerSpec"]["DNSConfig"]["Search"][0],
             "x"
         );
-        assert_eq!(shown["TaskTemplate"]["RestartPolicy"]["Condition"], "none");
+        assert_eq!(filled["TaskTemplate"]["RestartPolicy"]["Condition"], "none");
         assert_eq!(
-            shown["TaskTemplate"]["RestartPolicy"]["Delay"],
+            filled["TaskTemplate"]["RestartPolicy"]["Delay"],
             5_000_000_000_u64
         );
-        assert_eq!(shown["UpdateConfig"]["Parallelism"], 1);
+        assert_eq!(filled["UpdateConfig"]["Parallelism"], 1);
         let some = read(
             r#"{"UpdateConfig":{"Delay":1},"EndpointSpec":{"Ports":[{"TargetPort":1},{"Protocol":"udp"}]}}"#,
         );
@@ -338,7 +339,7 @@ mod tests {
         assert_eq!(some["UpdateConfig"]["FailureAction"], "pause");
         assert_eq!(some["EndpointSpec"]["Mode"], "vip");
         let ports = &some["EndpointSpec"]["Ports"];
-        let shown = [&ports[0], &ports[1]].map(|port| port["Protocol"].as_str());
-        assert_eq!(shown, [Some("tcp"), Some("udp")]);
+        let filled = [&ports[0], &ports[1]].map(|port| port["Protocol"].as_str());
+        assert_eq!(filled, [Some("tcp"), Some("udp")]);
     }
 }

@@ -1,11 +1,11 @@
-//! Swarm mode's objects as one engine answers or accepts them: services, tasks, nodes, secrets, configs and the swarm.
+//! Swarm mode objects in the Engine API's format: services, tasks, nodes, secrets, configs and the swarm.
 //!
-//! A spec is stored as the JSON text that the client sent and read through the types here. Clients get it back in an engine's
-//! form, see [`normalize`].
+//! A spec is stored as the JSON text that the client sent and read through the types here. Clients get it back in an
+//! engine's form, see [`normalize`].
 //!
 //! Source: Engine 28.5.2 (API 1.51), observed; swarmkit `manager/controlapi`, moby `daemon/cluster`.
 //!
-//! **Invariant**: every function is one of its arguments alone. No client's text makes one panic, or grow without bound.
+//! **Invariant**: all functions are pure. No client input causes a panic or unbounded memory use.
 
 pub mod container_body;
 pub mod container_spec;

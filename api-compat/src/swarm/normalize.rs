@@ -1,7 +1,7 @@
 //! Service specs as an engine returns them: canonical field names, defaults, and no empty or unknown fields.
 //!
-//! Specs are stored as the client sent them and normalized when they are read, so specs of earlier releases need no migration.
-//! The fields are listed in `schema`.
+//! Specs are stored as the client sent them and normalized when they are read, so specs of earlier releases need no
+//! migration. The fields are listed in `schema`.
 //!
 //! **Invariant**: the result has only values of the right type, and an update that sends it back replaces no task.
 
@@ -19,7 +19,7 @@ use crate::error::ApiError;
 use crate::json_edit::quote;
 use crate::json_view::{View, fold};
 
-/// Normalizes a stored service spec. Values of the wrong type are left out.
+/// Normalizes a stored service spec. Values of the wrong type are omitted.
 pub fn service_spec(text: &str) -> String {
     Writer::default().service(View::parse(text.as_bytes()).ok())
 }
@@ -37,7 +37,7 @@ pub fn task_spec(service_spec: &str) -> String {
     braces(&Writer::default().task(spec))
 }
 
-/// Refuses a service spec with a value of the wrong type in any known field.
+/// Rejects a service spec with a value of the wrong type in any known field.
 pub fn check(text: &str) -> Result<(), ApiError> {
     let mut writer = Writer::default();
     writer.path.push("ServiceSpec");
@@ -55,7 +55,7 @@ pub(super) fn mount(mount: Option<View<'_>>) -> Option<String> {
 /// Writes values as JSON, and records the first one that is invalid.
 #[derive(Debug, Default)]
 struct Writer {
-    /// The fields that lead to the current value, for error messages.
+    /// The path of the current value, for error messages.
     path: Vec<&'static str>,
     error: Option<ApiError>,
 }
@@ -85,7 +85,7 @@ impl Writer {
         members
     }
 
-    /// The members of an object, each as `"Name":value`.
+    /// Returns the members of an object, each as `"Name":value`.
     fn members(&mut self, object: Option<View<'_>>, fields: &[Field]) -> Vec<String> {
         let sent = object.iter().flat_map(View::members);
         let sent: Vec<_> = sent.map(|one| (fold(&one.key), one.value)).collect();
@@ -124,10 +124,10 @@ impl Writer {
             Kind::Uint32 => (number::<u32>(value), "uint32"),
             Kind::Float => (float(value), "float32"),
             Kind::Map => (map(value), "map[string]string"),
-            Kind::Texts => (list(value, |item| self.value(item, Kind::Text)), "[]string"),
+            Kind::Strings => (list(value, |item| self.value(item, Kind::Text)), "[]string"),
             Kind::Addresses => (list(value, |item| self.address(item)), "[]string"),
-            Kind::TextRows => (
-                list(value, |row| self.value(row, Kind::Texts)),
+            Kind::StringRows => (
+                list(value, |row| self.value(row, Kind::Strings)),
                 "[][]string",
             ),
             Kind::List(fields) => (
@@ -172,7 +172,7 @@ fn braces(members: &[String]) -> String {
     format!("{{{}}}", members.join(","))
 }
 
-/// A string. As in Go, `null` within a list or a map is the empty string.
+/// Returns a string. As in Go, `null` within a list or a map is the empty string.
 fn text(value: View<'_>) -> Option<String> {
     match value.is_null() {
         true => Some(String::new()),
@@ -190,7 +190,7 @@ fn float(value: View<'_>) -> Option<String> {
     number.is_finite().then(|| number.to_string())
 }
 
-/// A map, sorted by key. As in Go, the last of two equal keys counts.
+/// Returns a map, sorted by key. As in Go, the last duplicate key wins.
 fn map(value: View<'_>) -> Option<String> {
     let pairs = value
         .members()

@@ -1,11 +1,11 @@
-//! The bodies of requests about the swarm itself and its nodes.
+//! Parses swarm init, swarm update and node update requests.
 //!
-//! A cluster is there before the swarm is: addresses, certificates and the log are its own. What a client sets of them must be
-//! what is so anyway.
+//! The cluster exists before swarm mode is enabled and manages its own addresses, certificates and Raft log. Clients
+//! cannot change those settings.
 //!
 //! Source: Engine 28.5.2, the defaults as observed after `docker swarm init`.
 //!
-//! **Invariant**: what would have no effect is refused, unless it is the default.
+//! **Invariant**: a setting that would have no effect is rejected unless it has its default value.
 
 use std::collections::BTreeMap;
 
@@ -15,75 +15,75 @@ use super::fields::Fields;
 use super::show::{Availability, Role};
 use crate::error::ApiError;
 
-/// The number of ended tasks that are kept for each slot.
-const HISTORY: i64 = 5;
+/// The default number of terminated tasks retained per slot.
+const DEFAULT_TASK_HISTORY: i64 = 5;
 
-/// The wishes of `POST /swarm/init`.
+/// The parameters of `POST /swarm/init`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Init {
     /// The swarm's spec.
     pub spec: String,
-    /// The subnet from which overlay networks get theirs, as the client wrote it.
+    /// The address pool for overlay subnets, as the client sent it.
     pub address_pool: Option<String>,
 }
 
-/// Reads the body of `POST /swarm/init`.
+/// Parses the body of `POST /swarm/init`.
 pub fn init(body: &str) -> Result<Init, ApiError> {
-    let asked = Fields::parse(body, "InitRequest")?;
-    let refusal = |what: &str| {
+    let request = Fields::parse(body, "InitRequest")?;
+    let unsupported = |what: &str| {
         Err(ApiError::not_implemented(format!(
             "{what} is not supported by a cluster"
         )))
     };
-    if asked.switch("ForceNewCluster")? {
-        return refusal(
+    if request.bool("ForceNewCluster")? {
+        return unsupported(
             "--force-new-cluster (`flotilla recover` goes on with one manager if most are lost)",
         );
     }
-    if asked.switch("AutoLockManagers")? {
-        return refusal("--autolock");
+    if request.bool("AutoLockManagers")? {
+        return unsupported("--autolock");
     }
-    let pools = asked.texts("DefaultAddrPool")?;
+    let pools = request.strings("DefaultAddrPool")?;
     if pools.len() > 1 {
-        return refusal("more than one --default-addr-pool");
+        return unsupported("more than one --default-addr-pool");
     }
-    // The CLI sends 24 unasked.
-    if !matches!(asked.count("SubnetSize")?, 0 | 24) {
-        return refusal(
+    // The CLI sends 24 by default.
+    if !matches!(request.count("SubnetSize")?, 0 | 24) {
+        return unsupported(
             "--default-addr-pool-mask-length (`docker network create --subnet` chooses a size)",
         );
     }
-    if asked.count("DataPathPort")? != 0 {
-        return refusal("--data-path-port");
+    if request.count("DataPathPort")? != 0 {
+        return unsupported("--data-path-port");
     }
     if !matches!(
-        &*asked.text("Availability")?.to_ascii_lowercase(),
+        &*request.text("Availability")?.to_ascii_lowercase(),
         "" | "active"
     ) {
-        return refusal("--availability (`docker node update --availability` does it)");
+        return unsupported("--availability (`docker node update --availability` does it)");
     }
     Ok(Init {
-        spec: spec_of(&asked.object("Spec")?)?,
+        spec: build_spec(&request.object("Spec")?)?,
         address_pool: pools.first().map(ToString::to_string),
     })
 }
 
-/// Reads the body of `POST /swarm/update`. Returns the swarm's new spec.
+/// Parses the body of `POST /swarm/update`. Returns the swarm's new spec.
 pub fn update(body: &str) -> Result<String, ApiError> {
-    spec_of(&Fields::parse(body, "Spec")?)
+    build_spec(&Fields::parse(body, "Spec")?)
 }
 
-/// The number of ended tasks that are kept for each slot, from a swarm's spec. Negative for all.
+/// Returns the number of terminated tasks that a swarm spec retains per slot. Negative means unlimited.
 pub fn task_history(spec: &str) -> i64 {
     let limit = Fields::parse(spec, "Spec").and_then(|spec| {
         let orchestration = spec.object("Orchestration")?;
         let limit = orchestration.value("TaskHistoryRetentionLimit");
         Ok(limit.and_then(|limit| limit.i64()))
     });
-    limit.ok().flatten().unwrap_or(HISTORY)
+    limit.ok().flatten().unwrap_or(DEFAULT_TASK_HISTORY)
 }
 
-fn spec_of(asked: &Fields<'_>) -> Result<String, ApiError> {
+fn build_spec(request: &Fields<'_>) -> Result<String, ApiError> {
     let fixed = json!({
         "Raft": {
             "SnapshotInterval": 10_000,
@@ -98,12 +98,12 @@ fn spec_of(asked: &Fields<'_>) -> Result<String, ApiError> {
     });
     let mut spec = json!({
         "Name": "default",
-        "Labels": asked.map("Labels")?,
-        "Orchestration": {"TaskHistoryRetentionLimit": HISTORY},
+        "Labels": request.map("Labels")?,
+        "Orchestration": {"TaskHistoryRetentionLimit": DEFAULT_TASK_HISTORY},
         "TaskDefaults": {},
     });
-    let authority = asked.object("CAConfig")?.compact();
-    if let Some(key) = authority
+    let ca_config = request.object("CAConfig")?.compact();
+    if let Some(key) = ca_config
         .keys()
         .find(|key| !key.eq_ignore_ascii_case("NodeCertExpiry"))
     {
@@ -112,19 +112,19 @@ fn spec_of(asked: &Fields<'_>) -> Result<String, ApiError> {
         )));
     }
     for (group, members) in fixed.as_object().into_iter().flatten() {
-        let given = asked.object(group)?;
+        let given = request.object(group)?;
         for (key, default) in members.as_object().into_iter().flatten() {
             check_fixed(&given, group, key, default)?;
         }
         spec[group] = members.clone();
     }
-    let history = asked.object("Orchestration")?;
+    let history = request.object("Orchestration")?;
     if history.value("TaskHistoryRetentionLimit").is_some() {
         let limit = history.int("TaskHistoryRetentionLimit")?;
         spec["Orchestration"]["TaskHistoryRetentionLimit"] = json!(limit);
     }
-    let defaults = asked.object("TaskDefaults")?;
-    if defaults.object("LogDriver")?.is_given() {
+    let defaults = request.object("TaskDefaults")?;
+    if defaults.object("LogDriver")?.is_present() {
         return Err(ApiError::not_implemented(
             "a log driver for all tasks is not supported by a cluster: give it with each service (--log-driver), or set it on the \
              engines",
@@ -133,7 +133,7 @@ fn spec_of(asked: &Fields<'_>) -> Result<String, ApiError> {
     Ok(spec.to_string())
 }
 
-/// Refuses another value than the one that holds.
+/// Rejects a non-default value for a fixed setting.
 fn check_fixed(
     given: &Fields<'_>,
     group: &str,
@@ -153,24 +153,24 @@ fn check_fixed(
     )))
 }
 
-/// What an operator wants of a node: the body of `POST /nodes/ID/update`.
+/// The body of `POST /nodes/ID/update`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUpdate {
-    /// All labels that the node should have.
+    /// The complete set of node labels.
     pub labels: BTreeMap<String, String>,
-    /// Whether it takes tasks.
+    /// Whether the node accepts tasks.
     pub availability: Availability,
-    /// Its role.
+    /// The role.
     pub role: Role,
 }
 
 impl NodeUpdate {
-    /// Reads the body.
+    /// Parses the body.
     pub fn parse(body: &str) -> Result<Self, ApiError> {
         Self::parse_for(body, "")
     }
 
-    /// Reads the body of an update of the node called `name`. The body may repeat that name.
+    /// Parses the body of an update of the node called `name`. The body may repeat that name.
     pub fn parse_for(body: &str, name: &str) -> Result<Self, ApiError> {
         let spec = Fields::parse(body, "NodeSpec")?;
         let new_name = spec.text("Name")?;
@@ -204,7 +204,7 @@ impl NodeUpdate {
 mod tests {
     use super::*;
 
-    /// What `docker swarm init` of the stock CLI sends.
+    /// The body that `docker swarm init` sends.
     const INIT: &str = r#"{"ListenAddr":"0.0.0.0:2377","AdvertiseAddr":"","DataPathAddr":"","DataPathPort":0,
         "DefaultAddrPool":null,"ForceNewCluster":false,"Spec":{"Labels":null,"Orchestration":{"TaskHistoryRetentionLimit":5},
         "Raft":{"ElectionTick":0,"HeartbeatTick":0},"Dispatcher":{"HeartbeatPeriod":5000000000},
@@ -212,23 +212,26 @@ mod tests {
         "AutoLockManagers":false,"Availability":"active","SubnetSize":24}"#;
 
     #[test]
-    fn a_swarm_begins_with_the_defaults() {
+    fn init_uses_defaults() {
         let spec = init(INIT).expect("accepted").spec;
         assert_eq!(task_history(&spec), 5);
-        assert_eq!(init("{}").map(|asked| asked.spec), Ok(spec.clone()));
-        // What is shown can be sent back.
+        assert_eq!(init("{}").map(|request| request.spec), Ok(spec.clone()));
+        // An inspected spec is a valid update.
         assert_eq!(update(&spec), Ok(spec));
         let other = update(r#"{"Orchestration":{"TaskHistoryRetentionLimit":0}}"#);
         assert_eq!(task_history(&other.expect("accepted")), 0);
     }
 
     #[test]
-    fn what_would_have_no_effect_is_refused() {
+    fn unsupported_settings_are_rejected() {
         let check = |from: &str, to: &str, expected: &str| {
             let body = INIT.replacen(from, to, 1);
             assert_ne!(body, INIT);
-            let said = init(&body).map_err(|error| error.message);
-            assert!(said.is_err_and(|said| said.contains(expected)), "{to}");
+            let actual = init(&body).map_err(|error| error.message);
+            assert!(
+                actual.is_err_and(|actual| actual.contains(expected)),
+                "{to}"
+            );
         };
         check(r#"Cluster":false"#, r#"Cluster":true"#, "flotilla recover");
         check(
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_labels_and_an_availability() {
+    fn parses_node_update() {
         let read = |body: &str| NodeUpdate::parse(body).map_err(|error| error.message);
         let node = read(r#"{"Labels":{"a":"b"},"Role":"worker","Availability":"drain"}"#);
         let node = node.expect("accepted");

@@ -1,6 +1,6 @@
-//! The times at which a job runs: the five fields of a crontab, and a time zone unless it is UTC.
+//! Cron schedules for jobs: five crontab fields and an optional time zone, UTC by default.
 //!
-//! **Invariant**: no question looks at more than an hour of a zone's clock, however that clock jumps.
+//! **Invariant**: checking whether a job is due scans at most one hour, regardless of time zone transitions.
 
 use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions};
 use jiff::Timestamp;
@@ -10,11 +10,11 @@ use crate::error::ApiError;
 use crate::labels::SCHEDULE;
 use crate::lenient;
 
-/// The number of minutes for which a missed run is made up.
-const MADE_UP_MINUTES: i64 = 60;
+/// The catch-up window for a missed run, in minutes.
+const CATCH_UP_MINUTES: i64 = 60;
 /// The number of fields before the time zone.
 const FIELDS: usize = 5;
-/// The abbreviations that cron has for schedules.
+/// Cron's schedule macros.
 const MACROS: [(&str, &str); 7] = [
     ("@hourly", "0 * * * *"),
     ("@daily", "0 0 * * *"),
@@ -25,27 +25,27 @@ const MACROS: [(&str, &str); 7] = [
     ("@annually", "0 0 1 1 *"),
 ];
 
-/// The times at which a job runs.
+/// A job's cron schedule.
 #[derive(Debug, Clone)]
 pub struct Schedule(Crontab);
 
 impl Schedule {
-    /// The schedule of a job that has one.
+    /// Returns the job's schedule, if any.
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
         crontab(spec.labels.get(SCHEDULE)?).ok().map(Self)
     }
 
-    /// The latest planned time after `since` that has come, unless it is over an hour old.
+    /// Returns the latest scheduled time after `since` and up to `now`, unless it is over an hour old.
     pub fn due(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let minute = now.as_second().div_euclid(60);
-        (0..MADE_UP_MINUTES)
+        (0..CATCH_UP_MINUTES)
             .filter_map(|ago| Timestamp::from_second((minute - ago) * 60).ok())
             .take_while(|at| *at > since)
             .find(|at| self.0.matches(*at).unwrap_or(false))
     }
 }
 
-/// Refuses a schedule that would start nothing.
+/// Rejects a schedule that would never run.
 pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
     let checked = match spec.labels.get(SCHEDULE) {
         _ if spec.task.container.labels.contains_key(SCHEDULE) => Err(
@@ -55,7 +55,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), ApiError> {
         Some(text) if spec.mode.is_job() => check_text(text),
         Some(_) => Err("is for jobs: use the mode replicated-job or global-job".to_owned()),
     };
-    checked.map_err(|why| ApiError::bad_parameter(format!("the label {SCHEDULE} {why}")))
+    checked.map_err(|reason| ApiError::bad_parameter(format!("the label {SCHEDULE} {reason}")))
 }
 
 fn check_text(text: &str) -> Result<(), String> {
@@ -68,7 +68,8 @@ fn check_text(text: &str) -> Result<(), String> {
         .map_err(|_| format!("names a day that does not come in four years: {text}"))
 }
 
-/// The fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the end.
+/// Returns the fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the
+/// end.
 fn words(text: &str) -> Vec<String> {
     let mut given = lenient::trim(text).split_whitespace().peekable();
     let zone = given.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
@@ -93,7 +94,7 @@ fn crontab(text: &str) -> Result<Crontab, String> {
     }
     let mut options = ParseOptions::default();
     options.fallback_timezone_option = FallbackTimezoneOption::UTC;
-    cronexpr::parse_crontab_with(&text, options).map_err(|why| format!("{form}: {why}"))
+    cronexpr::parse_crontab_with(&text, options).map_err(|reason| format!("{form}: {reason}"))
 }
 
 #[cfg(test)]
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_missed_time_is_due_for_an_hour() {
+    fn missed_run_is_due_for_an_hour() {
         let at = |time: &str| {
             format!("2026-07-01T{time}Z")
                 .parse::<Timestamp>()
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_that_starts_nothing_is_refused() {
+    fn schedule_that_never_runs_is_rejected() {
         assert_eq!(check_text("0 0 29 2 * Asia/Tokyo"), Ok(()));
         for text in [
             "",

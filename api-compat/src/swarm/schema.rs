@@ -5,7 +5,8 @@
 //! **Invariant**: every field that affects a task is listed, so normalizing a spec never changes its tasks.
 
 use Kind::{
-    Addresses, Bool, Float, Int, Keyword, List, Map, Object, Text, TextRows, Texts, Uint, Uint32,
+    Addresses, Bool, Float, Int, Keyword, List, Map, Object, StringRows, Strings, Text, Uint,
+    Uint32,
 };
 
 /// A field of an object.
@@ -22,11 +23,11 @@ pub(super) enum Kind {
     Text,
     /// A string that is accepted in any case and returned in lower case.
     Keyword,
-    Texts,
+    Strings,
     /// A list of IP addresses.
     Addresses,
     /// A list of lists of strings.
-    TextRows,
+    StringRows,
     /// A map of strings.
     Map,
     Bool,
@@ -129,7 +130,7 @@ const UPDATE: &[Field] = &[
 
 const NETWORK: &[Field] = &[
     plain("Target", Text),
-    plain("Aliases", Texts),
+    plain("Aliases", Strings),
     plain("DriverOpts", Map),
 ];
 
@@ -179,7 +180,7 @@ const RESTART: &[Field] = &[
 ];
 
 const PLACEMENT: &[Field] = &[
-    plain("Constraints", Texts),
+    plain("Constraints", Strings),
     plain("Preferences", List(&[pointer("Spread", Object(SPREAD))])),
     plain("MaxReplicas", Uint),
     plain("Platforms", List(PLATFORM)),
@@ -192,13 +193,13 @@ const PLATFORM: &[Field] = &[plain("Architecture", Text), plain("OS", Text)];
 const CONTAINER: &[Field] = &[
     plain("Image", Text),
     plain("Labels", Map),
-    plain("Command", Texts),
-    plain("Args", Texts),
+    plain("Command", Strings),
+    plain("Args", Strings),
     plain("Hostname", Text),
-    plain("Env", Texts),
+    plain("Env", Strings),
     plain("Dir", Text),
     plain("User", Text),
-    plain("Groups", Texts),
+    plain("Groups", Strings),
     pointer("Privileges", Object(PRIVILEGES)),
     pointer("Init", Bool),
     plain("StopSignal", Text),
@@ -208,14 +209,14 @@ const CONTAINER: &[Field] = &[
     plain("Mounts", List(MOUNT)),
     pointer("StopGracePeriod", Int),
     pointer("Healthcheck", Object(HEALTHCHECK)),
-    plain("Hosts", Texts),
+    plain("Hosts", Strings),
     pointer("DNSConfig", Object(DNS)),
     plain("Secrets", List(SECRET)),
     plain("Configs", List(CONFIG)),
     always("Isolation", Keyword, r#""default""#),
     plain("Sysctls", Map),
-    plain("CapabilityAdd", Texts),
-    plain("CapabilityDrop", Texts),
+    plain("CapabilityAdd", Strings),
+    plain("CapabilityDrop", Strings),
     plain("Ulimits", List(ULIMIT)),
     plain("OomScoreAdj", Int),
 ];
@@ -275,11 +276,11 @@ const VOLUME: &[Field] = &[
 const TMPFS: &[Field] = &[
     plain("SizeBytes", Int),
     plain("Mode", Uint32),
-    plain("Options", TextRows),
+    plain("Options", StringRows),
 ];
 
 const HEALTHCHECK: &[Field] = &[
-    plain("Test", Texts),
+    plain("Test", Strings),
     plain("Interval", Int),
     plain("Timeout", Int),
     plain("StartPeriod", Int),
@@ -289,8 +290,8 @@ const HEALTHCHECK: &[Field] = &[
 
 const DNS: &[Field] = &[
     plain("Nameservers", Addresses),
-    plain("Search", Texts),
-    plain("Options", Texts),
+    plain("Search", Strings),
+    plain("Options", Strings),
 ];
 
 const SECRET: &[Field] = &[
@@ -305,7 +306,7 @@ const CONFIG: &[Field] = &[
     always("ConfigName", Text, EMPTY),
 ];
 
-/// A file without a mode gets 0444, and inspect says so: sending back a 0 would make it unreadable.
+/// A file without a mode gets 0444, and inspect reports it: sending back a 0 would make it unreadable.
 const FILE: &[Field] = &[
     always("Name", Text, EMPTY),
     always("UID", Text, EMPTY),

@@ -1,8 +1,8 @@
-//! The spec of a service: what a client wants of it, with the defaults of swarm mode for what it left out.
+//! Parses and validates service specs, applying swarm mode's defaults.
 //!
 //! Source: swarmkit `manager/controlapi/service.go`, moby 28.5.2 `daemon/cluster/convert/service.go`.
 //!
-//! **Invariant**: a spec that exists is one that an engine in swarm mode accepts.
+//! **Invariant**: an engine in swarm mode would accept every spec that parses.
 
 #[cfg(test)]
 mod tests;
@@ -23,47 +23,47 @@ use crate::{labels, lenient};
 /// The spec of a service.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceSpec {
-    /// Its name. Empty if the client gave none at create: then the cluster makes one up.
+    /// The name. If it is empty on create, the cluster generates one.
     pub name: String,
-    /// Its labels.
+    /// The labels.
     pub labels: BTreeMap<String, String>,
-    /// The number of tasks.
+    /// The scheduling mode.
     pub mode: Mode,
     /// How tasks are replaced when the spec changes.
     pub update: UpdateConfig,
-    /// How tasks are replaced when the service goes back to its previous spec.
+    /// How tasks are replaced during a rollback.
     pub rollback: UpdateConfig,
-    /// How other containers reach it by its name.
+    /// How the service name resolves.
     pub endpoint_mode: EndpointMode,
     /// Published ports.
     pub ports: Vec<PortConfig>,
-    /// What its tasks run.
+    /// The task template.
     pub task: TaskSpec,
 }
 
-/// The number of tasks of a service, and whether they end by themselves.
+/// The scheduling mode of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// So many tasks, anywhere.
+    /// A fixed number of tasks on any nodes.
     Replicated {
         /// The number of tasks.
         replicas: u64,
     },
-    /// One task on every node that fits.
+    /// One task on every eligible node.
     Global,
-    /// Tasks that run until so many of them have completed.
+    /// A job that runs until a fixed number of tasks have completed.
     ReplicatedJob {
-        /// Limit for the tasks that run at once.
+        /// The maximum number of concurrent tasks.
         max_concurrent: u64,
         /// The number of tasks that must complete.
         total: u64,
     },
-    /// One task on every node that fits, which runs until it has completed.
+    /// A job that runs one task to completion on every eligible node.
     GlobalJob,
 }
 
 impl Mode {
-    /// The mode's name in filters and in the CLI.
+    /// Returns the mode's name in filters and in the CLI.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Replicated { .. } => "replicated",
@@ -73,7 +73,7 @@ impl Mode {
         }
     }
 
-    /// Returns true if its tasks are to end by themselves.
+    /// Returns true if tasks run to completion.
     pub const fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
@@ -89,15 +89,15 @@ impl Mode {
 pub struct UpdateConfig {
     /// The number of slots that are replaced at once. 0 means all.
     pub parallelism: u64,
-    /// The pause after each slot.
+    /// The delay after each slot.
     pub delay: Duration,
-    /// What follows if too many new tasks fail.
+    /// The action to take if too many new tasks fail.
     pub failure_action: FailureAction,
-    /// The time after its start in which a new task's end counts as a failure of the update.
+    /// How long each new task is monitored for failure after it starts.
     pub monitor: Duration,
-    /// The share of the slots that may fail, from 0 to 1.
+    /// The fraction of slots that may fail, from 0 to 1.
     pub max_failure_ratio: f64,
-    /// Whether the old or the new task comes first.
+    /// Whether the old task stops before the new one starts.
     pub order: UpdateOrder,
 }
 
@@ -114,14 +114,14 @@ impl Default for UpdateConfig {
     }
 }
 
-/// What follows if too many tasks of an update fail.
+/// The action to take when an update fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureAction {
-    /// The update stops where it is.
+    /// Pauses the update.
     Pause,
-    /// The update goes on.
+    /// Continues the update.
     Continue,
-    /// The service goes back to its previous spec.
+    /// Rolls back to the previous spec.
     Rollback,
 }
 
@@ -134,10 +134,10 @@ pub enum UpdateOrder {
     StartFirst,
 }
 
-/// How the name of a service leads to its tasks.
+/// How a service name resolves to its tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EndpointMode {
-    /// To one address, behind which the tasks take turns.
+    /// To a virtual IP that load-balances across the tasks.
     #[default]
     VirtualIp,
     /// To the addresses of the tasks.
@@ -147,7 +147,7 @@ pub enum EndpointMode {
 /// A published port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PortConfig {
-    /// Its name, which has no effect.
+    /// The name, which has no effect.
     pub name: String,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: String,
@@ -155,28 +155,29 @@ pub struct PortConfig {
     pub target: u16,
     /// The port that clients use. 0 lets the cluster choose.
     pub published: u16,
-    /// Where clients reach it.
+    /// Where the port is published.
     pub mode: PublishMode,
 }
 
-/// Where a published port is reached.
+/// Where a port is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub enum PublishMode {
-    /// On the entry point, which leads to all tasks.
+    /// On the ingress load balancer, which routes to all tasks.
     #[default]
     Ingress,
     /// On the node of each task.
     Host,
 }
 
-/// The time that open connections have before a task stops, unless the service's label says another.
+/// The default connection draining timeout.
 const DRAIN: Duration = Duration::from_secs(10);
 
-/// Limit for the tasks of one service. A slip of the finger must not fill the log.
+/// The maximum number of tasks per service, so that a typo cannot fill the Raft log.
 const TASKS_MAX: u64 = 100_000;
 
 impl ServiceSpec {
-    /// Reads the spec of a create or an update. Refuses what swarm mode refuses, in its words, and what would have no effect here.
+    /// Parses the spec of a create request or update request. Applies swarm mode's validation with its error messages,
+    /// and also rejects settings that would have no effect.
     pub fn parse(json: &str) -> Result<Self, ApiError> {
         let spec = Fields::parse(json, "ServiceSpec")?;
         let name = spec.text("Name")?;
@@ -187,7 +188,7 @@ impl ServiceSpec {
         let endpoint = spec.object("EndpointSpec")?;
         let mut task = TaskSpec::read(&spec.object("TaskTemplate")?)?;
         if task.networks.is_empty() {
-            // Where clients of API 1.24 have them.
+            // API 1.24 clients send networks at the top level.
             task.networks = spec.objects("Networks", NetworkAttachment::read)?;
         }
         let read = Self {
@@ -209,8 +210,8 @@ impl ServiceSpec {
         Ok(read)
     }
 
-    /// Returns true if tasks must be replaced when this spec becomes `new`. Placement, replicas, labels of the service and the way
-    /// of updates touch no task.
+    /// Returns true if updating to `new` replaces tasks. Changes to placement, replicas, ordinary service labels and
+    /// the update config do not.
     pub fn is_replaced_by(&self, new: &Self) -> bool {
         let sorted = |ports: &[PortConfig]| {
             let mut ports = ports.to_vec();
@@ -221,10 +222,11 @@ impl ServiceSpec {
             || self.endpoint_mode != new.endpoint_mode
             || self.entry().proxy_protocol != new.entry().proxy_protocol
             || sorted(&self.ports) != sorted(&new.ports)
-            || container_body::labels_for_us(self).ne(container_body::labels_for_us(new))
+            || container_body::container_affecting_labels(self)
+                .ne(container_body::container_affecting_labels(new))
     }
 
-    /// Refuses to make a service of this spec one of `new`, if they differ in what only a create decides.
+    /// Rejects an update that changes the name or mode, which are immutable.
     pub fn check_change(&self, new: &Self) -> Result<(), ApiError> {
         if self.mode.name() != new.mode.name() {
             return Err(ApiError::not_implemented(
@@ -240,28 +242,28 @@ impl ServiceSpec {
     }
 
     fn check_ports(&self) -> Result<(), ApiError> {
-        let refuse = |why: &str| Err(ApiError::bad_parameter(format!("EndpointSpec: {why}")));
+        let reject = |reason: &str| Err(ApiError::bad_parameter(format!("EndpointSpec: {reason}")));
         let mut seen = BTreeSet::new();
         for port in &self.ports {
             if self.endpoint_mode == EndpointMode::DnsRoundRobin
                 && port.mode == PublishMode::Ingress
             {
-                return refuse("port published with ingress mode can't be used with dnsrr mode");
+                return reject("port published with ingress mode can't be used with dnsrr mode");
             }
             if port.published != 0 && !seen.insert((port.published, &port.protocol)) {
-                return refuse("duplicate published ports provided");
+                return reject("duplicate published ports provided");
             }
         }
         Ok(())
     }
 
     fn check_labels(&self) -> Result<(), ApiError> {
-        let of_container = &self.task.container.labels;
-        let mut all = self.labels.keys().chain(of_container.keys());
+        let container_labels = &self.task.container.labels;
+        let mut all = self.labels.keys().chain(container_labels.keys());
         all.try_for_each(|label| labels::check_of_service(label))?;
         depends_on::read(&self.name, &self.labels)?;
-        let mut of_service = entry_spec::LABELS.into_iter().chain([labels::DEPENDS_ON]);
-        if let Some(label) = of_service.find(|label| of_container.contains_key(*label)) {
+        let mut service_only = entry_spec::LABELS.into_iter().chain([labels::DEPENDS_ON]);
+        if let Some(label) = service_only.find(|label| container_labels.contains_key(*label)) {
             return Err(ApiError::bad_parameter(format!(
                 "the label {label} belongs on the service, not on its containers: use --label, or deploy.labels in a stack file"
             )));
@@ -307,17 +309,17 @@ impl ServiceSpec {
         both.filter_map(|labels| labels.get(labels::EXCLUSIVE))
     }
 
-    /// The services that it waits for.
+    /// Returns the services that this one depends on.
     pub fn dependencies(&self) -> Vec<Dependency> {
         depends_on::read(&self.name, &self.labels).unwrap_or_default()
     }
 
-    /// Its wishes for the entry point.
+    /// Returns the ingress configuration.
     pub fn entry(&self) -> EntrySpec {
         EntrySpec::read(&self.labels, &self.ports).unwrap_or_default()
     }
 
-    /// The time that the open connections of a task have before it stops.
+    /// How long a task's connections may drain before it stops.
     pub fn drain(&self) -> Duration {
         let label = self.labels.get(labels::DRAIN);
         label
@@ -326,7 +328,7 @@ impl ServiceSpec {
     }
 }
 
-/// Returns true if an update from one spec to another replaces tasks. A spec that cannot be read is another one.
+/// Returns true if an update from `old` to `new` replaces tasks. Specs that fail to parse are compared as strings.
 pub fn replaces_tasks(old: &str, new: &str) -> bool {
     match (ServiceSpec::parse(old), ServiceSpec::parse(new)) {
         (Ok(old), Ok(new)) => old.is_replaced_by(&new),
@@ -338,15 +340,15 @@ impl Mode {
     fn read(mode: &Fields<'_>) -> Result<Self, ApiError> {
         let replicated = mode.object("Replicated")?;
         let job = mode.object("ReplicatedJob")?;
-        let is_global = mode.object("Global")?.is_given();
-        let is_global_job = mode.object("GlobalJob")?.is_given();
+        let is_global = mode.object("Global")?.is_present();
+        let is_global_job = mode.object("GlobalJob")?.is_present();
         let given = [
-            replicated.is_given(),
-            job.is_given(),
+            replicated.is_present(),
+            job.is_present(),
             is_global,
             is_global_job,
         ];
-        if given.into_iter().filter(|is_given| *is_given).count() > 1 {
+        if given.into_iter().filter(|is_present| *is_present).count() > 1 {
             return Err(ApiError::bad_parameter(
                 "must specify only one service mode",
             ));
@@ -357,26 +359,26 @@ impl Mode {
         if is_global_job {
             return Ok(Self::GlobalJob);
         }
-        if job.is_given() {
+        if job.is_present() {
             let max_concurrent =
-                tasks(&job, "MaxConcurrent", "Maximum concurrent jobs")?.unwrap_or(1);
-            let total = tasks(&job, "TotalCompletions", "Total completed jobs")?;
+                task_count(&job, "MaxConcurrent", "Maximum concurrent jobs")?.unwrap_or(1);
+            let total = task_count(&job, "TotalCompletions", "Total completed jobs")?;
             return Ok(Self::ReplicatedJob {
                 max_concurrent,
                 total: total.unwrap_or(max_concurrent),
             });
         }
-        let replicas = tasks(&replicated, "Replicas", "Number of replicas")?;
+        let replicas = task_count(&replicated, "Replicas", "Number of replicas")?;
         Ok(Self::Replicated {
             replicas: replicas.unwrap_or(1),
         })
     }
 }
 
-/// A number of tasks, if it is given.
-fn tasks(mode: &Fields<'_>, field: &str, what: &str) -> Result<Option<u64>, ApiError> {
-    match mode.count_if_given(field)? {
-        // What clients make of a negative number.
+/// Reads an optional task count.
+fn task_count(mode: &Fields<'_>, field: &str, what: &str) -> Result<Option<u64>, ApiError> {
+    match mode.optional_count(field)? {
+        // Clients wrap a negative number around to a large unsigned one.
         Some(count) if i64::try_from(count).is_err() => Err(ApiError::bad_parameter(format!(
             "{what} must be non-negative"
         ))),
@@ -394,7 +396,7 @@ impl UpdateConfig {
         } else {
             "RollbackConfig"
         })?;
-        if !config.is_given() {
+        if !config.is_present() {
             return Ok(Self::default());
         }
         if mode.is_job() {
@@ -402,11 +404,11 @@ impl UpdateConfig {
             let message = format!("Jobs may not have {article} {kind} config");
             return Err(ApiError::bad_parameter(message));
         }
-        let refuse = |why: String| Err(ApiError::bad_parameter(why));
+        let reject = |reason: String| Err(ApiError::bad_parameter(reason));
         let negative = |field: &str| format!("TaskSpec: {kind}-{field} cannot be negative");
         let max_failure_ratio = config.ratio("MaxFailureRatio")?;
         if !(0.0..=1.0).contains(&max_failure_ratio) {
-            return refuse(format!(
+            return reject(format!(
                 "TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1"
             ));
         }
@@ -420,7 +422,7 @@ impl UpdateConfig {
                 "" | "pause" => FailureAction::Pause,
                 "continue" => FailureAction::Continue,
                 "rollback" => FailureAction::Rollback,
-                other => return refuse(format!("unrecognized update failure action {other}")),
+                other => return reject(format!("unrecognized update failure action {other}")),
             },
             monitor: monitor
                 .filter(|monitor| !monitor.is_zero())
@@ -429,7 +431,7 @@ impl UpdateConfig {
             order: match &*config.text("Order")? {
                 "" | "stop-first" => UpdateOrder::StopFirst,
                 "start-first" => UpdateOrder::StartFirst,
-                other => return refuse(format!("unrecognized update order {other}")),
+                other => return reject(format!("unrecognized update order {other}")),
             },
         })
     }

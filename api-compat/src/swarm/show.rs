@@ -1,11 +1,11 @@
-//! Services, tasks, nodes, secrets, configs and the swarm as clients see them.
+//! Response types for services, tasks, nodes, secrets, configs and the swarm.
 //!
-//! Each type here has the fields of one reply, with plain values; [`json`] writes it. Specs are JSON texts; callers
-//! [`normalize`] those of a service.
+//! Each type here has the fields of one response, with plain values; [`json`] serialises it. Specs are raw JSON;
+//! callers [`normalize`] those of a service.
 //!
 //! Source: Engine 28.5.2, observed.
 //!
-//! **Invariant**: a list that is empty is written as `[]`, or left out where an engine leaves it out; never as `null`.
+//! **Invariant**: an empty list is written as `[]`, or omitted where an engine omits it; never as `null`.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,25 @@ use super::normalize;
 use super::service_spec::{PortConfig, PublishMode};
 use super::task_state::TaskState;
 
-/// Writes one object.
+/// Serialises an object.
 pub fn json(object: &impl Serialize) -> String {
-    // Nothing here has map keys that are no strings, the one thing that could fail.
+    // Only non-string map keys could fail, and these types have none.
     serde_json::to_string(object).unwrap_or_else(|_| "null".to_owned())
 }
 
-/// What every object has.
+/// The metadata common to all objects.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta<'a> {
-    /// Its id.
+    /// The ID.
     #[serde(rename = "ID")]
     pub id: &'a str,
-    /// The number that an update must name. It rises with every change.
+    /// The version that an update must specify. It increases with every change.
     #[serde(serialize_with = "index")]
     pub version: u64,
-    /// The time of its creation.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// The time of its last change.
+    /// The time of the last update.
     pub updated_at: Timestamp,
 }
 
@@ -44,15 +44,15 @@ pub struct Meta<'a> {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Service<'a> {
-    /// Id, version and times.
+    /// The ID, version and timestamps.
     #[serde(flatten)]
     pub meta: Meta<'a>,
-    /// Its spec.
-    #[serde(serialize_with = "text")]
+    /// The spec.
+    #[serde(serialize_with = "raw_json")]
     pub spec: &'a str,
     /// The spec before the last update.
     #[serde(
-        serialize_with = "text_if_any",
+        serialize_with = "raw_json_or_null",
         skip_serializing_if = "Option::is_none"
     )]
     pub previous_spec: Option<&'a str>,
@@ -61,10 +61,10 @@ pub struct Service<'a> {
     /// The last update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_status: Option<UpdateStatus<'a>>,
-    /// The numbers of its tasks, if the client asks for them.
+    /// Task counts, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_status: Option<ServiceStatus>,
-    /// The run of a job.
+    /// The status of a job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_status: Option<JobStatus>,
 }
@@ -74,12 +74,12 @@ pub struct Service<'a> {
 #[serde(rename_all = "PascalCase")]
 pub struct Endpoint<'a> {
     /// `EndpointSpec` of the spec.
-    #[serde(serialize_with = "text_or_empty")]
+    #[serde(serialize_with = "raw_json_or_empty")]
     pub spec: Option<&'a str>,
-    /// Published ports with the numbers that the cluster has chosen.
+    /// The published ports, with their allocated numbers.
     #[serde(serialize_with = "ports", skip_serializing_if = "<[_]>::is_empty")]
     pub ports: &'a [PortConfig],
-    /// Its address on each network.
+    /// The virtual IP on each network.
     #[serde(rename = "VirtualIPs", skip_serializing_if = "Vec::is_empty")]
     pub virtual_ips: Vec<VirtualIp>,
 }
@@ -87,10 +87,10 @@ pub struct Endpoint<'a> {
 /// The address of a service on a network.
 #[derive(Debug, Clone, Serialize)]
 pub struct VirtualIp {
-    /// The network's id.
+    /// The network ID.
     #[serde(rename = "NetworkID")]
     pub network: String,
-    /// The address with the length of the network's prefix, as in `10.0.1.2/24`.
+    /// The address in CIDR notation, such as `10.0.1.2/24`.
     #[serde(rename = "Addr")]
     pub address: String,
 }
@@ -99,146 +99,146 @@ pub struct VirtualIp {
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UpdateStatus<'a> {
-    /// How far it is.
+    /// The state of the update.
     pub state: UpdateState,
-    /// The time of its start.
+    /// The start time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// The time of its end.
+    /// The completion time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
-    /// A sentence for people.
+    /// A human-readable message.
     pub message: &'a str,
 }
 
-/// How far the update of a service is.
+/// The state of a service update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
-    /// Tasks are replaced.
+    /// Tasks are being replaced.
     Updating,
-    /// Too many tasks have failed; it waits for another update.
+    /// Too many tasks failed; paused until the next update.
     Paused,
-    /// All tasks are replaced.
+    /// All tasks have been replaced.
     Completed,
-    /// The service goes back to its previous spec.
+    /// A rollback is in progress.
     RollbackStarted,
-    /// Too many tasks have failed on the way back.
+    /// Too many tasks failed during the rollback.
     RollbackPaused,
-    /// The service is back at its previous spec.
+    /// The rollback has finished.
     RollbackCompleted,
 }
 
-/// The numbers of a service's tasks.
+/// The task counts of a service.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceStatus {
-    /// Tasks that run.
+    /// The number of running tasks.
     pub running_tasks: u64,
-    /// Tasks that should run.
+    /// The desired number of tasks.
     pub desired_tasks: u64,
-    /// Tasks of a job that have completed.
+    /// The number of completed tasks of a job.
     pub completed_tasks: u64,
 }
 
-/// The run of a job.
+/// The status of a job.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct JobStatus {
-    /// Its number.
+    /// The current iteration.
     #[serde(serialize_with = "index")]
     pub job_iteration: u64,
-    /// The time of its start.
+    /// The start time of that iteration.
     pub last_execution: Timestamp,
 }
 
 /// A task.
 #[derive(Debug, Clone)]
 pub struct Task<'a> {
-    /// Id, version and times.
+    /// The ID, version and timestamps.
     pub meta: Meta<'a>,
     /// The spec of its service, in the version that the task runs.
     pub service_spec: &'a str,
-    /// Its service's id.
+    /// The service ID.
     pub service: &'a str,
-    /// Its number in the service. `None` for global services.
+    /// The slot number; `None` for global services.
     pub slot: Option<u64>,
-    /// Its node's id.
+    /// The node ID.
     pub node: Option<&'a str>,
-    /// Its state, and how it came to it.
+    /// The current status.
     pub status: TaskStatus<'a>,
-    /// The state that it should have.
+    /// The desired state.
     pub desired: TaskState,
-    /// The networks that it has joined.
+    /// The network attachments.
     pub networks: Vec<Attachment<'a>>,
-    /// The generic resources that it holds.
+    /// The assigned generic resources.
     pub generic: Vec<GenericResource<'a>>,
-    /// The run of its job.
+    /// The job iteration that the task belongs to.
     pub job_iteration: Option<u64>,
 }
 
 /// The state of a task.
 #[derive(Debug, Clone)]
 pub struct TaskStatus<'a> {
-    /// The time at which it came to this state.
+    /// The time of the last state change.
     pub at: Timestamp,
     /// The state.
     pub state: TaskState,
-    /// A word for people, such as [`TaskState::message`].
+    /// A human-readable message, such as [`TaskState::message`].
     pub message: &'a str,
-    /// Why it failed, or why it waits.
+    /// Why the task failed or is pending.
     pub error: Option<&'a str>,
-    /// Its container.
+    /// The container.
     pub container: Option<TaskContainer<'a>>,
-    /// The ports that it has on its node.
+    /// The ports published on the task's node.
     pub ports: &'a [PortConfig],
 }
 
 /// The container of a task.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct TaskContainer<'a> {
-    /// Its id.
+    /// The ID.
     #[serde(rename = "ContainerID")]
     pub id: &'a str,
-    /// The number of its first process, 0 if it does not run.
+    /// The PID of the main process, or 0 if it is not running.
     #[serde(rename = "PID")]
     pub pid: i64,
-    /// The code it ended with.
+    /// The exit code.
     #[serde(rename = "ExitCode")]
     pub exit_code: i64,
 }
 
-/// A network that a task has joined.
+/// A task's network attachment.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Attachment<'a> {
     /// The network, as in the list of networks.
-    #[serde(serialize_with = "text")]
+    #[serde(serialize_with = "raw_json")]
     pub network: &'a str,
-    /// The task's addresses there, each with the length of the network's prefix.
+    /// The task's addresses in CIDR notation.
     pub addresses: Vec<String>,
 }
 
-/// A generic resource: one by name, or a number of them.
+/// A named or discrete generic resource.
 #[derive(Debug, Clone, Serialize)]
 pub enum GenericResource<'a> {
-    /// One that has a name.
+    /// A single named resource.
     #[serde(rename = "NamedResourceSpec")]
     Named {
-        /// Such as `gpu`.
+        /// The kind, such as `gpu`.
         #[serde(rename = "Kind")]
         kind: &'a str,
-        /// Its name.
+        /// The name.
         #[serde(rename = "Value")]
         value: &'a str,
     },
-    /// A number of them.
+    /// A number of interchangeable resources.
     #[serde(rename = "DiscreteResourceSpec")]
     Discrete {
-        /// Such as `gpu`.
+        /// The kind, such as `gpu`.
         #[serde(rename = "Kind")]
         kind: &'a str,
-        /// How many.
+        /// The amount.
         #[serde(rename = "Value")]
         value: u64,
     },
@@ -248,32 +248,32 @@ pub enum GenericResource<'a> {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Node<'a> {
-    /// Id, version and times.
+    /// The ID, version and timestamps.
     #[serde(flatten)]
     pub meta: Meta<'a>,
-    /// What operators have set.
+    /// The operator's settings.
     pub spec: NodeSpec<'a>,
-    /// What its engine says.
+    /// The properties that the engine reports.
     pub description: NodeDescription<'a>,
-    /// Whether it answers.
+    /// The reachability status.
     pub status: NodeStatus<'a>,
-    /// Its part in the log, if it is a manager.
+    /// The Raft status, if the node is a manager.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manager_status: Option<ManagerStatus<'a>>,
 }
 
-/// What operators have set for a node.
+/// The operator's settings for a node.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NodeSpec<'a> {
-    /// A name of its own. Usually empty: clients show the host's.
+    /// An explicit name. Usually empty, in which case clients show the hostname.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub name: &'a str,
-    /// Its labels.
+    /// The labels.
     pub labels: &'a BTreeMap<String, String>,
-    /// Its role.
+    /// The role.
     pub role: Role,
-    /// Whether it takes tasks.
+    /// Whether the node accepts tasks.
     pub availability: Availability,
 }
 
@@ -281,36 +281,36 @@ pub struct NodeSpec<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// It runs tasks.
+    /// Runs tasks.
     Worker,
-    /// It decides, and may run tasks too.
+    /// Manages the cluster, and may also run tasks.
     Manager,
 }
 
-/// Whether a node takes tasks.
+/// Whether a node accepts tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Availability {
-    /// It takes new tasks.
+    /// Accepts new tasks.
     Active,
-    /// It keeps its tasks and takes no new ones.
+    /// Keeps its tasks but accepts no new ones.
     Pause,
-    /// It has no tasks.
+    /// Runs no tasks.
     Drain,
 }
 
-/// What a node's engine says of itself.
+/// The properties that a node's engine reports.
 #[derive(Debug, Clone)]
 pub struct NodeDescription<'a> {
-    /// The host's name.
+    /// The hostname.
     pub hostname: &'a str,
     /// `x86_64`, `aarch64` …, as the engine writes it.
     pub architecture: &'a str,
     /// `linux` or `windows`.
     pub os: &'a str,
-    /// Billionths of a CPU.
+    /// The CPU capacity in billionths of a CPU.
     pub cpu_nanos: u64,
-    /// Bytes.
+    /// The memory capacity in bytes.
     pub memory_bytes: u64,
     /// Generic resources.
     pub generic: Vec<GenericResource<'a>>,
@@ -322,13 +322,13 @@ pub struct NodeDescription<'a> {
     pub plugins: Vec<(&'a str, &'a str)>,
 }
 
-/// Whether a node answers.
+/// The status of a node.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NodeStatus<'a> {
     /// The state.
     pub state: NodeState,
-    /// Why, if it does not answer.
+    /// The reason, if the node is unreachable.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub message: &'a str,
     /// The host's address.
@@ -336,31 +336,31 @@ pub struct NodeStatus<'a> {
     pub address: &'a str,
 }
 
-/// Whether a node answers.
+/// The reachability of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeState {
-    /// It has not been asked yet.
+    /// Not probed yet.
     Unknown,
-    /// It does not answer.
+    /// Unreachable.
     Down,
-    /// It answers.
+    /// Reachable.
     Ready,
-    /// It was detached.
+    /// Detached from the cluster.
     Disconnected,
 }
 
-/// A manager's part in the log.
+/// A manager's Raft status.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ManagerStatus<'a> {
-    /// True for the one that decides.
+    /// True for the leader.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub leader: bool,
-    /// Whether the others reach it.
+    /// Whether the other managers can reach it.
     #[serde(serialize_with = "reachability")]
     pub reachability: bool,
-    /// Its address and port.
+    /// The address and port.
     #[serde(rename = "Addr")]
     pub address: &'a str,
 }
@@ -369,11 +369,11 @@ pub struct ManagerStatus<'a> {
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct File<'a> {
-    /// Id, version and times.
+    /// The ID, version and timestamps.
     #[serde(flatten)]
     pub meta: Meta<'a>,
-    /// Its spec, see [`super::file_spec::FileSpec::shown`].
-    #[serde(serialize_with = "text")]
+    /// The spec, see [`super::file_spec::FileSpec::shown`].
+    #[serde(serialize_with = "raw_json")]
     pub spec: &'a str,
 }
 
@@ -381,29 +381,29 @@ pub struct File<'a> {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Swarm<'a> {
-    /// Id, version and times.
+    /// The ID, version and timestamps.
     #[serde(flatten)]
     pub meta: Meta<'a>,
-    /// Its spec.
-    #[serde(serialize_with = "text")]
+    /// The spec.
+    #[serde(serialize_with = "raw_json")]
     pub spec: &'a str,
-    /// Certificates. Ours are not for joining, so this is empty.
+    /// Empty, because the cluster's certificates are not used for `docker swarm join`.
     #[serde(rename = "TLSInfo")]
     pub tls: TlsInfo<'a>,
-    /// Always false: there is no certificate authority to renew.
+    /// Always false: there is no swarm CA to rotate.
     pub root_rotation_in_progress: bool,
-    /// The port for traffic between hosts.
+    /// The port for overlay traffic.
     pub data_path_port: u32,
-    /// Where the subnets of new networks come from.
+    /// The address pools for new networks.
     pub default_addr_pool: Vec<String>,
-    /// The length of their prefixes.
+    /// The prefix length of subnets allocated from the pools.
     pub subnet_size: u32,
-    /// What `docker swarm join` would need.
+    /// The tokens for `docker swarm join`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join_tokens: Option<JoinTokens<'a>>,
 }
 
-/// What `docker swarm join` would need.
+/// The tokens for `docker swarm join`.
 #[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct JoinTokens<'a> {
@@ -413,47 +413,47 @@ pub struct JoinTokens<'a> {
     pub manager: &'a str,
 }
 
-/// Who signs certificates.
+/// Information about the issuing CA.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct TlsInfo<'a> {
-    /// The authority's certificate.
+    /// The CA certificate.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub trust_root: &'a str,
-    /// The authority's name in base64.
+    /// The CA's subject in base64.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub cert_issuer_subject: &'a str,
-    /// The authority's key in base64.
+    /// The CA's public key in base64.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub cert_issuer_public_key: &'a str,
 }
 
-/// An object with one member.
+/// A version in its wire format, `{"Index":N}`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Index {
     index: u64,
 }
 
-fn index<S: Serializer>(index: &u64, to: S) -> Result<S::Ok, S::Error> {
-    Index { index: *index }.serialize(to)
+fn index<S: Serializer>(index: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    Index { index: *index }.serialize(serializer)
 }
 
-fn text<S: Serializer>(json: &str, to: S) -> Result<S::Ok, S::Error> {
+fn raw_json<S: Serializer>(json: &str, serializer: S) -> Result<S::Ok, S::Error> {
     let raw = serde_json::from_str::<&RawValue>(json);
-    raw.ok().serialize(to)
+    raw.ok().serialize(serializer)
 }
 
-fn text_if_any<S: Serializer>(json: &Option<&str>, to: S) -> Result<S::Ok, S::Error> {
-    text(json.unwrap_or("null"), to)
+fn raw_json_or_null<S: Serializer>(json: &Option<&str>, serializer: S) -> Result<S::Ok, S::Error> {
+    raw_json(json.unwrap_or("null"), serializer)
 }
 
-fn text_or_empty<S: Serializer>(json: &Option<&str>, to: S) -> Result<S::Ok, S::Error> {
-    text(json.unwrap_or("{}"), to)
+fn raw_json_or_empty<S: Serializer>(json: &Option<&str>, serializer: S) -> Result<S::Ok, S::Error> {
+    raw_json(json.unwrap_or("{}"), serializer)
 }
 
-fn reachability<S: Serializer>(is_reachable: &bool, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(match is_reachable {
+fn reachability<S: Serializer>(is_reachable: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(match is_reachable {
         true => "reachable",
         false => "unreachable",
     })
@@ -476,8 +476,8 @@ fn is_zero(port: &u16) -> bool {
     *port == 0
 }
 
-fn ports<S: Serializer>(ports: &[PortConfig], to: S) -> Result<S::Ok, S::Error> {
-    let mut list = to.serialize_seq(Some(ports.len()))?;
+fn ports<S: Serializer>(ports: &[PortConfig], serializer: S) -> Result<S::Ok, S::Error> {
+    let mut list = serializer.serialize_seq(Some(ports.len()))?;
     for port in ports {
         list.serialize_element(&Port {
             name: &port.name,
@@ -494,20 +494,21 @@ fn ports<S: Serializer>(ports: &[PortConfig], to: S) -> Result<S::Ok, S::Error> 
 }
 
 impl Serialize for Task<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let spec = normalize::task_spec(self.service_spec);
-        self.shown(&spec).serialize(to)
+        self.shown(&spec).serialize(serializer)
     }
 }
 
 impl Task<'_> {
-    /// Writes the task with the result of [`normalize::task_spec`], which a list computes once for all tasks of a service.
+    /// Writes the task with the result of [`normalize::task_spec`], which a list computes once for all tasks of a
+    /// service.
     pub fn json_with_spec(&self, spec: &str) -> String {
         json(&self.shown(spec))
     }
 
-    fn shown<'a>(&'a self, spec: &'a str) -> Shown<'a> {
-        Shown {
+    fn shown<'a>(&'a self, spec: &'a str) -> TaskResponse<'a> {
+        TaskResponse {
             meta: self.meta,
             labels: BTreeMap::new(),
             spec,
@@ -524,14 +525,14 @@ impl Task<'_> {
     }
 }
 
-/// A task in the order and with the names of the reply.
+/// A task with the response's field names and order.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Shown<'a> {
+struct TaskResponse<'a> {
     #[serde(flatten)]
     meta: Meta<'a>,
     labels: BTreeMap<&'a str, &'a str>,
-    #[serde(serialize_with = "text")]
+    #[serde(serialize_with = "raw_json")]
     spec: &'a str,
     #[serde(rename = "ServiceID")]
     service: &'a str,
@@ -551,12 +552,12 @@ struct Shown<'a> {
     generic: &'a [GenericResource<'a>],
     #[serde(skip_serializing_if = "Option::is_none")]
     job_iteration: Option<Index>,
-    /// Those of the type cluster, which no task has.
+    /// Cluster volumes, which are not supported.
     volumes: Option<()>,
 }
 
 impl Serialize for TaskStatus<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         #[serde(rename_all = "PascalCase")]
         struct Ports<'a> {
@@ -583,12 +584,12 @@ impl Serialize for TaskStatus<'_> {
             container_status: self.container,
             port_status: Ports { ports: self.ports },
         }
-        .serialize(to)
+        .serialize(serializer)
     }
 }
 
 impl Serialize for NodeDescription<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         #[serde(rename_all = "PascalCase")]
         struct Plugin<'a> {
@@ -649,6 +650,6 @@ impl Serialize for NodeDescription<'_> {
             },
             tls: TlsInfo::default(),
         }
-        .serialize(to)
+        .serialize(serializer)
     }
 }

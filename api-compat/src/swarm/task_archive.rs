@@ -1,10 +1,9 @@
-//! The files of a task as a tar archive, which an engine unpacks into the task's volume.
+//! Packs a task's files into a tar archive, which an engine extracts into the task's volume.
 //!
-//! Engines get the archive without its end first. As long as that is missing, they keep the volume mounted.
+//! The end-of-archive marker is sent separately: the engine keeps the volume mounted until it arrives. The format is
+//! GNU tar, which supports long names and large IDs.
 //!
-//! Source: POSIX.1-1988 (ustar), with GNU's extensions for long names and large numbers.
-//!
-//! **Invariant**: an archive has each directory before what is in it, and ends with the file that was given last.
+//! **Invariant**: each directory precedes its contents, and the last file given is the last entry.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +13,17 @@ use jiff::Timestamp;
 
 use crate::json_view::View;
 
-/// The size of a block. Everything in an archive begins with one.
+/// The tar block size.
 const BLOCK: usize = 512;
-/// The end of an archive: two empty blocks.
+/// The end-of-archive marker: two zero blocks.
 pub const END: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
-/// The longest name that a header has room for.
-const NAME: usize = 100;
+/// The size of a header's name field.
+const NAME_MAX: usize = 100;
 
-/// The header in which engines describe a file of a container.
+/// The HTTP header that carries the metadata of a file in a container.
 pub const STAT: &str = "x-docker-container-path-stat";
 
-/// The time of a file's last change by [`STAT`], in seconds since 1970.
+/// Returns the modification time in a [`STAT`] header, in Unix seconds.
 pub fn changed_at(stat: &[u8]) -> Option<u64> {
     let stat = STANDARD.decode(stat).ok()?;
     let changed = View::parse(&stat).ok()?.text_of("mtime").into_owned();
@@ -35,11 +34,11 @@ pub fn changed_at(stat: &[u8]) -> Option<u64> {
 /// A file of an archive.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
-    /// Its path, relative to the volume's root.
+    /// The path, relative to the volume's root.
     pub path: &'a str,
-    /// The owner's number.
+    /// The user ID.
     pub uid: u32,
-    /// The group's number.
+    /// The group ID.
     pub gid: u32,
     /// The permissions.
     pub mode: u32,
@@ -47,23 +46,23 @@ pub struct Entry<'a> {
     pub data: &'a [u8],
 }
 
-/// Writes files as an archive without its [`END`]. `modified` is in seconds since 1970.
+/// Writes files as an archive without its [`END`]. `modified` is in Unix seconds.
 pub fn archive(files: &[Entry<'_>], modified: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut folders = BTreeSet::new();
+    let mut directories = BTreeSet::new();
     for file in files {
         let slashes = file.path.match_indices('/');
         for (end, _) in slashes {
-            let folder = &file.path[..=end];
-            if folders.insert(folder) {
-                let folder = Entry {
-                    path: folder,
+            let directory = &file.path[..=end];
+            if directories.insert(directory) {
+                let directory = Entry {
+                    path: directory,
                     uid: 0,
                     gid: 0,
                     mode: 0o755,
                     data: &[],
                 };
-                add(&mut bytes, b'5', &folder, modified);
+                add(&mut bytes, b'5', &directory, modified);
             }
         }
         add(&mut bytes, b'0', file, modified);
@@ -72,7 +71,7 @@ pub fn archive(files: &[Entry<'_>], modified: u64) -> Vec<u8> {
 }
 
 fn add(bytes: &mut Vec<u8>, kind: u8, entry: &Entry<'_>, modified: u64) {
-    if entry.path.len() > NAME {
+    if entry.path.len() > NAME_MAX {
         let long = Entry {
             path: "././@LongLink",
             uid: 0,
@@ -89,7 +88,7 @@ fn add(bytes: &mut Vec<u8>, kind: u8, entry: &Entry<'_>, modified: u64) {
 
 fn header(kind: u8, entry: &Entry<'_>, modified: u64) -> [u8; BLOCK] {
     let mut header = [0; BLOCK];
-    let name = &entry.path.as_bytes()[..entry.path.len().min(NAME)];
+    let name = &entry.path.as_bytes()[..entry.path.len().min(NAME_MAX)];
     header[..name.len()].copy_from_slice(name);
     put_number(&mut header[100..108], entry.mode.into());
     put_number(&mut header[108..116], entry.uid.into());
@@ -149,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_says_when_a_file_has_changed() {
+    fn reads_mtime_from_stat_header() {
         let stat = r#"{"name":"key","size":3,"mode":292,"mtime":"1970-01-02T01:00:00+01:00","linkTarget":""}"#;
         assert_eq!(changed_at(STANDARD.encode(stat).as_bytes()), Some(86_400));
         assert_eq!(changed_at(b"?"), None);
     }
 
     #[test]
-    fn tar_reads_what_was_written() {
+    fn archive_is_readable_by_tar() {
         let long = format!("secrets/{}", "x".repeat(150));
         let files = [
             Entry {

@@ -1,8 +1,9 @@
-//! Where the secrets and configs of a task are: in its volume, and in its container.
+//! The paths of a task's secrets and configs, in its volume and in its container.
 //!
-//! All files of a task share one volume, which is in its host's memory. The files below `/run/secrets` are in one directory,
-//! which is mounted as a whole so that they can be replaced while the task runs. Any other file has a mount of its own. So do all
-//! files if something else is mounted at or below `/run/secrets`, because no mount point can be created in a read-only directory.
+//! All files of a task share one tmpfs volume. The files below `/run/secrets` are in one directory, which is mounted as
+//! a whole so that they can be replaced while the task runs. Any other file has a mount of its own. So do all files if
+//! something else is mounted at or below `/run/secrets`, because no mount point can be created in a read-only
+//! directory.
 //!
 //! **Invariant**: no two files of a task have the same path.
 
@@ -13,12 +14,12 @@ use crate::error::ApiError;
 use crate::labels::CLUSTER;
 use crate::version::ApiVersion;
 
-/// The first API version that mounts a part of a volume.
+/// The first API version that supports volume subpaths.
 pub const SINCE: ApiVersion = ApiVersion::new(1, 45);
-/// The beginning of the names of these volumes. The task's id follows.
-const VOLUME: &str = "flotilla-files-";
-/// The length of a task's id.
-const ID: usize = 25;
+/// The prefix of the volume name; the task ID follows.
+const VOLUME_PREFIX: &str = "flotilla-files-";
+/// The length of a task's ID.
+const TASK_ID_LENGTH: usize = 25;
 
 /// The directory of secrets in containers.
 const SECRETS: &str = "/run/secrets/";
@@ -47,7 +48,7 @@ impl TaskFile<'_> {
     }
 }
 
-/// The files of a task, secrets first.
+/// Returns the files of a task, secrets first.
 pub fn files(container: &ContainerSpec) -> Vec<TaskFile<'_>> {
     let secrets = container.secrets.iter().map(|file| (file, true));
     let configs = container.configs.iter().map(|file| (file, false));
@@ -69,7 +70,8 @@ pub fn files(container: &ContainerSpec) -> Vec<TaskFile<'_>> {
     .collect()
 }
 
-/// Returns true if the container needs a mount point at or below `/run/secrets`, other than that of the directory itself.
+/// Returns true if the container needs a mount point at or below `/run/secrets`, other than that of the directory
+/// itself.
 fn has_mount_among_secrets(container: &ContainerSpec) -> bool {
     let mounts = container.mounts.iter();
     let mounts = mounts.map(|mount| target(&mount.target, false));
@@ -80,8 +82,8 @@ fn has_mount_among_secrets(container: &ContainerSpec) -> bool {
     others.any(|path| is_within(&path, SECRETS))
 }
 
-/// Returns true if a path in a container is `directory` or lies below it. `/var/run` counts as `/run`, which it links to in most
-/// images.
+/// Returns true if a path in a container is `directory` or lies below it. `/var/run` counts as `/run`, which it links
+/// to in most images.
 pub fn is_within(path: &str, directory: &str) -> bool {
     let resolved = |path: &str| {
         let path = format!("{}/", target(path, false).trim_end_matches('/'));
@@ -103,37 +105,38 @@ pub(super) fn conflict<'a>(
         .find_map(|file| Some((by_target.insert(&file.target, file)?, file)))
 }
 
-/// The name of a task's volume.
+/// Returns the name of a task's volume.
 pub fn volume_of(task: &str) -> String {
-    format!("{VOLUME}{task}")
+    format!("{VOLUME_PREFIX}{task}")
 }
 
-/// The task whose volume has this name. `None` for all other volumes.
+/// Returns the task whose volume has this name, or `None` for all other volumes.
 pub fn task_of(volume: &str) -> Option<&str> {
-    let task = volume.strip_prefix(VOLUME)?;
-    let is_id = task.len() == ID && task.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let task = volume.strip_prefix(VOLUME_PREFIX)?;
+    let is_id =
+        task.len() == TASK_ID_LENGTH && task.bytes().all(|byte| byte.is_ascii_alphanumeric());
     is_id.then_some(task)
 }
 
-/// The body of a create with the mounts that bring a task's files into its container. The engine makes the volume with the
-/// container.
+/// Adds the mounts for a task's files to a create request. The engine creates the volume along with the container.
 pub fn with_mounts(
     body: &[u8],
     files: &[TaskFile<'_>],
     task: &str,
     cluster: &str,
 ) -> Result<Vec<u8>, ApiError> {
-    let invalid = |why: &dyn std::fmt::Display| ApiError::bad_parameter(why.to_string());
+    let invalid = |reason: &dyn std::fmt::Display| ApiError::bad_parameter(reason.to_string());
     let mut body: Value = serde_json::from_slice(body).map_err(|error| invalid(&error))?;
     let host = body.get_mut("HostConfig").and_then(Value::as_object_mut);
     let host = host.ok_or_else(|| invalid(&"the body of a task has no HostConfig"))?;
-    let known = host.get("Mounts").and_then(Value::as_array).cloned();
-    let mut all = known.unwrap_or_default();
-    // In swarm mode the service's own mount covers a file at the same path. A create with both would be refused.
+    let existing = host.get("Mounts").and_then(Value::as_array).cloned();
+    let mut all = existing.unwrap_or_default();
+    // In swarm mode the service's own mount covers a file at the same path. A create request with both would be
+    // rejected.
     let path = |mount: &Value| target(mount["Target"].as_str().unwrap_or_default(), false);
     let taken: Vec<_> = all.iter().map(path).collect();
-    let ours = mounts(files, &volume_of(task), cluster).into_iter();
-    all.extend(ours.filter(|mount| !taken.contains(&path(mount))));
+    let file_mounts = mounts(files, &volume_of(task), cluster).into_iter();
+    all.extend(file_mounts.filter(|mount| !taken.contains(&path(mount))));
     host.insert("Mounts".to_owned(), Value::Array(all));
     Ok(body.to_string().into_bytes())
 }
@@ -152,7 +155,7 @@ fn mounts(files: &[TaskFile<'_>], volume: &str, cluster: &str) -> Vec<Value> {
     directory.into_iter().chain(others).collect()
 }
 
-/// A mount of a whole volume of files.
+/// Returns a mount of a task's entire files volume.
 pub fn whole(volume: &str, target: &str, cluster: &str) -> Value {
     json!({
         "Type": "volume",
@@ -169,7 +172,7 @@ pub fn whole(volume: &str, target: &str, cluster: &str) -> Value {
     })
 }
 
-/// The absolute path, without `.` and `..`.
+/// Returns the absolute path, without `.` and `..`.
 fn target(target: &str, is_secret: bool) -> String {
     let base = if is_secret { SECRETS } else { "/" };
     let base = if target.starts_with('/') { "" } else { base };
@@ -207,18 +210,18 @@ mod tests {
     }
 
     #[test]
-    fn secrets_share_a_directory_and_others_are_alone() {
+    fn secrets_share_one_mount_and_other_files_do_not() {
         let container = container(
             &["key", "../x", "a/./b", "/etc/tls"],
             &["conf", "/run/secrets/c"],
         );
         let files = files(&container);
-        let shown: Vec<_> = files
+        let paths: Vec<_> = files
             .iter()
             .map(|file| format!("{} {}", file.target, file.in_volume))
             .collect();
         assert_eq!(
-            shown,
+            paths,
             [
                 "/run/secrets/key secrets/key",
                 "/run/x files/1",
@@ -228,7 +231,7 @@ mod tests {
                 "/run/secrets/c secrets/c",
             ]
         );
-        let task = "t".repeat(ID);
+        let task = "t".repeat(TASK_ID_LENGTH);
         let body = br#"{"HostConfig":{"Mounts":[{"Target":"/data"}]}}"#;
         let body = with_mounts(body, &files, &task, "c1").expect("a body");
         let body: Value = serde_json::from_slice(&body).expect("JSON");
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn one_path_is_for_one_file() {
+    fn detects_conflicting_targets() {
         let container = container(&["/conf", "key"], &["x/../conf"]);
         let files = files(&container);
         let (one, other) = conflict(&files).expect("a conflict");

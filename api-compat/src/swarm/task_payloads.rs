@@ -1,8 +1,8 @@
-//! What is in the secrets and configs of a task: their data, or what a template makes of it.
+//! Produces the contents of a task's secrets and configs, expanding templates.
 //!
 //! Source: swarmkit `template/getter.go`, `template/context.go`.
 //!
-//! **Invariant**: no error shows anything of a secret.
+//! **Invariant**: errors never contain secret data.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Payload<'a> {
     pub is_template: bool,
 }
 
-/// The contents of a task's files. `payloads` are in the order of [`task_files::files`], and so is the result.
+/// Returns the contents of a task's files. `payloads` are in the order of [`task_files::files`], and so is the result.
 pub fn contents(
     task: &TaskContext<'_>,
     payloads: &[Payload<'_>],
@@ -29,7 +29,7 @@ pub fn contents(
     let container = &spec.task.container;
     let files = task_files::files(container);
     let context = task.templates(&spec);
-    // Templates see the variables as the container does. The first variable of a name counts.
+    // Templates see the variables as the container does. The first of two duplicates wins.
     let env = container.env.iter().rev();
     let env = env
         .filter_map(|entry| entry.split_once('='))
@@ -39,11 +39,11 @@ pub fn contents(
         .map_err(|error| Rejected(format!("expanding env failed: {error}")))?;
     let by_target = |is_secret: bool| {
         let all = files.iter().zip(payloads);
-        let of_kind = all.filter(move |(file, _)| file.is_secret == is_secret);
-        let named = of_kind.map(|(file, payload)| (file.reference.target.as_str(), payload.data));
+        let matching = all.filter(move |(file, _)| file.is_secret == is_secret);
+        let named = matching.map(|(file, payload)| (file.reference.target.as_str(), payload.data));
         named.collect::<BTreeMap<_, _>>()
     };
-    let known = Payloads {
+    let available = Payloads {
         env: env
             .iter()
             .map(|(name, value)| (*name, value.as_str()))
@@ -53,7 +53,7 @@ pub fn contents(
     };
     let all = files.iter().zip(payloads);
     all.map(|(file, payload)| match payload.is_template {
-        true => expanded(&context, &known, file, payload.data),
+        true => expanded(&context, &available, file, payload.data),
         false => Ok(payload.data.to_vec()),
     })
     .collect()
@@ -61,17 +61,19 @@ pub fn contents(
 
 fn expanded(
     context: &Context,
-    known: &Payloads<'_>,
+    available: &Payloads<'_>,
     file: &TaskFile<'_>,
     data: &[u8],
 ) -> Result<Vec<u8>, Rejected> {
     let name = &file.reference.name;
-    let failed = |kind: &str, why: &str| {
-        Rejected(format!("failed to expand templated {kind} {name}: {why}"))
+    let failed = |kind: &str, reason: &str| {
+        Rejected(format!(
+            "failed to expand templated {kind} {name}: {reason}"
+        ))
     };
     let text = std::str::from_utf8(data).map_err(|_| "it is no text".to_owned());
     let expanded = text.and_then(|text| {
-        let expanded = context.expand_payload(text, known);
+        let expanded = context.expand_payload(text, available);
         expanded.map_err(|error| match file.is_secret {
             true => format!("its template is not valid at {}", error.place()),
             false => error.to_string(),
@@ -79,8 +81,8 @@ fn expanded(
     });
     match expanded {
         Ok(expanded) => Ok(expanded.text.into_bytes()),
-        Err(why) if file.is_secret => Err(failed("secret", &why)),
-        Err(why) => Err(failed("config", &why)),
+        Err(reason) if file.is_secret => Err(failed("secret", &reason)),
+        Err(reason) => Err(failed("config", &reason)),
     }
 }
 
@@ -91,8 +93,8 @@ mod tests {
     use super::super::container_body::NodeFacts;
     use super::*;
 
-    /// The contents of a secret and a config, which are templates.
-    fn made(secret: &str, config: &str) -> Result<[String; 2], String> {
+    /// Expands a templated secret and a templated config.
+    fn render(secret: &str, config: &str) -> Result<[String; 2], String> {
         let file = |target: &str| json!({"Name": target});
         let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {
             "Image": "a",
@@ -115,16 +117,16 @@ mod tests {
             is_template: true,
         };
         let payloads = [payload(secret.as_bytes()), payload(config.as_bytes())];
-        let made = contents(&task, &payloads).map_err(|rejected| rejected.0)?;
-        let mut texts = made
+        let render = contents(&task, &payloads).map_err(|rejected| rejected.0)?;
+        let mut strings = render
             .into_iter()
             .map(|data| String::from_utf8(data).expect("text"));
-        Ok([(); 2].map(|()| texts.next().expect("two files")))
+        Ok([(); 2].map(|()| strings.next().expect("two files")))
     }
 
     #[test]
-    fn a_template_reads_what_its_container_has() {
-        let [secret, config] = made(
+    fn templates_read_environment_and_secrets() {
+        let [secret, config] = render(
             "{{.Task.Slot}}",
             "{{.Service.Name}} {{env \"A\"}} {{secret \"key\"}}",
         )
@@ -134,16 +136,16 @@ mod tests {
     }
 
     #[test]
-    fn an_error_keeps_a_secret() {
+    fn errors_do_not_leak_secrets() {
         let check = |secret: &str, config: &str, expected: &str| {
-            assert_eq!(made(secret, config), Err(expected.to_owned()));
+            assert_eq!(render(secret, config), Err(expected.to_owned()));
         };
         check(
             "a\n{{secret \"hunter2\"}}",
             "",
             "failed to expand templated secret key: its template is not valid at line 2",
         );
-        let said = made("", "{{secret \"x\"}}").expect_err("refused");
-        assert!(said.contains("secret target x not found"), "{said}");
+        let actual = render("", "{{secret \"x\"}}").expect_err("refused");
+        assert!(actual.contains("secret target x not found"), "{actual}");
     }
 }

@@ -1,8 +1,8 @@
-//! The template of a service's tasks: what they run, what they need, where they may run, and what follows when they end.
+//! A service's task template: container, resources, placement and restart policy.
 //!
 //! Source: swarmkit `manager/controlapi/service.go` and `api/defaults`.
 //!
-//! **Invariant**: durations and limits have swarm mode's defaults where the client gave none.
+//! **Invariant**: durations and limits default to swarm mode's values.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,52 +13,52 @@ use crate::constraint::{Constraint, Key};
 use crate::error::ApiError;
 use crate::go_text::quote;
 
-/// What the tasks of a service have in common.
+/// The task template of a service.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskSpec {
     /// The container.
     pub container: ContainerSpec,
     /// CPU, memory and other resources.
     pub resources: Resources,
-    /// When a task that has ended is replaced.
+    /// When to replace a task that has exited.
     pub restart: RestartPolicy,
     /// Where tasks may run.
     pub placement: Placement,
     /// The networks that tasks join.
     pub networks: Vec<NetworkAttachment>,
-    /// Rises when all tasks are to be replaced though nothing else has changed.
+    /// Incremented to replace all tasks without any other change.
     pub force_update: u64,
-    /// Where the output goes. `None` for the swarm's default, or else the engine's.
+    /// The log driver; `None` for the swarm's default, or else the engine's.
     pub log_driver: Option<LogDriver>,
 }
 
 /// The resources of a task. 0 means none reserved, or no limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Resources {
-    /// Limit in billionths of a CPU.
+    /// The CPU limit in billionths of a CPU.
     pub limit_cpu_nanos: u64,
-    /// Limit in bytes.
+    /// The memory limit in bytes.
     pub limit_memory_bytes: u64,
-    /// Limit for the number of processes.
+    /// The maximum number of processes.
     pub limit_pids: u64,
-    /// Reserved billionths of a CPU.
+    /// The CPU reservation in billionths of a CPU.
     pub reserved_cpu_nanos: u64,
-    /// Reserved bytes.
+    /// The memory reservation in bytes.
     pub reserved_memory_bytes: u64,
     /// Reserved generic resources, such as `gpu`: amounts by kind.
     pub reserved_generic: BTreeMap<String, u64>,
 }
 
-/// When a task that has ended is replaced.
+/// When to replace a task that has exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestartPolicy {
-    /// The ends that lead to a new task.
+    /// The condition for a restart.
     pub condition: RestartCondition,
-    /// The time between the end and the next start.
+    /// The delay before a restart.
     pub delay: Duration,
-    /// Limit for the number of restarts. 0 means none.
+    /// The maximum number of restarts; 0 means unlimited.
     pub max_attempts: u64,
-    /// The time in which restarts count against the limit. Zero means always.
+    /// The window in which restarts count towards the limit; zero means unbounded.
     pub window: Duration,
 }
 
@@ -73,25 +73,26 @@ impl Default for RestartPolicy {
     }
 }
 
-/// The ends of a task that lead to a new one.
+/// The condition under which a task is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartCondition {
-    /// None.
+    /// Never.
     None,
-    /// Failures.
+    /// After a failure.
     OnFailure,
-    /// All.
+    /// After any exit.
     Any,
 }
 
 /// Where the tasks of a service may run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Placement {
-    /// Constraints as sent, such as `node.labels.zone == b`. All must hold, and [`Constraint::parse`] reads each.
+    /// The constraints as sent, such as `node.labels.zone == b`. Each is valid for [`Constraint::parse`], and all must
+    /// be satisfied.
     pub constraints: Vec<String>,
-    /// Labels over whose values the tasks are spread, such as `node.labels.zone`, the most important first.
+    /// The labels to spread tasks over, such as `node.labels.zone`, in order of precedence.
     pub spread_over: Vec<String>,
-    /// Limit for the tasks on one node. 0 means none.
+    /// The maximum number of tasks per node; 0 means unlimited.
     pub max_replicas_per_node: u64,
     /// Platforms of the image. Empty means any.
     pub platforms: Vec<Platform>,
@@ -109,9 +110,9 @@ pub struct Platform {
 /// A network that tasks join.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkAttachment {
-    /// Name or id of the network.
+    /// Name or ID of the network.
     pub target: String,
-    /// Names of the tasks there, beside that of the service.
+    /// DNS aliases in addition to the service name.
     pub aliases: Vec<String>,
     /// Options for the network's driver.
     pub driver_options: BTreeMap<String, String>,
@@ -120,9 +121,9 @@ pub struct NetworkAttachment {
 /// A log driver with its options.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogDriver {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its options.
+    /// The options.
     pub options: BTreeMap<String, String>,
 }
 
@@ -136,7 +137,7 @@ impl TaskSpec {
             )));
         }
         let container = task.object("ContainerSpec")?;
-        if !container.is_given() {
+        if !container.is_present() {
             return Err(ApiError::bad_parameter(
                 "mismatched Runtime and *Spec fields",
             ));
@@ -149,7 +150,7 @@ impl TaskSpec {
             placement: Placement::read(&task.object("Placement")?)?,
             networks: task.objects("Networks", NetworkAttachment::read)?,
             force_update: task.count("ForceUpdate")?,
-            log_driver: match log_driver.is_given() {
+            log_driver: match log_driver.is_present() {
                 true => Some(LogDriver {
                     name: log_driver.text("Name")?,
                     options: log_driver.map("Options")?,
@@ -159,8 +160,8 @@ impl TaskSpec {
         })
     }
 
-    /// Returns true if a task of this spec must be replaced to become one of `new`. A change of the placement alone leaves tasks
-    /// where they are: nodes that do not fit any more are emptied by the constraints.
+    /// Returns true if updating to `new` replaces tasks. A placement change alone does not: constraint enforcement
+    /// evicts tasks from nodes that no longer match.
     pub(super) fn is_replaced_by(&self, new: &Self) -> bool {
         let Self {
             container,
@@ -187,7 +188,7 @@ impl Resources {
         let generic = reserved.objects("GenericResources", |resource| {
             let discrete = resource.object("DiscreteResourceSpec")?;
             let named = resource.object("NamedResourceSpec")?;
-            match named.is_given() {
+            match named.is_present() {
                 true => Ok((named.text("Kind")?, 1)),
                 false => Ok((discrete.text("Kind")?, discrete.count("Value")?)),
             }
@@ -255,13 +256,13 @@ impl RestartPolicy {
 }
 
 impl Placement {
-    /// The labels over whose values the tasks are spread: each a [`Key::NodeLabel`] or a [`Key::EngineLabel`].
+    /// Returns the labels over whose values the tasks are spread: each a [`Key::NodeLabel`] or a [`Key::EngineLabel`].
     pub fn spread_keys(&self) -> impl Iterator<Item = Key> {
         self.spread_over.iter().filter_map(|text| spread_key(text))
     }
 
     fn read(placement: &Fields<'_>) -> Result<Self, ApiError> {
-        let constraints = placement.texts("Constraints")?;
+        let constraints = placement.strings("Constraints")?;
         constraints
             .iter()
             .try_for_each(|text| check_constraint(text))?;
@@ -306,7 +307,7 @@ fn spread_key(text: &str) -> Option<Key> {
     if text.contains(['=', '!']) {
         return None;
     }
-    // Keys are those of constraints. The value does not matter.
+    // Spread keys use the constraint syntax. The value is irrelevant.
     let key = Constraint::parse(&format!("{text}==x")).ok()?.key().clone();
     matches!(key, Key::NodeLabel(_) | Key::EngineLabel(_)).then_some(key)
 }
@@ -315,7 +316,7 @@ impl NetworkAttachment {
     pub(super) fn read(network: &Fields<'_>) -> Result<Self, ApiError> {
         Ok(Self {
             target: network.text("Target")?,
-            aliases: network.texts("Aliases")?,
+            aliases: network.strings("Aliases")?,
             driver_options: network.map("DriverOpts")?,
         })
     }

@@ -1,50 +1,50 @@
-//! The states of a task, in the order in which it goes through them.
+//! Task states, in lifecycle order.
 //!
 //! Source: swarmkit `api/types.proto`, `TaskState`.
 //!
-//! **Invariant**: a task never goes back. What restarts is another task in the same slot.
+//! **Invariant**: a task's state only advances. A restart creates a new task in the same slot.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The state of a task, or the state that it should have.
+/// The current or desired state of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
-    /// The service needs it.
+    /// The task has been created.
     New,
-    /// It waits for a node.
+    /// The task is waiting to be scheduled.
     Pending,
-    /// It has a node.
+    /// The task has been assigned to a node.
     Assigned,
-    /// The node has been told.
+    /// The node has been notified.
     Accepted,
-    /// Its image, networks and volumes are made ready.
+    /// The image, networks and volumes are being prepared.
     Preparing,
-    /// Its container is there and waits for its start.
+    /// The container has been created but not started.
     Ready,
-    /// Its container starts, or is not healthy yet.
+    /// The container is starting, or is not healthy yet.
     Starting,
-    /// It runs.
+    /// The task is running.
     Running,
-    /// It ended with exit code 0.
+    /// The task exited with code 0.
     Complete,
-    /// It was stopped because it is not needed any more.
+    /// The task was stopped because it is no longer needed.
     Shutdown,
-    /// It ended with an error.
+    /// The task exited with an error.
     Failed,
-    /// It could not start.
+    /// The task could not be started.
     Rejected,
-    /// It is to be removed together with its container.
+    /// The task and its container are marked for removal.
     Remove,
-    /// Its node is gone.
+    /// The task's node is gone.
     Orphaned,
 }
 
 impl TaskState {
-    /// All states in their order.
+    /// All states in lifecycle order.
     pub const ALL: [Self; 14] = [
         Self::New,
         Self::Pending,
@@ -62,7 +62,7 @@ impl TaskState {
         Self::Orphaned,
     ];
 
-    /// The name that clients see.
+    /// Returns the name that clients see.
     pub const fn name(self) -> &'static str {
         match self {
             Self::New => "new",
@@ -82,7 +82,7 @@ impl TaskState {
         }
     }
 
-    /// The message that a task in this state has by itself.
+    /// Returns the default status message for this state.
     pub const fn message(self) -> &'static str {
         match self {
             Self::New => "created",
@@ -114,7 +114,7 @@ impl fmt::Display for TaskState {
     }
 }
 
-/// The error for a text that is no state.
+/// The error for an invalid task state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no state of a task")]
 pub struct NoTaskState;

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// The body for a task of a service with this spec.
+/// Returns the body for a task of a service with this spec.
 fn body_of(
     spec: &Value,
     change: impl for<'a> FnOnce(&mut TaskContext<'a>),
@@ -39,7 +39,7 @@ fn service(container: Value) -> Value {
 }
 
 #[test]
-fn every_option_of_a_service_reaches_the_engine() {
+fn every_service_option_reaches_the_engine() {
     let spec = read(
         r#"{
         "Name": "web",
@@ -121,7 +121,7 @@ fn every_option_of_a_service_reaches_the_engine() {
 }
 
 #[test]
-fn a_task_of_a_global_service_is_called_like_its_node() {
+fn global_task_is_named_after_its_node() {
     let spec = service(json!({"Image": "a", "Env": ["S={{.Task.Slot}}"]}));
     let body = body_of(&spec, |task| task.slot = None).expect("a body");
     assert_eq!(body["Labels"]["com.docker.swarm.task.name"], "web.n1.t1");
@@ -129,7 +129,7 @@ fn a_task_of_a_global_service_is_called_like_its_node() {
 }
 
 #[test]
-fn a_body_for_no_node_yet_is_complete() {
+fn unscheduled_task_uses_a_placeholder_node() {
     let mount =
         json!({"Type": "volume", "Source": "{{.Node.Hostname}}", "Target": "/{{.Node.ID}}"});
     let spec = service(json!({"Image": "a", "Mounts": [mount]}));
@@ -138,7 +138,7 @@ fn a_body_for_no_node_yet_is_complete() {
 }
 
 #[test]
-fn a_label_sets_what_swarm_mode_has_no_option_for() {
+fn hostconfig_label_sets_extra_options() {
     let with_label = |label: &str| {
         let mut spec = service(json!({"Image": "a", "CapabilityAdd": ["CAP_CHOWN"]}));
         spec["Labels"] = json!({ "com.flotilla.hostconfig": label });
@@ -152,19 +152,19 @@ fn a_label_sets_what_swarm_mode_has_no_option_for() {
         json!(["CAP_CHOWN", "CAP_KILL"])
     );
     assert_eq!(body["Labels"].get("com.flotilla.hostconfig"), None);
-    let said = |label: &str| with_label(label).expect_err("refused");
+    let error = |label: &str| with_label(label).expect_err("refused");
     assert_eq!(
-        said("x"),
+        error("x"),
         r#"the label com.flotilla.hostconfig: it is no JSON object, as in {"ShmSize":67108864}"#
     );
     assert_eq!(
-        said(r#"{"binds":[]}"#),
+        error(r#"{"binds":[]}"#),
         "the label com.flotilla.hostconfig: binds cannot be set there, because the service has options for it"
     );
 }
 
 #[test]
-fn the_hosts_network_is_alone_and_publishes_nothing() {
+fn host_network_excludes_other_networks_and_ports() {
     let with = |targets: &[&str], ports: Value| {
         let mut spec = service(json!({"Image": "a"}));
         let networks: Vec<_> = targets
@@ -185,20 +185,20 @@ fn the_hosts_network_is_alone_and_publishes_nothing() {
         Ok(r#""bridge" {"bridge":{}}"#)
     );
     assert_eq!(with(&[], json!([])).as_deref(), Ok(r#""" {}"#));
-    let refused = with(&["host"], json!([{"TargetPort": 80}])).expect_err("refused");
+    let rejected = with(&["host"], json!([{"TargetPort": 80}])).expect_err("refused");
     assert_eq!(
-        refused,
+        rejected,
         "a service in the network host cannot publish ports: leave the ports out"
     );
-    let refused = with(&["host", "front"], json!([])).expect_err("refused");
+    let rejected = with(&["host", "front"], json!([])).expect_err("refused");
     assert_eq!(
-        refused,
+        rejected,
         "a service in the network host cannot be in other networks too"
     );
 }
 
 #[test]
-fn a_task_gets_its_resources() {
+fn generic_resources_are_set_in_the_environment() {
     let text = service(json!({"Image": "a"})).to_string();
     let generic = [("gpu".to_owned(), "id1,id2".to_owned())].into();
     let task = TaskContext {

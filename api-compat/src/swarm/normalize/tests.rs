@@ -5,7 +5,7 @@ use super::*;
 use crate::swarm::file_spec::{FileSpec, Kind as FileKind};
 use crate::swarm::service_spec::ServiceSpec;
 
-/// A spec with every field set, in canonical form.
+/// Returns a spec with every field set, in canonical form.
 fn full() -> Value {
     let file = json!({"Name": "f", "UID": "1", "GID": "2", "Mode": 256});
     let update = json!({"Parallelism": 2, "Delay": 1, "FailureAction": "continue", "Monitor": 2,
@@ -82,7 +82,7 @@ fn with_container(fields: &str) -> String {
 }
 
 #[test]
-fn every_field_comes_back_in_canonical_case() {
+fn every_field_is_returned_in_canonical_case() {
     let sent = lower_case(&full(), &mut |_| true).to_string();
     ServiceSpec::parse(&sent).expect("valid");
     assert_eq!(check(&sent), Ok(()));
@@ -115,13 +115,16 @@ fn nulls_and_unknown_fields_are_dropped_and_defaults_added() {
 
 #[test]
 fn deprecated_networks_are_also_in_the_task_template() {
-    let shown = parsed(&service_spec(r#"{"networks":[{"target":"n"}]}"#));
-    assert_eq!(shown["Networks"], json!([{"Target": "n"}]));
-    assert_eq!(shown["TaskTemplate"]["Networks"], shown["Networks"]);
+    let normalized = parsed(&service_spec(r#"{"networks":[{"target":"n"}]}"#));
+    assert_eq!(normalized["Networks"], json!([{"Target": "n"}]));
+    assert_eq!(
+        normalized["TaskTemplate"]["Networks"],
+        normalized["Networks"]
+    );
 }
 
 #[test]
-fn invalid_values_are_refused_and_never_returned() {
+fn invalid_values_are_rejected_and_never_returned() {
     for (fields, error, invalid) in [
         (
             r#""Mounts":[{"Target":"/a","ReadOnly":"yes"}]"#,
@@ -154,7 +157,7 @@ fn secret_data_may_have_line_breaks() {
 
 proptest! {
     #[test]
-    fn sending_back_what_inspect_returned_changes_nothing(keep in prop::collection::vec(prop::bool::weighted(0.8), 200)) {
+    fn resubmitting_an_inspected_spec_changes_nothing(keep in prop::collection::vec(prop::bool::weighted(0.8), 200)) {
         const REQUIRED: [&str; 16] = [
             "TaskTemplate", "ContainerSpec", "Image", "Type", "Source", "Target", "File", "Name", "SecretID", "SecretName",
             "ConfigID", "ConfigName", "TargetPort", "PublishMode", "Spread", "SpreadDescriptor",
@@ -163,9 +166,9 @@ proptest! {
         let mut keep = |name: &str| REQUIRED.contains(&name) || keep.next().unwrap_or(true);
         let sent = lower_case(&full(), &mut keep).to_string();
         let before = ServiceSpec::parse(&sent).expect("valid");
-        for shown in [service_spec(&sent), service_spec_with_defaults(&sent)] {
-            prop_assert_eq!(&ServiceSpec::parse(&shown).expect("valid"), &before);
-            prop_assert_eq!(&service_spec(&shown), &shown);
+        for normalized in [service_spec(&sent), service_spec_with_defaults(&sent)] {
+            prop_assert_eq!(&ServiceSpec::parse(&normalized).expect("valid"), &before);
+            prop_assert_eq!(&service_spec(&normalized), &normalized);
         }
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::swarm::task_spec::RestartCondition;
 
-/// A spec that is valid, with `changes` merged into it.
+/// Returns a spec that is valid, with `changes` merged into it.
 fn spec(changes: &Value) -> String {
     let mut spec = json!({
         "Name": "web", "Mode": {"Replicated": {"Replicas": 2}},
@@ -31,12 +31,12 @@ fn parse(changes: &Value) -> ServiceSpec {
 }
 
 #[track_caller]
-fn refuse(changes: &Value, expected: &str) {
-    let said = ServiceSpec::parse(&spec(changes)).map_err(|error| error.message);
-    assert_eq!(said.err().as_deref(), Some(expected), "{changes}");
+fn reject(changes: &Value, expected: &str) {
+    let actual = ServiceSpec::parse(&spec(changes)).map_err(|error| error.message);
+    assert_eq!(actual.err().as_deref(), Some(expected), "{changes}");
 }
 
-/// Changes within the template, and within its container.
+/// Nests `changes` under `TaskTemplate`.
 fn task(changes: &Value) -> Value {
     json!({"TaskTemplate": changes})
 }
@@ -52,7 +52,7 @@ fn exclusive_is_read_from_either_label_and_excludes_start_first() {
     assert!(parse(&container(&label("Yes"))).is_exclusive());
     assert!(!parse(&label("false")).is_exclusive());
     assert!(!parse(&json!({})).is_exclusive());
-    refuse(
+    reject(
         &container(&label("maybe")),
         "label com.flotilla.exclusive: `maybe` must be `true` or `false`",
     );
@@ -63,12 +63,12 @@ fn exclusive_is_read_from_either_label_and_excludes_start_first() {
             "the label com.flotilla.exclusive conflicts with the {name} order start-first, which runs two tasks at once: \
              use --{name}-order stop-first, or remove the label"
         );
-        refuse(&changes, &expected);
+        reject(&changes, &expected);
     }
 }
 
 #[test]
-fn what_is_left_out_has_swarm_modes_defaults() {
+fn omitted_fields_use_swarm_defaults() {
     let spec = parse(&json!({"Mode": null}));
     assert_eq!(spec.mode, Mode::Replicated { replicas: 1 });
     assert_eq!(spec.update, UpdateConfig::default());
@@ -76,7 +76,7 @@ fn what_is_left_out_has_swarm_modes_defaults() {
     assert_eq!(spec.task.restart.delay, Duration::from_secs(5));
     assert_eq!(spec.task.restart.condition, RestartCondition::Any);
     assert_eq!(spec.endpoint_mode, EndpointMode::VirtualIp);
-    // Once there is an update config, a parallelism that is not in it is 0: all at once.
+    // In an explicit update config, parallelism defaults to 0 (unlimited).
     let update = parse(&json!({"UpdateConfig": {"Delay": 7_000_000_000_u64, "Monitor": 0}})).update;
     let expected = UpdateConfig {
         parallelism: 0,
@@ -87,7 +87,7 @@ fn what_is_left_out_has_swarm_modes_defaults() {
 }
 
 #[test]
-fn a_service_has_one_mode() {
+fn service_has_one_mode() {
     let check =
         |mode: Value, expected: Mode| assert_eq!(parse(&json!({ "Mode": mode })).mode, expected);
     let job = |max_concurrent, total| Mode::ReplicatedJob {
@@ -112,34 +112,34 @@ fn a_service_has_one_mode() {
         json!({"Replicated": null, "GlobalJob": {}}),
         Mode::GlobalJob,
     );
-    refuse(
+    reject(
         &json!({"Mode": {"Global": {}}}),
         "must specify only one service mode",
     );
     let replicas = |replicas: Value| json!({"Mode": {"Replicated": {"Replicas": replicas}}});
-    refuse(
+    reject(
         &replicas(json!(u64::MAX)),
         "Number of replicas must be non-negative",
     );
-    refuse(
+    reject(
         &replicas(json!(100_001)),
         "Number of replicas must not be more than 100000",
     );
     let job = json!({"Mode": {"Replicated": null, "ReplicatedJob": {}}});
     let mut with_update = job.clone();
     merge(&mut with_update, &json!({"UpdateConfig": {}}));
-    refuse(&with_update, "Jobs may not have an update config");
+    reject(&with_update, "Jobs may not have an update config");
     let mut with_rollback = job;
     merge(&mut with_rollback, &json!({"RollbackConfig": {}}));
-    refuse(&with_rollback, "Jobs may not have a rollback config");
+    reject(&with_rollback, "Jobs may not have a rollback config");
 }
 
 #[test]
-fn a_wrong_type_is_named() {
-    let check = |changes: Value, place: &str| {
-        refuse(
+fn type_errors_name_the_field() {
+    let check = |changes: Value, detail: &str| {
+        reject(
             &changes,
-            &format!("invalid JSON: json: cannot unmarshal {place}"),
+            &format!("invalid JSON: json: cannot unmarshal {detail}"),
         );
     };
     check(
@@ -158,132 +158,132 @@ fn a_wrong_type_is_named() {
         container(&json!({"Sysctls": {"a": 1}})),
         "number into Go struct field ServiceSpec.TaskTemplate.ContainerSpec.Sysctls of type string",
     );
-    let said = |text: &str| {
+    let actual = |text: &str| {
         ServiceSpec::parse(text)
             .map_err(|error| error.message)
             .err()
     };
-    assert_eq!(said("{").as_deref(), Some("invalid JSON: unexpected EOF"));
+    assert_eq!(actual("{").as_deref(), Some("invalid JSON: unexpected EOF"));
     assert_eq!(
-        said("{}").as_deref(),
+        actual("{}").as_deref(),
         Some("mismatched Runtime and *Spec fields")
     );
     assert_eq!(
-        said("null").as_deref(),
+        actual("null").as_deref(),
         Some("mismatched Runtime and *Spec fields")
     );
     let twice = r#"{"Name":"a","name":"b"}"#;
     assert_eq!(
-        said(twice).as_deref(),
+        actual(twice).as_deref(),
         Some("invalid JSON: the field ServiceSpec.name is given twice")
     );
 }
 
 #[test]
-fn a_value_that_swarm_mode_refuses_is_refused() {
-    refuse(
+fn invalid_values_are_rejected() {
+    reject(
         &json!({"Name": "a b"}),
         "name must be valid as a DNS name component",
     );
     let update = |change: Value| json!({ "UpdateConfig": change });
-    refuse(
+    reject(
         &update(json!({"Delay": -1})),
         "TaskSpec: update-delay cannot be negative",
     );
-    refuse(
+    reject(
         &update(json!({"MaxFailureRatio": 1.5})),
         "TaskSpec: update-maxfailureratio cannot be less than 0 or bigger than 1",
     );
-    refuse(
+    reject(
         &update(json!({"FailureAction": "x"})),
         "unrecognized update failure action x",
     );
-    refuse(
+    reject(
         &update(json!({"Order": "x"})),
         "unrecognized update order x",
     );
-    refuse(
+    reject(
         &task(&json!({"RestartPolicy": {"Condition": "always"}})),
         "invalid RestartCondition: \"always\"",
     );
-    refuse(
+    reject(
         &task(&json!({"RestartPolicy": {"Delay": -1}})),
         "TaskSpec: restart-delay cannot be negative",
     );
-    refuse(
+    reject(
         &task(&json!({"Resources": {"Limits": {"NanoCPUs": 500_000}}})),
         "invalid cpu value 0.0005: Must be at least 0.001",
     );
-    refuse(
+    reject(
         &task(&json!({"Resources": {"Reservations": {"MemoryBytes": 100}}})),
         "invalid memory value 100: Must be at least 4MiB",
     );
-    refuse(
+    reject(
         &task(&json!({"Placement": {"Constraints": ["node.id=x"]}})),
         "constraint expected one operator from ==, !=",
     );
-    refuse(
+    reject(
         &task(&json!({"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "zone"}}]}})),
         "invalid placement preference \"zone\": it is spread=node.labels.NAME or spread=engine.labels.NAME",
     );
-    refuse(
+    reject(
         &task(&json!({"Runtime": "plugin"})),
         "services with the runtime \"plugin\" are not supported: they run containers",
     );
 }
 
 #[test]
-fn a_container_that_cannot_be_is_refused() {
-    refuse(
+fn invalid_container_specs_are_rejected() {
+    reject(
         &container(&json!({"Image": ""})),
         "ContainerSpec: image reference must be provided",
     );
-    refuse(
+    reject(
         &container(&json!({"Image": "Foo"})),
         "ContainerSpec: \"Foo\" is not a valid repository/tag",
     );
-    refuse(
+    reject(
         &container(&json!({"Healthcheck": {"Interval": 5}})),
         "ContainerSpec: Interval in HealthConfig cannot be less than 1ms",
     );
     let mounts = |mounts: Value| container(&json!({ "Mounts": mounts }));
     let tmpfs = json!({"Type": "tmpfs", "Target": "/a"});
-    refuse(
+    reject(
         &mounts(json!([tmpfs, tmpfs])),
         "ContainerSpec: duplicate mount point: /a",
     );
-    refuse(
+    reject(
         &mounts(json!([{"Type": "bind", "Source": "x", "Target": "/a"}])),
         "invalid bind mount source, must be an absolute path: x",
     );
-    refuse(&mounts(json!([{"Type": "x"}])), "invalid MountType: \"x\"");
-    refuse(
+    reject(&mounts(json!([{"Type": "x"}])), "invalid MountType: \"x\"");
+    reject(
         &container(&json!({"Env": ["A={{.Foo}}"]})),
         "expanding env failed: expanding env \"A={{.Foo}}\": template: expansion:1:2: executing \"expansion\" at <.Foo>: \
          can't evaluate field Foo in type *template.Context",
     );
     let secret = |id: &str, target: &str| json!({"SecretID": id, "SecretName": "key", "File": {"Name": target}});
     let secrets = |secrets: Value| container(&json!({ "Secrets": secrets }));
-    refuse(
+    reject(
         &secrets(json!([secret("", "a")])),
         "malformed secret reference",
     );
-    refuse(
+    reject(
         &secrets(json!([secret("1", "")])),
         "malformed file secret reference, invalid target file name provided",
     );
-    refuse(
+    reject(
         &secrets(json!([secret("1", "a"), secret("2", "a")])),
         "secret references 'key' and 'key' have a conflicting target: 'a'",
     );
-    refuse(
+    reject(
         &secrets(json!([secret("1", "a"), secret("2", "/run/secrets/a")])),
         "'key' and 'key' have a conflicting target: '/run/secrets/a'",
     );
 }
 
 #[test]
-fn ports_are_published_once() {
+fn published_ports_are_validated() {
     let ports = |ports: Value| json!({"EndpointSpec": {"Ports": ports}});
     let spec = parse(&ports(json!([
         {"TargetPort": 80, "PublishedPort": 8080, "Protocol": "TCP"},
@@ -302,30 +302,30 @@ fn ports_are_published_once() {
         ]
     );
     let port = json!({"TargetPort": 80, "PublishedPort": 8080});
-    refuse(
+    reject(
         &ports(json!([port, port])),
         "EndpointSpec: duplicate published ports provided",
     );
-    refuse(
+    reject(
         &ports(json!([{"TargetPort": 70_000}])),
         "TargetPort of a published port is 70000: ports end at 65535",
     );
-    refuse(
+    reject(
         &json!({"EndpointSpec": {"Mode": "dnsrr", "Ports": [port]}}),
         "EndpointSpec: port published with ingress mode can't be used with dnsrr mode",
     );
-    refuse(
+    reject(
         &json!({"EndpointSpec": {"Mode": "x"}}),
         "invalid resolution mode: \"x\"",
     );
 }
 
 #[test]
-fn name_and_mode_stay() {
+fn name_and_mode_are_immutable() {
     let check = |new: Value, expected: Result<(), &str>| {
-        let said = parse(&json!({})).check_change(&parse(&new));
+        let actual = parse(&json!({})).check_change(&parse(&new));
         assert_eq!(
-            said.map_err(|error| error.message),
+            actual.map_err(|error| error.message),
             expected.map_err(str::to_owned)
         );
     };
@@ -350,7 +350,7 @@ fn tasks_are_replaced_if_they_would_differ() {
         );
     };
     let none = json!({});
-    // Clients leave out what is empty, or do not.
+    // Clients may send or omit empty values.
     check(
         none.clone(),
         container(
@@ -411,7 +411,7 @@ fn tasks_are_replaced_if_they_would_differ() {
 
 proptest! {
     #[test]
-    fn no_spec_breaks_it(text in "[\\[\\]{}\",:0a/.-]{0,30}", at in 0_usize..900) {
+    fn mutated_specs_do_not_panic(text in "[\\[\\]{}\",:0a/.-]{0,30}", at in 0_usize..900) {
         let mut broken = spec(&json!({
             "Labels": {"a": "b"}, "EndpointSpec": {"Ports": [{"TargetPort": 80}]}, "UpdateConfig": {"Delay": 1},
             "TaskTemplate": {

@@ -1,4 +1,4 @@
-//! The functions that every template has, except `printf` and those that decide what is evaluated.
+//! Built-in template functions, except `printf` and the short-circuiting `and` and `or`.
 //!
 //! Source: Go `text/template/funcs.go`.
 
@@ -16,8 +16,8 @@ const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b' ');
 
-/// Returns true if [`call`] knows the function.
-pub(super) fn is_known(name: &str) -> bool {
+/// Returns true if [`call`] implements the function.
+pub(super) fn is_builtin(name: &str) -> bool {
     let known = [
         "not", "len", "index", "slice", "print", "printf", "println", "html", "js", "urlquery",
         "eq", "ne", "lt", "le", "gt", "ge", "join",
@@ -32,7 +32,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         ("not", [value]) => Ok(Value::Bool(!value.is_true())),
         ("len", [value]) => length(value),
         ("index", [value, keys @ ..]) => keys.iter().try_fold(value.clone(), index),
-        ("slice", [value, ends @ ..]) => slice(value, ends),
+        ("slice", [value, bounds @ ..]) => slice(value, bounds),
         ("print" | "html" | "js" | "urlquery", _) => {
             let printed = print(arguments);
             text(match name {
@@ -45,8 +45,8 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             })
         }
         ("println", _) => {
-            let shown: Vec<_> = arguments.iter().map(Value::shown).collect();
-            text(format!("{}\n", shown.join(" ")))
+            let formatted: Vec<_> = arguments.iter().map(Value::formatted).collect();
+            text(format!("{}\n", formatted.join(" ")))
         }
         ("printf", [Value::Text(format), values @ ..]) => {
             text(super::printf::printf(format, values))
@@ -103,7 +103,7 @@ fn length(value: &Value) -> Result<Value, String> {
     Ok(Value::Int(i64::try_from(length).unwrap_or(i64::MAX)))
 }
 
-/// A member of a map, empty if there is none, or a byte of a text.
+/// Returns a map entry (empty if missing) or a byte of a string.
 fn index(value: Value, key: &Value) -> Result<Value, String> {
     match (value, key) {
         (Value::Map(mut map), Value::Text(key)) => Ok(map
@@ -124,7 +124,7 @@ fn index(value: Value, key: &Value) -> Result<Value, String> {
 }
 
 /// `slice "text" 1 3`
-fn slice(value: &Value, ends: &[Value]) -> Result<Value, String> {
+fn slice(value: &Value, bounds: &[Value]) -> Result<Value, String> {
     let Value::Text(text) = value else {
         return Err(format!("can't slice item of type {}", value.type_name()));
     };
@@ -135,7 +135,7 @@ fn slice(value: &Value, ends: &[Value]) -> Result<Value, String> {
             other.type_name()
         )),
     };
-    let range = match ends {
+    let range = match bounds {
         [] => 0..text.len(),
         [from] => number(from)?..text.len(),
         [from, to] => number(from)?..number(to)?,
@@ -168,7 +168,7 @@ fn compare(first: &Value, second: &Value) -> Result<Option<Ordering>, String> {
     }
 }
 
-/// Prints values one after the other, with a space between two that are no texts.
+/// Concatenates values, with a space between adjacent non-strings.
 fn print(values: &[Value]) -> String {
     let mut out = String::new();
     let mut was_text = true;
@@ -177,7 +177,7 @@ fn print(values: &[Value]) -> String {
         if !was_text && !is_text {
             out.push(' ');
         }
-        out.push_str(&value.shown());
+        out.push_str(&value.formatted());
         was_text = is_text;
     }
     out

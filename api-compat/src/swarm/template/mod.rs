@@ -1,10 +1,11 @@
 //! Templates in the specs of services and in the data of secrets and configs: `{{.Service.Name}}-{{.Task.Slot}}`.
 //!
-//! The language is Go's `text/template`, without templates that have names. Everything is known once the task has a node.
+//! The language is Go's `text/template`, without named templates. All values are available once the task is scheduled.
 //!
 //! Source: swarmkit `template`; Go `text/template`, as in Go 1.24.
 //!
-//! **Invariant**: a template can read the service, the node and the task, and what its own container has. Nothing else.
+//! **Invariant**: a template can read only its service, node and task, and its own container's environment, secrets and
+//! configs.
 
 mod functions;
 mod parse;
@@ -20,13 +21,13 @@ use std::collections::BTreeMap;
 
 use value::Value;
 
-/// The error for a template that cannot be read or has no text, in Go's words.
+/// A template parse or execution error, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("template: expansion:{0}")]
 pub struct TemplateError(String);
 
 impl TemplateError {
-    /// The line at which the template fails, in words. Nothing of the template is in it.
+    /// Returns the error's location as `line N`, without any template content.
     pub fn place(&self) -> String {
         let line = self.0.split(':').next().unwrap_or_default();
         format!("line {line}")
@@ -37,11 +38,11 @@ impl TemplateError {
 #[derive(Debug, Clone)]
 pub struct Context {
     root: Value,
-    /// What all templates of the task together may still cost.
+    /// The remaining evaluation budget in bytes, shared by all templates of the task.
     budget: Cell<usize>,
 }
 
-/// What templates can read.
+/// The values available to templates.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts<'a> {
     /// `.Service.ID`
@@ -62,11 +63,11 @@ pub struct Facts<'a> {
     pub task_id: &'a str,
     /// `.Task.Name`
     pub task_name: &'a str,
-    /// `.Task.Slot`: the task's number, or its node's id for global services.
+    /// `.Task.Slot`: the slot number, or its node's ID for global services.
     pub task_slot: &'a str,
 }
 
-/// What the container of a task has, for templates in secrets and configs.
+/// The container data available to templated secrets and configs.
 #[derive(Debug, Clone, Default)]
 pub struct Payloads<'a> {
     /// Environment variables.
@@ -77,17 +78,17 @@ pub struct Payloads<'a> {
     pub configs: BTreeMap<&'a str, &'a [u8]>,
 }
 
-/// The text of a payload.
+/// An expanded secret or config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expanded {
     /// The text.
     pub text: String,
-    /// True if it has a secret in it, so that it must be kept like one.
+    /// True if the text includes a secret and must be treated as one.
     pub is_secret: bool,
 }
 
 impl Context {
-    /// Prepares what templates of a task can read.
+    /// Creates the template context for a task.
     pub fn new(facts: &Facts<'_>) -> Self {
         let text = |text: &str| Value::Text(text.to_owned());
         let labels = facts.service_labels.iter();
@@ -137,13 +138,13 @@ impl Context {
         }
     }
 
-    /// Expands a text of a spec.
+    /// Expands a templated spec field.
     pub fn expand(&self, text: &str) -> Result<String, TemplateError> {
         let mut none = |name: &str, _: &str| Err(format!("{name} is for secrets and configs"));
         self.run(text, &[], &mut none)
     }
 
-    /// Expands the data of a secret or a config, which may also contain `env`, `secret` and `config`.
+    /// Expands the data of a secret or a config, which may also call `env`, `secret` and `config`.
     pub fn expand_payload(
         &self,
         text: &str,
@@ -168,24 +169,26 @@ impl Context {
     fn run(
         &self,
         text: &str,
-        more: &[&str],
+        extra_functions: &[&str],
         lookup: run::Lookup<'_>,
     ) -> Result<String, TemplateError> {
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
         let is_function = |name: &str| {
-            functions::is_known(name) || matches!(name, "and" | "or") || more.contains(&name)
+            functions::is_builtin(name)
+                || matches!(name, "and" | "or")
+                || extra_functions.contains(&name)
         };
         let nodes = parse::parse(text, &is_function).map_err(|malformed| {
             let line = line_and_column(text, malformed.at).0;
             TemplateError(format!("{line}: {}", malformed.problem))
         })?;
-        run::run(&nodes, &self.root, &self.budget, lookup).map_err(|fault| {
-            let (line, column) = line_and_column(text, fault.at);
+        run::run(&nodes, &self.root, &self.budget, lookup).map_err(|error| {
+            let (line, column) = line_and_column(text, error.at);
             TemplateError(format!(
                 "{line}:{column}: executing \"expansion\" at <{}>: {}",
-                fault.expression, fault.problem
+                error.expression, error.problem
             ))
         })
     }

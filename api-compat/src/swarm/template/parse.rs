@@ -1,6 +1,7 @@
-//! The tree of a template: texts, actions and the blocks that they open.
+//! Parses a template into a syntax tree.
 //!
-//! Source: Go `text/template/parse`. `define`, `block` and `template` are refused: nothing that a service expands needs them.
+//! Source: Go `text/template/parse`. `define`, `block` and `template` are rejected: nothing that a service expands
+//! needs them.
 //!
 //! **Invariant**: a tree is no deeper than [`DEPTH_MAX`], so walking it needs little stack.
 
@@ -8,20 +9,20 @@ use super::token::{Kind, Token, tokens};
 use super::value::Value;
 use crate::go_text::quote;
 
-/// Limit for blocks and parentheses within each other.
+/// The maximum nesting depth of blocks and parentheses.
 const DEPTH_MAX: usize = 50;
-/// Limit for variables with different names.
+/// The maximum number of distinct variables.
 const VARIABLES_MAX: usize = 200;
 
-/// A part of a template.
+/// A node of the syntax tree.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Node {
-    /// Text that stays as it is.
+    /// Literal text.
     Text(String),
     /// A value to print, or variables to set.
     Action(Pipe),
-    /// `if` and `with`: the first branch whose pipe is true. `with` makes its value the dot.
-    Choice {
+    /// `if` or `with`: runs the first branch whose pipeline is true. `with` sets dot to that value.
+    Conditional {
         with: bool,
         branches: Vec<(Pipe, Vec<Self>)>,
         otherwise: Vec<Self>,
@@ -38,10 +39,10 @@ pub(super) enum Node {
     Continue,
 }
 
-/// Commands, each of which gets the value of the one before it as its last argument.
+/// A pipeline. Each command receives the previous result as its last argument.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Pipe {
-    /// Variables that get the value.
+    /// The variables that the result is assigned to.
     pub(super) variables: Vec<String>,
     /// True for `:=`, false for `=`.
     pub(super) declares: bool,
@@ -49,18 +50,18 @@ pub(super) struct Pipe {
     pub(super) commands: Vec<Vec<Operand>>,
 }
 
-/// An argument or a function: a term and the fields that are taken from it.
+/// A term followed by a chain of field accesses.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Operand {
-    /// Its place in the text.
+    /// The byte offset in the template.
     pub(super) at: usize,
     /// The term.
     pub(super) term: Term,
-    /// The fields, each with its place.
+    /// The field names with their byte offsets.
     pub(super) fields: Vec<(usize, String)>,
 }
 
-/// The smallest parts of an expression.
+/// A primary expression.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Term {
     /// `.`, or the object of a field.
@@ -69,26 +70,26 @@ pub(super) enum Term {
     Variable(String),
     /// A function's name.
     Function(String),
-    /// A value that is written out.
+    /// A literal.
     Literal(Value),
     /// An expression in parentheses.
     Pipe(Pipe),
 }
 
-/// A template that cannot be read, with the place of the error.
+/// A syntax error and its byte offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Malformed {
+pub(super) struct ParseError {
     pub(super) at: usize,
     pub(super) problem: String,
 }
 
-/// Reads a template. `is_function` knows the functions that it may call.
+/// Parses a template. `is_function` reports whether a function is defined.
 pub(super) fn parse(
     text: &str,
     is_function: &dyn Fn(&str) -> bool,
-) -> Result<Vec<Node>, Malformed> {
+) -> Result<Vec<Node>, ParseError> {
     let mut parser = Parser {
-        pieces: pieces(text)?.into_iter(),
+        segments: segments(text)?.into_iter(),
         is_function,
         variables: vec!["$".to_owned()],
         depth: 0,
@@ -96,7 +97,7 @@ pub(super) fn parse(
     };
     match parser.list()? {
         (nodes, None) => Ok(nodes),
-        (_, Some(end)) => Err(Malformed {
+        (_, Some(end)) => Err(ParseError {
             at: end.at,
             problem: format!("unexpected {{{{{}}}}}", end.word),
         }),
@@ -104,14 +105,14 @@ pub(super) fn parse(
 }
 
 /// Text between actions, or the tokens of an action.
-enum Piece {
+enum Segment {
     Text(String),
     Action(usize, Vec<Token>),
 }
 
-/// Cuts a template at its actions.
-fn pieces(text: &str) -> Result<Vec<Piece>, Malformed> {
-    let mut pieces = Vec::new();
+/// Splits a template into text and actions.
+fn segments(text: &str) -> Result<Vec<Segment>, ParseError> {
+    let mut segments = Vec::new();
     let mut at = 0;
     let mut trims = false;
     loop {
@@ -121,8 +122,8 @@ fn pieces(text: &str) -> Result<Vec<Piece>, Malformed> {
             before = before.trim_ascii_start();
         }
         let Some(open) = open else {
-            pieces.push(Piece::Text(before.to_owned()));
-            return Ok(pieces);
+            segments.push(Segment::Text(before.to_owned()));
+            return Ok(segments);
         };
         let mut from = open + 2;
         if text[from..].starts_with('-')
@@ -131,9 +132,9 @@ fn pieces(text: &str) -> Result<Vec<Piece>, Malformed> {
             before = before.trim_ascii_end();
             from += 1;
         }
-        pieces.push(Piece::Text(before.to_owned()));
+        segments.push(Segment::Text(before.to_owned()));
         let inside = &text[from..];
-        let error = |problem: &str| Malformed {
+        let error = |problem: &str| ParseError {
             at: open,
             problem: problem.to_owned(),
         };
@@ -156,13 +157,13 @@ fn pieces(text: &str) -> Result<Vec<Piece>, Malformed> {
         if trims {
             action = &action[..length - 1];
         }
-        let read = tokens(action, from).map_err(|problem| Malformed { at: open, problem })?;
-        pieces.push(Piece::Action(open + 2, read));
+        let read = tokens(action, from).map_err(|problem| ParseError { at: open, problem })?;
+        segments.push(Segment::Action(open + 2, read));
         at = from + length + 2;
     }
 }
 
-/// The length up to the `}}` that is not within quotes.
+/// Returns the length up to the `}}` that is not within quotes.
 fn length_of_action(inside: &str) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
@@ -185,12 +186,12 @@ fn length_of_action(inside: &str) -> Option<usize> {
 struct End {
     at: usize,
     word: String,
-    /// The tokens behind `else`.
+    /// The tokens after `else`.
     rest: Vec<Token>,
 }
 
 struct Parser<'a> {
-    pieces: std::vec::IntoIter<Piece>,
+    segments: std::vec::IntoIter<Segment>,
     is_function: &'a dyn Fn(&str) -> bool,
     variables: Vec<String>,
     depth: usize,
@@ -198,21 +199,21 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    /// Reads nodes up to the end of the text, or up to `end` or `else`.
-    fn list(&mut self) -> Result<(Vec<Node>, Option<End>), Malformed> {
+    /// Parses nodes up to the end of the text, or up to `end` or `else`.
+    fn list(&mut self) -> Result<(Vec<Node>, Option<End>), ParseError> {
         let mut nodes = Vec::new();
-        while let Some(piece) = self.pieces.next() {
-            let (at, tokens) = match piece {
-                Piece::Text(text) if text.is_empty() => continue,
-                Piece::Text(text) => {
+        while let Some(segment) = self.segments.next() {
+            let (at, tokens) = match segment {
+                Segment::Text(text) if text.is_empty() => continue,
+                Segment::Text(text) => {
                     nodes.push(Node::Text(text));
                     continue;
                 }
-                Piece::Action(at, tokens) => (at, tokens),
+                Segment::Action(at, tokens) => (at, tokens),
             };
             let mut rest = tokens.into_iter().peekable();
             while rest.next_if(|token| token.kind == Kind::Space).is_some() {}
-            let error = |problem: String| Malformed { at, problem };
+            let error = |problem: String| ParseError { at, problem };
             let word = match rest.peek().map(|token| &token.kind) {
                 None => return Err(error("missing value for command".to_owned())),
                 Some(Kind::Word(word)) => word.clone(),
@@ -229,7 +230,7 @@ impl Parser<'_> {
                 }
                 "if" | "with" => {
                     rest.next();
-                    nodes.push(self.choice(at, rest.collect(), word == "with")?);
+                    nodes.push(self.conditional(at, rest.collect(), word == "with")?);
                 }
                 "range" => {
                     rest.next();
@@ -254,22 +255,27 @@ impl Parser<'_> {
     fn nested<T>(
         &mut self,
         at: usize,
-        read: impl FnOnce(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<T, Malformed> {
+        read: impl FnOnce(&mut Self) -> Result<T, ParseError>,
+    ) -> Result<T, ParseError> {
         if self.depth == DEPTH_MAX {
             let problem = format!("more than {DEPTH_MAX} blocks or parentheses within each other");
-            return Err(Malformed { at, problem });
+            return Err(ParseError { at, problem });
         }
         self.depth += 1;
-        let known = self.variables.len();
+        let scope_start = self.variables.len();
         let result = read(self);
-        self.variables.truncate(known);
+        self.variables.truncate(scope_start);
         self.depth -= 1;
         result
     }
 
-    /// Reads `if` or `with` up to its end. `else if` is another branch.
-    fn choice(&mut self, at: usize, condition: Vec<Token>, with: bool) -> Result<Node, Malformed> {
+    /// Parses `if` or `with` up to its end. `else if` is another branch.
+    fn conditional(
+        &mut self,
+        at: usize,
+        condition: Vec<Token>,
+        with: bool,
+    ) -> Result<Node, ParseError> {
         self.nested(at, |parser| {
             let mut branches = Vec::new();
             let mut condition = condition;
@@ -280,7 +286,7 @@ impl Parser<'_> {
                 let end = end.ok_or_else(|| unclosed(at))?;
                 if end.word == "end" {
                     let otherwise = Vec::new();
-                    return Ok(Node::Choice {
+                    return Ok(Node::Conditional {
                         with,
                         branches,
                         otherwise,
@@ -291,8 +297,8 @@ impl Parser<'_> {
                 match rest.next().map(|token| token.kind) {
                     Some(Kind::Word(next)) if next == word => condition = rest.collect(),
                     None => {
-                        let otherwise = parser.last_list(at)?;
-                        return Ok(Node::Choice {
+                        let otherwise = parser.else_branch(at)?;
+                        return Ok(Node::Conditional {
                             with,
                             branches,
                             otherwise,
@@ -300,7 +306,7 @@ impl Parser<'_> {
                     }
                     Some(_) => {
                         let problem = "unexpected text in else".to_owned();
-                        return Err(Malformed {
+                        return Err(ParseError {
                             at: end.at,
                             problem,
                         });
@@ -310,7 +316,7 @@ impl Parser<'_> {
         })
     }
 
-    fn range(&mut self, at: usize, over: Vec<Token>) -> Result<Node, Malformed> {
+    fn range(&mut self, at: usize, over: Vec<Token>) -> Result<Node, ParseError> {
         self.nested(at, |parser| {
             let over = parser.pipe(at, over)?;
             parser.loops += 1;
@@ -319,10 +325,10 @@ impl Parser<'_> {
             let (body, end) = list?;
             let otherwise = match end.ok_or_else(|| unclosed(at))? {
                 end if end.word == "end" => Vec::new(),
-                end if end.rest.is_empty() => parser.last_list(at)?,
+                end if end.rest.is_empty() => parser.else_branch(at)?,
                 end => {
                     let problem = "unexpected text in else".to_owned();
-                    return Err(Malformed {
+                    return Err(ParseError {
                         at: end.at,
                         problem,
                     });
@@ -336,11 +342,11 @@ impl Parser<'_> {
         })
     }
 
-    /// Reads what follows an `else`.
-    fn last_list(&mut self, at: usize) -> Result<Vec<Node>, Malformed> {
+    /// Parses an `else` branch.
+    fn else_branch(&mut self, at: usize) -> Result<Vec<Node>, ParseError> {
         match self.list()? {
             (nodes, Some(end)) if end.word == "end" => Ok(nodes),
-            (_, Some(end)) => Err(Malformed {
+            (_, Some(end)) => Err(ParseError {
                 at: end.at,
                 problem: "expected end; found {{else}}".to_owned(),
             }),
@@ -348,8 +354,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads a whole action: variables, if it sets any, and commands.
-    fn pipe(&mut self, at: usize, tokens: Vec<Token>) -> Result<Pipe, Malformed> {
+    /// Parses a whole action: variables, if it sets any, and commands.
+    fn pipe(&mut self, at: usize, tokens: Vec<Token>) -> Result<Pipe, ParseError> {
         let ends = tokens
             .iter()
             .position(|token| matches!(token.kind, Kind::Declare | Kind::Assign));
@@ -374,12 +380,12 @@ impl Parser<'_> {
         })
     }
 
-    fn declare(&mut self, at: usize, names: &[String]) -> Result<(), Malformed> {
+    fn declare(&mut self, at: usize, names: &[String]) -> Result<(), ParseError> {
         let new = names.iter().filter(|name| !self.variables.contains(name));
         let new: Vec<_> = new.cloned().collect();
         self.variables.extend(new);
         match self.variables.len() > VARIABLES_MAX {
-            true => Err(Malformed {
+            true => Err(ParseError {
                 at,
                 problem: format!("more than {VARIABLES_MAX} variables"),
             }),
@@ -387,7 +393,7 @@ impl Parser<'_> {
         }
     }
 
-    fn variables_of(&self, tokens: &[Token], declares: bool) -> Result<Vec<String>, Malformed> {
+    fn variables_of(&self, tokens: &[Token], declares: bool) -> Result<Vec<String>, ParseError> {
         let mut names = Vec::new();
         for token in tokens {
             let problem = match &token.kind {
@@ -399,42 +405,42 @@ impl Parser<'_> {
                 Kind::Space | Kind::Comma => continue,
                 _ => "only variables can be set".to_owned(),
             };
-            return Err(Malformed {
+            return Err(ParseError {
                 at: token.at,
                 problem,
             });
         }
         match names.len() {
             1 | 2 => Ok(names),
-            _ => Err(Malformed {
+            _ => Err(ParseError {
                 at: tokens.first().map_or(0, |token| token.at),
                 problem: "too many declarations".to_owned(),
             }),
         }
     }
 
-    /// Reads commands up to the end, or up to the parenthesis that closes them.
+    /// Parses commands up to the end, or up to the parenthesis that closes them.
     fn commands(
         &mut self,
         at: usize,
         tokens: &mut Tokens,
         is_inner: bool,
-    ) -> Result<Vec<Vec<Operand>>, Malformed> {
+    ) -> Result<Vec<Vec<Operand>>, ParseError> {
         let mut commands = vec![Vec::new()];
-        let error = |at, problem: &str| Malformed {
+        let error = |at, problem: &str| ParseError {
             at,
             problem: problem.to_owned(),
         };
         let mut is_closed = false;
-        let mut is_apart = true;
+        let mut is_separated = true;
         while let Some(token) = tokens.next() {
             match token.kind {
                 Kind::Space => {
-                    is_apart = true;
+                    is_separated = true;
                     continue;
                 }
                 Kind::Pipe => {
-                    is_apart = true;
+                    is_separated = true;
                     commands.push(Vec::new());
                     continue;
                 }
@@ -443,7 +449,7 @@ impl Parser<'_> {
                     break;
                 }
                 Kind::Close => return Err(error(token.at, "unexpected right paren")),
-                _ if !is_apart => {
+                _ if !is_separated => {
                     return Err(error(
                         token.at,
                         "unexpected text in operand: a space is missing",
@@ -451,7 +457,7 @@ impl Parser<'_> {
                 }
                 _ => {}
             }
-            is_apart = false;
+            is_separated = false;
             let operand = self.operand(token, tokens)?;
             let command = commands.last_mut().expect("it begins with one");
             command.push(operand);
@@ -471,9 +477,9 @@ impl Parser<'_> {
         Ok(commands)
     }
 
-    fn operand(&mut self, first: Token, tokens: &mut Tokens) -> Result<Operand, Malformed> {
+    fn operand(&mut self, first: Token, tokens: &mut Tokens) -> Result<Operand, ParseError> {
         let at = first.at;
-        let error = |problem: String| Err(Malformed { at, problem });
+        let error = |problem: String| Err(ParseError { at, problem });
         let mut fields = Vec::new();
         let term = match first.kind {
             Kind::Dot => Term::Dot,
@@ -516,8 +522,8 @@ impl Parser<'_> {
 
 type Tokens = std::iter::Peekable<std::vec::IntoIter<Token>>;
 
-fn unclosed(at: usize) -> Malformed {
-    Malformed {
+fn unclosed(at: usize) -> ParseError {
+    ParseError {
         at,
         problem: "unexpected EOF".to_owned(),
     }

@@ -1,13 +1,14 @@
 //! `printf`, with the verbs that make sense for the values of a template.
 //!
-//! Source: Go `fmt/print.go`. What does not fit is printed as Go prints it: `%!d(string=x)`, `%!s(MISSING)`, `%!(EXTRA …)`.
+//! Source: Go `fmt/print.go`. Mismatched arguments are reported as in Go: `%!d(string=x)`, `%!s(MISSING)`, `%!(EXTRA
+//! …)`.
 //!
-//! **Invariant**: no width or precision makes the text longer than [`WIDTH_MAX`] for one verb and a value.
+//! **Invariant**: widths and precisions are capped at [`WIDTH_MAX`].
 
 use super::value::Value;
 use crate::go_text::quote;
 
-/// Limit for widths and precisions.
+/// The maximum width and precision.
 const WIDTH_MAX: usize = 100;
 
 /// The flags, width and precision of a verb.
@@ -22,15 +23,15 @@ struct Layout {
     precision: Option<usize>,
 }
 
-/// Prints values as `format` says.
+/// Formats `values` according to `format`.
 pub(super) fn printf(format: &str, values: &[Value]) -> String {
     let mut out = String::new();
     let mut values = values.iter();
     let mut rest = format;
     while let Some(at) = rest.find('%') {
         out.push_str(&rest[..at]);
-        let (layout, behind) = layout(&rest[at + 1..]);
-        let mut chars = behind.chars();
+        let (layout, tail) = layout(&rest[at + 1..]);
+        let mut chars = tail.chars();
         let verb = chars.next();
         rest = chars.as_str();
         match verb {
@@ -38,7 +39,7 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
             Some('%') => out.push('%'),
             Some(verb) => match values.next() {
                 None => out.push_str(&format!("%!{verb}(MISSING)")),
-                Some(value) => out.push_str(&printed(&layout, verb, value)),
+                Some(value) => out.push_str(&format_value(&layout, verb, value)),
             },
         }
     }
@@ -53,7 +54,7 @@ pub(super) fn printf(format: &str, values: &[Value]) -> String {
 fn typed(value: &Value) -> String {
     match value {
         Value::Nil => "<nil>".to_owned(),
-        value => format!("{}={}", value.type_name(), value.shown()),
+        value => format!("{}={}", value.type_name(), value.formatted()),
     }
 }
 
@@ -90,36 +91,36 @@ fn number(text: &str) -> (usize, &str) {
     (number.min(WIDTH_MAX), &text[digits..])
 }
 
-fn printed(layout: &Layout, verb: char, value: &Value) -> String {
+fn format_value(layout: &Layout, verb: char, value: &Value) -> String {
     let plain = match (verb, value) {
         ('v', Value::Text(text)) if layout.sharp => quote(text),
-        ('s' | 'v', Value::Text(text)) => cut(text, layout),
+        ('s' | 'v', Value::Text(text)) => truncate(text, layout),
         ('v', Value::Int(number)) | ('d', Value::Int(number)) => {
             signed(layout, *number < 0, &number.unsigned_abs().to_string())
         }
-        ('v', value) => value.shown(),
-        ('s', Value::Map(_) | Value::Object(..)) => value.shown(),
-        ('q', Value::Text(text)) => quote(&cut(text, layout)),
+        ('v', value) => value.formatted(),
+        ('s', Value::Map(_) | Value::Object(..)) => value.formatted(),
+        ('q', Value::Text(text)) => quote(&truncate(text, layout)),
         ('x', Value::Text(text)) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
         ('X', Value::Text(text)) => text.bytes().map(|byte| format!("{byte:02X}")).collect(),
         ('T', value) => value.type_name().to_owned(),
         ('t', Value::Bool(value)) => value.to_string(),
-        ('x', Value::Int(number)) => based(
+        ('x', Value::Int(number)) => with_radix_prefix(
             layout,
             *number,
             "0x",
             format!("{:x}", number.unsigned_abs()),
         ),
-        ('X', Value::Int(number)) => based(
+        ('X', Value::Int(number)) => with_radix_prefix(
             layout,
             *number,
             "0X",
             format!("{:X}", number.unsigned_abs()),
         ),
         ('o', Value::Int(number)) => {
-            based(layout, *number, "0", format!("{:o}", number.unsigned_abs()))
+            with_radix_prefix(layout, *number, "0", format!("{:o}", number.unsigned_abs()))
         }
-        ('b', Value::Int(number)) => based(
+        ('b', Value::Int(number)) => with_radix_prefix(
             layout,
             *number,
             "0b",
@@ -133,7 +134,7 @@ fn printed(layout: &Layout, verb: char, value: &Value) -> String {
             let digits = format!("{:.*}", layout.precision.unwrap_or(6), number.abs());
             signed(layout, number.is_sign_negative(), &digits)
         }
-        ('g', Value::Float(_)) => value.shown(),
+        ('g', Value::Float(_)) => value.formatted(),
         (verb, value) => return format!("%!{verb}({})", typed(value)),
     };
     padded(
@@ -143,14 +144,14 @@ fn printed(layout: &Layout, verb: char, value: &Value) -> String {
     )
 }
 
-fn cut(text: &str, layout: &Layout) -> String {
+fn truncate(text: &str, layout: &Layout) -> String {
     match layout.precision {
-        Some(most) => text.chars().take(most).collect(),
+        Some(limit) => text.chars().take(limit).collect(),
         None => text.to_owned(),
     }
 }
 
-fn based(layout: &Layout, number: i64, prefix: &str, digits: String) -> String {
+fn with_radix_prefix(layout: &Layout, number: i64, prefix: &str, digits: String) -> String {
     let prefix = if layout.sharp { prefix } else { "" };
     signed(layout, number < 0, &format!("{prefix}{digits}"))
 }
@@ -173,7 +174,7 @@ fn padded(layout: &Layout, text: String, is_number: bool) -> String {
     if !layout.zero {
         return format!("{}{text}", " ".repeat(missing));
     }
-    // Zeros stand between the sign and the digits.
+    // Zero padding goes between the sign and the digits.
     let sign = usize::from(is_number && text.starts_with(['-', '+', ' ']));
     format!("{}{}{}", &text[..sign], "0".repeat(missing), &text[sign..])
 }

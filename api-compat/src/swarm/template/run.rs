@@ -1,8 +1,8 @@
-//! Walks the tree of a template and writes its text.
+//! Executes a parsed template.
 //!
 //! Source: Go `text/template/exec.go`, with `missingkey=error`.
 //!
-//! **Invariant**: it ends, and holds little: every value that is made costs from a budget.
+//! **Invariant**: time and memory are bounded, because every value produced is charged to a budget.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -12,33 +12,33 @@ use super::parse::{Node, Operand, Pipe, Term};
 use super::value::Value;
 use crate::go_text::quote;
 
-/// Limit for all bytes that the values and the texts of one task's templates may have together.
+/// The maximum total size of the values and output of one task's templates.
 pub(super) const BUDGET_BYTES: usize = 16 << 20;
-/// What a step costs apart from its value.
+/// The fixed cost of an evaluation step.
 const STEP_BYTES: usize = 100;
 
-/// Why a template has no text.
+/// A template execution error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fault {
-    /// The place in the template.
+pub(super) struct ExecError {
+    /// The byte offset in the template.
     pub(super) at: usize,
     /// The expression as written.
     pub(super) expression: String,
-    /// The problem.
+    /// The error message.
     pub(super) problem: String,
 }
 
-/// The functions that only some templates have: a name and one argument.
+/// A callback for context-specific functions. It takes the function name and one argument.
 pub(super) type Lookup<'a> = &'a mut dyn FnMut(&str, &str) -> Result<String, String>;
 
-/// Writes the text of a template. `lookup` is called for functions that are not Go's.
+/// Executes a template. `lookup` handles functions that are not built in.
 pub(super) fn run(
     nodes: &[Node],
     root: &Value,
     budget: &Cell<usize>,
     lookup: Lookup<'_>,
-) -> Result<String, Fault> {
-    let mut run = Run {
+) -> Result<String, ExecError> {
+    let mut run = Executor {
         out: String::new(),
         variables: vec![("$".to_owned(), root.clone())],
         budget: budget.get(),
@@ -50,68 +50,68 @@ pub(super) fn run(
     Ok(run.out)
 }
 
-/// How a list of nodes ended.
+/// The control flow after a list of nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Flow {
-    On,
+    Next,
     Break,
     Continue,
 }
 
-struct Run<'a> {
+struct Executor<'a> {
     out: String,
     variables: Vec<(String, Value)>,
     budget: usize,
     lookup: Lookup<'a>,
 }
 
-impl Run<'_> {
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, Fault> {
-        let known = self.variables.len();
-        let mut flow = Flow::On;
+impl Executor<'_> {
+    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, ExecError> {
+        let declared = self.variables.len();
+        let mut flow = Flow::Next;
         for node in nodes {
             flow = self.node(node, dot)?;
-            if flow != Flow::On {
+            if flow != Flow::Next {
                 break;
             }
         }
-        self.variables.truncate(known);
+        self.variables.truncate(declared);
         Ok(flow)
     }
 
-    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, Fault> {
+    fn node(&mut self, node: &Node, dot: &Value) -> Result<Flow, ExecError> {
         match node {
             Node::Text(text) => {
-                self.spend(0, text.len())?;
+                self.charge(0, text.len())?;
                 self.out.push_str(text);
             }
             Node::Action(pipe) => {
                 let value = self.pipe(pipe, dot)?;
                 if pipe.variables.is_empty() {
-                    let shown = match value {
+                    let formatted = match value {
                         Value::Nil => "<no value>".to_owned(),
-                        value => value.shown(),
+                        value => value.formatted(),
                     };
-                    self.spend(0, shown.len())?;
-                    self.out.push_str(&shown);
+                    self.charge(0, formatted.len())?;
+                    self.out.push_str(&formatted);
                 }
             }
-            Node::Choice {
+            Node::Conditional {
                 with,
                 branches,
                 otherwise,
             } => {
-                let known = self.variables.len();
+                let declared = self.variables.len();
                 for (condition, body) in branches {
                     let value = self.pipe(condition, dot)?;
                     if value.is_true() {
                         let flow = self.nodes(body, if *with { &value } else { dot })?;
-                        self.variables.truncate(known);
+                        self.variables.truncate(declared);
                         return Ok(flow);
                     }
                 }
                 let flow = self.nodes(otherwise, dot)?;
-                self.variables.truncate(known);
+                self.variables.truncate(declared);
                 return Ok(flow);
             }
             Node::Range {
@@ -122,18 +122,18 @@ impl Run<'_> {
             Node::Break => return Ok(Flow::Break),
             Node::Continue => return Ok(Flow::Continue),
         }
-        Ok(Flow::On)
+        Ok(Flow::Next)
     }
 
-    /// Goes through the members of a map, or the numbers below one.
+    /// Iterates over a map's entries, or from 0 up to an integer.
     fn range(
         &mut self,
         over: &Pipe,
         body: &[Node],
         otherwise: &[Node],
         dot: &Value,
-    ) -> Result<Flow, Fault> {
-        let known = self.variables.len();
+    ) -> Result<Flow, ExecError> {
+        let declared = self.variables.len();
         let value = self.commands(over, dot)?;
         let items: Box<dyn Iterator<Item = (Value, Value)>> = match value {
             Value::Map(map) => Box::new(
@@ -144,32 +144,32 @@ impl Run<'_> {
                 Box::new((0..end).map(|number| (Value::Int(number), Value::Int(number))))
             }
             other => {
-                let problem = format!("range can't iterate over {}", other.shown());
-                return Err(fault(&over.commands[0][0], problem));
+                let problem = format!("range can't iterate over {}", other.formatted());
+                return Err(exec_error(&over.commands[0][0], problem));
             }
         };
         let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
-            self.spend(0, 0)?;
+            self.charge(0, 0)?;
             let values = match over.variables.len() {
                 2 => vec![key, value.clone()],
                 _ => vec![value.clone()],
             };
             self.set(over, values);
             let flow = self.nodes(body, &value)?;
-            self.variables.truncate(known);
+            self.variables.truncate(declared);
             if flow == Flow::Break {
                 break;
             }
         }
         match is_empty {
             true => self.nodes(otherwise, dot),
-            false => Ok(Flow::On),
+            false => Ok(Flow::Next),
         }
     }
 
-    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> Result<Value, Fault> {
+    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> Result<Value, ExecError> {
         let value = self.commands(pipe, dot)?;
         if !pipe.variables.is_empty() {
             self.set(pipe, vec![value.clone()]);
@@ -179,19 +179,19 @@ impl Run<'_> {
 
     fn set(&mut self, pipe: &Pipe, values: Vec<Value>) {
         for (name, value) in pipe.variables.iter().zip(values) {
-            let known = self
+            let declared = self
                 .variables
                 .iter_mut()
                 .rev()
-                .find(|(known, _)| known == name);
-            match known {
+                .find(|(declared, _)| declared == name);
+            match declared {
                 Some((_, old)) if !pipe.declares => *old = value,
                 _ => self.variables.push((name.clone(), value)),
             }
         }
     }
 
-    fn commands(&mut self, pipe: &Pipe, dot: &Value) -> Result<Value, Fault> {
+    fn commands(&mut self, pipe: &Pipe, dot: &Value) -> Result<Value, ExecError> {
         let mut last = None;
         for command in &pipe.commands {
             last = Some(self.command(command, dot, last)?);
@@ -204,17 +204,17 @@ impl Run<'_> {
         command: &[Operand],
         dot: &Value,
         last: Option<Value>,
-    ) -> Result<Value, Fault> {
+    ) -> Result<Value, ExecError> {
         let (first, arguments) = command.split_first().expect("a command has an operand");
         let Term::Function(name) = &first.term else {
             if !arguments.is_empty() || last.is_some() {
                 let problem = format!("can't give argument to non-function {}", expression(first));
-                return Err(fault(first, problem));
+                return Err(exec_error(first, problem));
             }
             return self.operand(first, dot);
         };
         if matches!(&**name, "and" | "or") {
-            return self.first_that_decides(first, arguments, dot, last);
+            return self.short_circuit(first, arguments, dot, last);
         }
         let mut values = Vec::new();
         for argument in arguments {
@@ -225,25 +225,25 @@ impl Run<'_> {
         self.with_fields(first, value)
     }
 
-    /// `and` and `or`: the first argument that decides, else the last.
-    fn first_that_decides(
+    /// Evaluates `and` or `or`: returns the first argument that determines the result, or else the last.
+    fn short_circuit(
         &mut self,
         function: &Operand,
         arguments: &[Operand],
         dot: &Value,
         last: Option<Value>,
-    ) -> Result<Value, Fault> {
-        let decides = function.term == Term::Function("or".to_owned());
+    ) -> Result<Value, ExecError> {
+        let stop_on = function.term == Term::Function("or".to_owned());
         let mut value = None;
         for argument in arguments {
             let next = self.operand(argument, dot)?;
-            if next.is_true() == decides {
+            if next.is_true() == stop_on {
                 return Ok(next);
             }
             value = Some(next);
         }
         last.or(value).ok_or_else(|| {
-            fault(
+            exec_error(
                 function,
                 format!(
                     "wrong number of args for {}: want at least 1 got 0",
@@ -254,38 +254,47 @@ impl Run<'_> {
     }
 
     /// Calls the function that a command begins with.
-    fn call(&mut self, command: &[Operand], name: &str, values: &[Value]) -> Result<Value, Fault> {
-        let result = match (functions::is_known(name), values) {
+    fn call(
+        &mut self,
+        command: &[Operand],
+        name: &str,
+        values: &[Value],
+    ) -> Result<Value, ExecError> {
+        let result = match (functions::is_builtin(name), values) {
             (true, values) => functions::call(name, values),
             (false, [Value::Text(argument)]) => (self.lookup)(name, argument).map(Value::Text),
             (false, _) => Err(format!("{name} needs one text")),
         };
         let at = command.first().map_or(0, |function| function.at);
-        let value = result.map_err(|problem| Fault {
+        let value = result.map_err(|problem| ExecError {
             at,
             expression: command.iter().map(expression).collect::<Vec<_>>().join(" "),
             problem: format!("error calling {name}: {problem}"),
         })?;
-        self.spend(at, size(&value))?;
+        self.charge(at, size(&value))?;
         Ok(value)
     }
 
-    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, Fault> {
+    fn operand(&mut self, operand: &Operand, dot: &Value) -> Result<Value, ExecError> {
         let value = match &operand.term {
             Term::Dot => field(operand, dot)?.clone(),
             Term::Variable(name) => {
-                let known = self.variables.iter().rev().find(|(known, _)| known == name);
-                let (_, value) =
-                    known.ok_or_else(|| fault(operand, format!("undefined variable: {name}")))?;
+                let declared = self
+                    .variables
+                    .iter()
+                    .rev()
+                    .find(|(declared, _)| declared == name);
+                let (_, value) = declared
+                    .ok_or_else(|| exec_error(operand, format!("undefined variable: {name}")))?;
                 field(operand, value)?.clone()
             }
             Term::Literal(value) => {
-                self.spend(operand.at, size(value))?;
+                self.charge(operand.at, size(value))?;
                 return self.with_fields(operand, value.clone());
             }
             Term::Function(name) => {
                 let value = match &**name {
-                    "and" | "or" => return self.first_that_decides(operand, &[], dot, None),
+                    "and" | "or" => return self.short_circuit(operand, &[], dot, None),
                     name => self.call(std::slice::from_ref(operand), name, &[])?,
                 };
                 return self.with_fields(operand, value);
@@ -295,20 +304,20 @@ impl Run<'_> {
                 return self.with_fields(operand, value);
             }
         };
-        self.spend(operand.at, size(&value))?;
+        self.charge(operand.at, size(&value))?;
         Ok(value)
     }
 
-    fn with_fields(&mut self, operand: &Operand, value: Value) -> Result<Value, Fault> {
+    fn with_fields(&mut self, operand: &Operand, value: Value) -> Result<Value, ExecError> {
         match operand.fields.is_empty() {
             true => Ok(value),
             false => field(operand, &value).cloned(),
         }
     }
 
-    fn spend(&mut self, at: usize, bytes: usize) -> Result<(), Fault> {
+    fn charge(&mut self, at: usize, bytes: usize) -> Result<(), ExecError> {
         let left = self.budget.checked_sub(bytes + STEP_BYTES);
-        self.budget = left.ok_or_else(|| Fault {
+        self.budget = left.ok_or_else(|| ExecError {
             at,
             expression: "template".to_owned(),
             problem: format!("it needs more than {} MiB", BUDGET_BYTES >> 20),
@@ -317,8 +326,8 @@ impl Run<'_> {
     }
 }
 
-/// Follows the fields of an operand.
-fn field<'a>(operand: &Operand, value: &'a Value) -> Result<&'a Value, Fault> {
+/// Evaluates an operand's field chain.
+fn field<'a>(operand: &Operand, value: &'a Value) -> Result<&'a Value, ExecError> {
     let mut value = value;
     for (at, name) in &operand.fields {
         let found = match value {
@@ -329,7 +338,7 @@ fn field<'a>(operand: &Operand, value: &'a Value) -> Result<&'a Value, Fault> {
             Value::Map(map) => map.get(name),
             _ => None,
         };
-        value = found.ok_or_else(|| Fault {
+        value = found.ok_or_else(|| ExecError {
             at: *at,
             expression: expression(operand),
             problem: match value {
@@ -341,15 +350,15 @@ fn field<'a>(operand: &Operand, value: &'a Value) -> Result<&'a Value, Fault> {
     Ok(value)
 }
 
-fn fault(operand: &Operand, problem: String) -> Fault {
-    Fault {
+fn exec_error(operand: &Operand, problem: String) -> ExecError {
+    ExecError {
         at: operand.at,
         expression: expression(operand),
         problem,
     }
 }
 
-/// An operand as it was written, or nearly so.
+/// Reconstructs an operand's approximate source text.
 fn expression(operand: &Operand) -> String {
     let fields: String = operand
         .fields
@@ -361,21 +370,21 @@ fn expression(operand: &Operand) -> String {
         Term::Dot => fields,
         Term::Variable(name) | Term::Function(name) => format!("{name}{fields}"),
         Term::Literal(Value::Text(text)) => quote(text),
-        Term::Literal(value) => value.shown(),
+        Term::Literal(value) => value.formatted(),
         Term::Pipe(_) => format!("(…){fields}"),
     }
 }
 
-/// The bytes of a value.
+/// Returns the size of a value in bytes.
 fn size(value: &Value) -> usize {
-    let of_map = |map: &BTreeMap<String, Value>| {
+    let map_size = |map: &BTreeMap<String, Value>| {
         map.iter()
             .map(|(key, value)| key.len() + size(value))
             .sum::<usize>()
     };
     match value {
         Value::Text(text) => text.len(),
-        Value::Map(map) => of_map(map),
+        Value::Map(map) => map_size(map),
         Value::Object(_, fields) => fields.iter().map(|(_, value)| size(value)).sum(),
         Value::Nil | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 8,
     }

@@ -26,19 +26,19 @@ fn labels() -> BTreeMap<String, String> {
 
 #[track_caller]
 fn check(text: &str, expected: &str) {
-    let said = context(&labels()).expand(text);
-    let said = said.unwrap_or_else(|error| error.to_string());
-    assert_eq!(said, expected, "{text}");
+    let actual = context(&labels()).expand(text);
+    let actual = actual.unwrap_or_else(|error| error.to_string());
+    assert_eq!(actual, expected, "{text}");
 }
 
-/// Checks the error behind `template: expansion:`.
+/// Checks the error after `template: expansion:`.
 #[track_caller]
-fn refuse(text: &str, expected: &str) {
+fn reject(text: &str, expected: &str) {
     check(text, &format!("template: expansion:{expected}"));
 }
 
 #[test]
-fn fields_are_those_of_the_task() {
+fn expands_task_fields() {
     check("plain }} text", "plain }} text");
     check(
         "{{.Service.Name}}-{{.Task.Slot}}.{{.Node.Hostname}}",
@@ -60,7 +60,7 @@ fn fields_are_those_of_the_task() {
 }
 
 #[test]
-fn blocks_choose_and_repeat() {
+fn evaluates_conditionals_and_loops() {
     check(
         "{{if .Service.Labels.n}}a{{else if eq .Task.Slot \"3\"}}b{{else}}c{{end}}",
         "b",
@@ -84,7 +84,7 @@ fn blocks_choose_and_repeat() {
 }
 
 #[test]
-fn functions_are_gos() {
+fn functions_match_go() {
     check(
         r#"{{.Service.Name | printf "%s-%03d" "x"}}"#,
         "x-%!d(string=web)",
@@ -125,46 +125,46 @@ fn functions_are_gos() {
 }
 
 #[test]
-fn errors_name_the_place() {
-    refuse(
+fn errors_include_the_location() {
+    reject(
         "{{.Foo}}",
         r#"1:2: executing "expansion" at <.Foo>: can't evaluate field Foo in type *template.Context"#,
     );
-    refuse(
+    reject(
         "a\nb{{.Service.Labels.none}}",
         r#"2:18: executing "expansion" at <.Service.Labels.none>: map has no entry for key "none""#,
     );
-    refuse("{{foo}}", r#"1: function "foo" not defined"#);
-    refuse(r#"{{secret "x"}}"#, r#"1: function "secret" not defined"#);
-    refuse("\n{{", "2: unclosed action");
-    refuse("{{if}}{{end}}", "1: missing value for command");
-    refuse("{{if 1}}", "1: unexpected EOF");
-    refuse("{{end}}", "1: unexpected {{end}}");
-    refuse("{{$x}}", r#"1: undefined variable "$x""#);
-    refuse(
+    reject("{{foo}}", r#"1: function "foo" not defined"#);
+    reject(r#"{{secret "x"}}"#, r#"1: function "secret" not defined"#);
+    reject("\n{{", "2: unclosed action");
+    reject("{{if}}{{end}}", "1: missing value for command");
+    reject("{{if 1}}", "1: unexpected EOF");
+    reject("{{end}}", "1: unexpected {{end}}");
+    reject("{{$x}}", r#"1: undefined variable "$x""#);
+    reject(
         "{{template \"x\"}}",
         "1: {{template}} is not supported here: write its content in its place",
     );
-    refuse(
+    reject(
         r#"{{index "abc" 9}}"#,
         r#"1:2: executing "expansion" at <index "abc" 9>: error calling index: index out of range: 9"#,
     );
 }
 
 #[test]
-fn payloads_have_what_the_container_has() {
+fn payloads_read_environment_secrets_and_configs() {
     let payloads = Payloads {
         env: [("A", "1")].into(),
         secrets: [("key", &b"s3"[..]), ("bin", &b"\xff"[..])].into(),
         configs: [("/etc/c", &b"c"[..])].into(),
     };
     let check = |text: &str, expected: &str, is_secret: bool| {
-        let said = context(&labels()).expand_payload(text, &payloads);
-        let said = said.unwrap_or_else(|error| Expanded {
+        let actual = context(&labels()).expand_payload(text, &payloads);
+        let actual = actual.unwrap_or_else(|error| Expanded {
             text: error.to_string(),
             is_secret,
         });
-        assert_eq!((&*said.text, said.is_secret), (expected, is_secret));
+        assert_eq!((&*actual.text, actual.is_secret), (expected, is_secret));
     };
     check(
         r#"{{env "A"}}{{env "B"}}{{config "/etc/c"}}{{.Task.Slot}}"#,
@@ -172,46 +172,46 @@ fn payloads_have_what_the_container_has() {
         false,
     );
     check(r#"{{ secret "key" }}"#, "s3", true);
-    let fault = |name: &str, problem: &str| {
+    let exec_error = |name: &str, problem: &str| {
         let place =
             format!("template: expansion:1:2: executing \"expansion\" at <secret \"{name}\">");
         format!("{place}: error calling secret: secret {problem}")
     };
     check(
         r#"{{secret "none"}}"#,
-        &fault("none", "target none not found"),
+        &exec_error("none", "target none not found"),
         false,
     );
     check(
         r#"{{secret "bin"}}"#,
-        &fault("bin", "bin is no text"),
+        &exec_error("bin", "bin is no text"),
         false,
     );
 }
 
 #[test]
-fn a_template_cannot_grow_without_bound() {
-    let too_much = |text: &str| {
-        let said = context(&labels()).expand(text).expect_err("too much");
+fn expansion_is_bounded() {
+    let exceeds_budget = |text: &str| {
+        let actual = context(&labels()).expand(text).expect_err("too much");
         assert!(
-            said.to_string().ends_with("it needs more than 16 MiB"),
-            "{said}"
+            actual.to_string().ends_with("it needs more than 16 MiB"),
+            "{actual}"
         );
     };
-    too_much(&format!(
+    exceeds_budget(&format!(
         "{{{{$x := `{}`}}}}{}",
         "x".repeat(1000),
         "{{$x = print $x $x}}".repeat(40)
     ));
-    too_much("{{range 9000000000}}{{end}}");
-    too_much("{{range 100000}}{{range 100000}}{{end}}{{end}}");
+    exceeds_budget("{{range 9000000000}}{{end}}");
+    exceeds_budget("{{range 100000}}{{range 100000}}{{end}}{{end}}");
     let deep = "{{if 1}}".repeat(100_000);
-    refuse(
+    reject(
         &deep,
         "1: more than 50 blocks or parentheses within each other",
     );
     let deep = format!("{{{{{}1}}}}", "(".repeat(100_000));
-    refuse(
+    reject(
         &deep,
         "1: more than 50 blocks or parentheses within each other",
     );
@@ -219,7 +219,7 @@ fn a_template_cannot_grow_without_bound() {
 
 proptest! {
     #[test]
-    fn no_template_breaks_it(parts in proptest::collection::vec(prop_oneof![
+    fn arbitrary_templates_do_not_panic(parts in proptest::collection::vec(prop_oneof![
         Just("{{"), Just("}}"), Just("{{-"), Just("-}}"), Just(" "), Just("\""), Just("`"), Just("'"), Just("\\"), Just("("),
         Just(")"), Just("|"), Just("$x"), Just(":="), Just("="), Just(","), Just("if"), Just("else"), Just("end"), Just("range"),
         Just("with"), Just("printf"), Just("index"), Just("slice"), Just(".Service"), Just(".Labels"), Just("."), Just("5"),
@@ -230,7 +230,7 @@ proptest! {
     }
 
     #[test]
-    fn no_format_breaks_it(format in "[%+\\-# 0-9.sdxqvfcé]{0,12}", number: i64, text in "\\PC{0,5}") {
+    fn arbitrary_formats_do_not_panic(format in "[%+\\-# 0-9.sdxqvfcé]{0,12}", number: i64, text in "\\PC{0,5}") {
         let values = [Value::Int(number), Value::Text(text), Value::Float(-0.5)];
         printf::printf(&format, &values);
     }

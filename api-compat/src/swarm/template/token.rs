@@ -1,8 +1,8 @@
-//! The tokens within `{{` and `}}`.
+//! The lexer for the text between `{{` and `}}`.
 //!
 //! Source: Go `text/template/parse/lex.go`.
 
-/// A token with its place in the text.
+/// A token with its byte offset in the template.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Token {
     pub(super) at: usize,
@@ -20,11 +20,11 @@ pub(super) enum Kind {
     Variable(String),
     /// A keyword or a function.
     Word(String),
-    /// A quoted text.
+    /// A string literal.
     Text(String),
-    /// A whole number, or a character.
+    /// An integer or character literal.
     Int(i64),
-    /// Another number.
+    /// A floating-point literal.
     Float(f64),
     /// `|`
     Pipe,
@@ -38,11 +38,11 @@ pub(super) enum Kind {
     Declare,
     /// `=`
     Assign,
-    /// White space. It separates `a .b` from `a.b`.
+    /// Whitespace. It separates `a .b` from `a.b`.
     Space,
 }
 
-/// Splits the inside of an action into tokens. `from` is its place in the text.
+/// Splits the inside of an action into tokens. `from` is its byte offset in the template.
 pub(super) fn tokens(inside: &str, from: usize) -> Result<Vec<Token>, String> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -106,7 +106,7 @@ fn number(rest: &str) -> Result<(Kind, usize), String> {
         Some(digits) => (-1, digits),
         None => (1, bare.strip_prefix('+').unwrap_or(&bare)),
     };
-    let whole = match digits.get(..2) {
+    let integer = match digits.get(..2) {
         Some("0x" | "0X") => i64::from_str_radix(&digits[2..], 16).ok(),
         Some("0b" | "0B") => i64::from_str_radix(&digits[2..], 2).ok(),
         Some("0o" | "0O") => i64::from_str_radix(&digits[2..], 8).ok(),
@@ -115,7 +115,7 @@ fn number(rest: &str) -> Result<(Kind, usize), String> {
     let is_decimal = digits
         .bytes()
         .all(|b| b.is_ascii_digit() || b".eE+-".contains(&b));
-    match (whole, bare.parse::<f64>()) {
+    match (integer, bare.parse::<f64>()) {
         (Some(number), _) => Ok((Kind::Int(sign * number), length)),
         (None, Ok(number)) if is_decimal => Ok((Kind::Float(number), length)),
         _ => Err(format!(
@@ -154,7 +154,7 @@ fn character(rest: &str) -> Result<(Kind, usize), String> {
     }
 }
 
-/// Reads what follows a backslash.
+/// Parses an escape sequence after its backslash.
 fn escaped(chars: &mut impl Iterator<Item = (usize, char)>, quote: char) -> Option<char> {
     let (_, c) = chars.next()?;
     let mut code = |digits: u32, base: u32| {

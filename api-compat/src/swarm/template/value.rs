@@ -1,23 +1,23 @@
-//! The values of a template, with Go's rules for printing and truth.
+//! The values of a template, with Go's rules for formatting and truthiness.
 
 use std::collections::BTreeMap;
 
 /// A value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
-    /// Nothing.
+    /// Go's `nil`.
     Nil,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// Another number.
+    /// A floating-point number.
     Float(f64),
-    /// A text.
+    /// A string.
     Text(String),
     /// A map, such as the labels of a service.
     Map(BTreeMap<String, Self>),
-    /// An object with fixed fields, such as the node. Go's name for its type is part of messages.
+    /// A struct, such as the node, with its Go type name for error messages.
     Object(&'static str, Vec<(&'static str, Self)>),
 }
 
@@ -35,7 +35,7 @@ impl Value {
         }
     }
 
-    /// Go's name for its type.
+    /// Returns the Go type name.
     pub(super) const fn type_name(&self) -> &'static str {
         match self {
             Self::Nil => "<nil>",
@@ -48,8 +48,8 @@ impl Value {
         }
     }
 
-    /// The value as `%v` prints it.
-    pub(super) fn shown(&self) -> String {
+    /// Returns the value as `%v` prints it.
+    pub(super) fn formatted(&self) -> String {
         let join = |parts: Vec<String>| parts.join(" ");
         match self {
             Self::Nil => "<nil>".to_owned(),
@@ -60,11 +60,11 @@ impl Value {
             Self::Map(map) => {
                 let entries = map
                     .iter()
-                    .map(|(key, value)| format!("{key}:{}", value.shown()));
+                    .map(|(key, value)| format!("{key}:{}", value.formatted()));
                 format!("map[{}]", join(entries.collect()))
             }
             Self::Object(_, fields) => {
-                let fields = fields.iter().map(|(_, value)| value.shown());
+                let fields = fields.iter().map(|(_, value)| value.formatted());
                 format!("{{{}}}", join(fields.collect()))
             }
         }
