@@ -113,17 +113,17 @@ fn read(text: &str) -> Result<Affinity, String> {
         "image" => (Subject::Image, value),
         "label" => match value.split_once('=') {
             Some(("", _)) => {
-                return Err("a label has a key, as in label==tier or label==tier=front".to_owned());
+                return Err("missing label key, as in label==tier or label==tier=front".to_owned());
             }
             Some((_, "")) => {
-                return Err(format!("a value must follow, as in label=={value}front"));
+                return Err(format!("expected a label value, as in label=={value}front"));
             }
             Some((label, value)) => (Subject::Label(label.to_owned()), value),
             None => (Subject::HasLabel(value.to_owned()), "*"),
         },
         "node" => {
             return Err(format!(
-                "an affinity is to containers and images: what is said of nodes is a constraint, as in constraint:{text}"
+                "affinities apply to containers and images: to select a node, use a constraint, as in constraint:{text}"
             ));
         }
         _ => (Subject::Label(key.to_owned()), value),
@@ -195,7 +195,7 @@ mod tests {
     fn syntax_errors_suggest_a_fix() {
         assert_rejected(
             "container=web",
-            "\"container=web\": it has neither == nor !=, as in container==web",
+            "\"container=web\": expected == or !=, as in container==web",
         );
         assert_rejected("web", "as in container==web");
         assert_rejected("container==!web", "written with !=, as in container!=web");
@@ -204,10 +204,13 @@ mod tests {
             "a value must follow the operator, as in container==b",
         );
         assert_rejected("node==host1", "as in constraint:node==host1");
-        assert_rejected("container==/web[/", "/web[/ is no regular expression");
-        assert_rejected("==web", "\"\" is no key");
-        assert_rejected("label===x", "with no further =");
-        assert_rejected("label==x=", "a value must follow, as in label==x=front");
+        assert_rejected(
+            "container==/web[/",
+            "/web[/ is not a valid regular expression",
+        );
+        assert_rejected("==web", "\"\" is not a valid key");
+        assert_rejected("label===x", "unexpected = after the operator");
+        assert_rejected("label==x=", "expected a label value, as in label==x=front");
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Constraint {
             return Self::parse(text);
         }
         Err(BadConstraint {
-            problem: "a whitelist names nodes, as in node==host1|host2".to_owned(),
+            problem: "a whitelist must list nodes, as in node==host1|host2".to_owned(),
             text: text.trim().to_owned(),
         })
     }
@@ -204,12 +204,8 @@ impl RawExpression<'_> {
 pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
     let operators = [text.find("=="), text.find("!=")];
     let at = operators.into_iter().flatten().min();
-    let at = at.ok_or_else(|| {
-        format!(
-            "it has neither == nor !=, as in {}",
-            split_raw(text).suggestion()
-        )
-    })?;
+    let at =
+        at.ok_or_else(|| format!("expected == or !=, as in {}", split_raw(text).suggestion()))?;
     let (key, rest) = text.split_at(at);
     let (operator, value) = rest.split_at(2);
     let key = key.trim_end();
@@ -224,18 +220,14 @@ pub(crate) fn split(text: &str) -> Result<Parts<'_>, String> {
         ));
     }
     if value.starts_with('=') {
-        return Err(format!(
-            "the operator is {operator}, with no further = behind it"
-        ));
+        return Err(format!("unexpected = after the operator {operator}"));
     }
     // No valid value begins with `!`, and dropping it would invert the condition.
     if let Some(rest) = value.strip_prefix('!') {
-        return Err(format!(
-            "what is not to be is written with !=, as in {key}!={rest}"
-        ));
+        return Err(format!("negation is written with !=, as in {key}!={rest}"));
     }
     if value.contains(char::is_control) {
-        return Err("the value holds a control character".to_owned());
+        return Err("the value contains a control character".to_owned());
     }
     Ok(Parts {
         key,
@@ -251,7 +243,7 @@ pub(crate) fn check_key(text: &str) -> Result<(), String> {
     let rest = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     if !first || !text.chars().all(rest) {
         return Err(format!(
-            "{} is no key: it begins with a letter, a digit or _, and goes on with letters, digits, -, _, . and /",
+            "{} is not a valid key: it must start with a letter, a digit or _, and contain only letters, digits, -, _, . and /",
             crate::go_text::quote(text)
         ));
     }
@@ -279,8 +271,8 @@ fn parse_key(text: &str) -> Result<Key, String> {
         "node.platform.arch" => Ok(Key::Arch),
         // A typo here must not become a condition that every node meets, or none.
         _ if lower.starts_with("node.") || lower.starts_with("engine.") => Err(format!(
-            "{text} is none of node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
-             node.labels.NAME, engine.labels.NAME; a label of that name is engine.labels.{text}"
+            "{text} is not one of node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
+             node.labels.NAME, engine.labels.NAME; for a label of that name, use engine.labels.{text}"
         )),
         _ => Ok(Key::Bare(text.to_owned())),
     }
@@ -310,7 +302,10 @@ fn parse_names(value: &str) -> Result<Pattern, String> {
     }
     let names = value.split(['|', ',']).map(str::trim);
     let names = names.map(|name| match name {
-        "" => Err("between the bars stands a name, as in node==host1|host2".to_owned()),
+        "" => Err(
+            "expected a node name on both sides of each separator, as in node==host1|host2"
+                .to_owned(),
+        ),
         name => pattern(name, false),
     });
     names.collect::<Result<_, _>>().map(Pattern::OneOf)
@@ -324,7 +319,7 @@ pub(crate) fn pattern(value: &str, ignore_case: bool) -> Result<Pattern, String>
     if let Some(regex) = inside.filter(|regex| !regex.is_empty()) {
         return compile(regex, ignore_case)
             .map(Pattern::Regex)
-            .map_err(|_| format!("{value} is no regular expression, as in /host[0-9]+/"));
+            .map_err(|_| format!("{value} is not a valid regular expression, as in /host[0-9]+/"));
     }
     if value.contains('*') {
         let parts: Vec<_> = value.split('*').map(regex::escape).collect();
@@ -500,10 +495,7 @@ mod tests {
 
     #[test]
     fn syntax_errors_suggest_a_fix() {
-        assert_rejected(
-            "zone=b",
-            "\"zone=b\": it has neither == nor !=, as in zone==b",
-        );
+        assert_rejected("zone=b", "\"zone=b\": expected == or !=, as in zone==b");
         assert_rejected("zone", "as in zone==b");
         assert_rejected("", "as in zone==b");
         // The error suggests the expression that was probably intended.
@@ -520,30 +512,36 @@ mod tests {
             ("~=b", "zone==b"),
         ] {
             let actual = Constraint::parse(text).expect_err(text).to_string();
-            let advice = format!("it has neither == nor !=, as in {suggestion}");
+            let advice = format!("expected == or !=, as in {suggestion}");
             assert!(actual.ends_with(&advice), "{actual}");
         }
         assert_rejected(
             "==b",
-            "\"\" is no key: it begins with a letter, a digit or _",
+            "\"\" is not a valid key: it must start with a letter, a digit or _",
         );
-        assert_rejected("-zone==b", "\"-zone\" is no key");
-        assert_rejected("zo ne==b", "\"zo ne\" is no key");
+        assert_rejected("-zone==b", "\"-zone\" is not a valid key");
+        assert_rejected("zo ne==b", "\"zo ne\" is not a valid key");
         assert_rejected("zone==", "a value must follow the operator, as in zone==b");
         assert_rejected("zone!=~", "a value must follow the operator, as in zone!=b");
-        assert_rejected("zone===b", "the operator is ==, with no further =");
+        assert_rejected("zone===b", "unexpected = after the operator ==");
         assert_rejected("zone==a\nb", "control character");
         assert_rejected("zone==!b", "written with !=, as in zone!=b");
         assert_rejected("zone==~!b", "written with !=, as in zone!=b");
-        assert_rejected("zone=!b", "neither == nor !=, as in zone!=b");
-        assert_rejected("node==host1||host2", "between the bars stands a name");
-        assert_rejected("node.lables.zone==b", "is none of node.id, node.hostname");
-        assert_rejected("node.labels.==b", "is none of node.id");
+        assert_rejected("zone=!b", "expected == or !=, as in zone!=b");
+        assert_rejected(
+            "node==host1||host2",
+            "expected a node name on both sides of each separator",
+        );
+        assert_rejected(
+            "node.lables.zone==b",
+            "is not one of node.id, node.hostname",
+        );
+        assert_rejected("node.labels.==b", "is not one of node.id");
         assert_rejected(
             "engine.version==1",
-            "a label of that name is engine.labels.engine.version",
+            "for a label of that name, use engine.labels.engine.version",
         );
-        assert_rejected("node==/host[/", "/host[/ is no regular expression");
+        assert_rejected("node==/host[/", "/host[/ is not a valid regular expression");
         assert_rejected(
             "node.ip==10.0.0.0/33",
             "neither an IP address nor a network",
@@ -560,7 +558,7 @@ mod tests {
         assert_eq!(
             read("zone==b"),
             Err(
-                "invalid constraint \"zone==b\": a whitelist names nodes, as in node==host1|host2"
+                "invalid constraint \"zone==b\": a whitelist must list nodes, as in node==host1|host2"
                     .to_owned()
             )
         );
@@ -574,7 +572,7 @@ mod tests {
         ] {
             let actual = read(other).expect_err(other);
             assert!(
-                actual.ends_with(": a whitelist names nodes, as in node==host1|host2"),
+                actual.ends_with(": a whitelist must list nodes, as in node==host1|host2"),
                 "{actual}"
             );
         }

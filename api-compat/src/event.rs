@@ -87,7 +87,7 @@ impl<'a> Event<'a> {
     pub fn parse(line: &'a [u8]) -> Result<Self, Malformed> {
         let root = View::parse(line)?;
         if !root.is_object() {
-            let error: serde_json::Error = serde::de::Error::custom("an event is no object");
+            let error: serde_json::Error = serde::de::Error::custom("event is not a JSON object");
             return Err(error.into());
         }
         let actor = root.get("Actor");

@@ -80,7 +80,7 @@ impl Wishes {
             let Some(name) = resource(&key) else { continue };
             let amount = Amount::read(&value).ok_or_else(|| {
                 ApiError::bad_parameter(format!(
-                    "label {key}: {} is no amount: give a number, or {ALL}",
+                    "label {key}: {} is not a valid amount: expected a number or {ALL}",
                     crate::go_text::quote(&value)
                 ))
             })?;
@@ -235,7 +235,7 @@ pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::bad_parameter(format!(
-        "label {key} says how many of them a node has, and {} is no number",
+        "label {key}: invalid resource count {}: expected a number",
         crate::go_text::quote(value)
     )))
 }
@@ -318,7 +318,7 @@ mod tests {
         );
         for invalid in ["", "-1", "1.5", "many", "4294967296"] {
             let message = format!(
-                "label com.flotilla.resource.gpu: \"{invalid}\" is no amount: give a number, or all"
+                "label com.flotilla.resource.gpu: \"{invalid}\" is not a valid amount: expected a number or all"
             );
             check("[]", &label(invalid), &message);
         }
@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(
             message,
             Err(
-                "label com.flotilla.resource.gpu says how many of them a node has, and \"all\" is no number"
+                "label com.flotilla.resource.gpu: invalid resource count \"all\": expected a number"
                     .to_owned()
             )
         );

@@ -208,7 +208,7 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
         Err(ApiError::bad_parameter(message))
     };
     if let Some(kind) = belongs_on(label) {
-        return reject(format!("it is one for {kind}"));
+        return reject(format!("it applies to {kind}"));
     }
     let known = || CONTAINER_LABELS.into_iter().chain([RESOURCE]);
     // In `resource.NAME`, any name is allowed.
@@ -226,7 +226,7 @@ pub fn check_of_container(label: &str) -> Result<(), ApiError> {
     {
         Some((_, nearest)) => reject(format!("did you mean {nearest}?")),
         None => reject(format!(
-            "those of containers are {}",
+            "valid container labels are {}",
             known().collect::<Vec<_>>().join(", ")
         )),
     }
@@ -248,7 +248,7 @@ pub fn check_of_service(label: &str) -> Result<(), ApiError> {
         (CONSTRAINT, ..) => "use --constraint, or deploy.placement in a stack file".to_owned(),
         (_, None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         _ => format!(
-            "those of services are {}, {RESOURCE}",
+            "valid service labels are {}, {RESOURCE}",
             SERVICE_LABELS.join(", ")
         ),
     };
@@ -285,7 +285,7 @@ fn check_allowed(object: &str, label: &str, allowed: &[&str]) -> Result<(), ApiE
         return Ok(());
     }
     let reason = match (belongs_on(label), closest(label, allowed.iter().copied())) {
-        (Some(kind), _) => format!("it is one for {kind}"),
+        (Some(kind), _) => format!("it applies to {kind}"),
         (None, Some(suggestion)) => format!("did you mean {suggestion}?"),
         (None, None) => format!("the prefix {PREFIX} is reserved"),
     };
@@ -387,11 +387,11 @@ mod tests {
         suggests("com.flotilla.entry.x", ENTRY);
         suggests("com.flotilla.resource.", RESOURCE);
         suggests("com.flotilla.resources.gpu", RESOURCE);
-        check("com.flotilla.slots", "it is one for nodes");
-        check("com.flotilla.route", "it is one for services");
-        check("com.flotilla.scale.cpu", "it is one for services");
-        check("com.flotilla.volume", "it is one for volumes");
-        let all = "those of containers are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
+        check("com.flotilla.slots", "it applies to nodes");
+        check("com.flotilla.route", "it applies to services");
+        check("com.flotilla.scale.cpu", "it applies to services");
+        check("com.flotilla.volume", "it applies to volumes");
+        let all = "valid container labels are com.flotilla.constraint, com.flotilla.affinity, com.flotilla.strategy, \
                    com.flotilla.entry, com.flotilla.on-node-loss, com.flotilla.min-available, com.flotilla.exclusive, \
                    com.flotilla.resource.NAME";
         check("com.flotilla.zone", all);
@@ -405,7 +405,7 @@ mod tests {
             assert_eq!(check_of_service(label), Ok(()), "{label}");
         }
         let actual = check_of_service(MIN_AVAILABLE).map_err(|error| error.message);
-        let expected = "the label com.flotilla.min-available would have no effect on a service: those of services are \
+        let expected = "the label com.flotilla.min-available would have no effect on a service: valid service labels are \
                         com.flotilla.http, com.flotilla.route, com.flotilla.tls, com.flotilla.backend-protocol, \
                         com.flotilla.trusted-proxies, com.flotilla.proxy-protocol, com.flotilla.listen, \
                         com.flotilla.hostconfig, com.flotilla.schedule, com.flotilla.drain, com.flotilla.depends-on, com.flotilla.scale, \
@@ -430,8 +430,8 @@ mod tests {
                 check_of_volume("com.flotilla.volumes"),
                 "mean com.flotilla.volume?",
             ),
-            (check_of_volume(CONSTRAINT), "for containers"),
-            (check_of_node(BUILDER, "false"), "for engines"),
+            (check_of_volume(CONSTRAINT), "applies to containers"),
+            (check_of_node(BUILDER, "false"), "applies to engines"),
             (check_of_node(SLOTS, "many"), "must be a number"),
             (
                 check_of_node("com.flotilla.slot", "1"),

@@ -81,11 +81,11 @@ impl AskedAddresses {
         let root = View::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
         let is_true = |field: &str| root.get_folded(field).and_then(|on| on.bool()) == Some(true);
         if is_true("EnableIPv6") {
-            return Err(unsupported_option("has IPv4 only: leave --ipv6 out"));
+            return Err(unsupported_option("supports only IPv4: remove --ipv6"));
         }
         if is_true("Ingress") {
             return Err(unsupported_option(
-                "is no ingress network: the cluster's entry point publishes ports without one",
+                "cannot be an ingress network: the cluster publishes ports without one",
             ));
         }
         let options = root.get_folded("Options");
@@ -94,7 +94,7 @@ impl AskedAddresses {
             match &*name {
                 "encrypted" => {
                     return Err(unsupported_option(
-                        "is not encrypted: use one between hosts that trust their wire, or encrypt below it",
+                        "is not encrypted: use it on a trusted network, or encrypt the underlying network",
                     ));
                 }
                 MTU => {
@@ -119,7 +119,7 @@ impl AskedAddresses {
         let driver = ipam.get_folded("Driver").and_then(|driver| driver.str());
         if !matches!(driver.as_deref(), None | Some("" | "default")) {
             return Err(unsupported_option(
-                "takes its addresses from the cluster: leave --ipam-driver out",
+                "takes its addresses from the cluster: remove --ipam-driver",
             ));
         }
         let configs = ipam.get_folded("Config");
@@ -128,7 +128,7 @@ impl AskedAddresses {
             return Ok(());
         };
         if configs.next().is_some() {
-            return Err(unsupported_option("has one subnet"));
+            return Err(unsupported_option("supports only one subnet"));
         }
         let text = |field: &str| {
             let text = config.get_folded(field).and_then(|text| text.str());
@@ -138,7 +138,7 @@ impl AskedAddresses {
         let reserved = config.get_folded("AuxiliaryAddresses");
         if text("Gateway").is_some() || reserved.iter().flat_map(View::members).next().is_some() {
             return Err(unsupported_option(
-                "has a gateway on each node, whose address follows from the subnet: leave --gateway and --aux-address out",
+                "has a gateway on each node, whose address is derived from the subnet: remove --gateway and --aux-address",
             ));
         }
         self.subnet = text("Subnet");
@@ -157,7 +157,7 @@ pub fn has_bridge_options(body: &[u8]) -> bool {
 }
 
 fn unsupported_option(reason: &str) -> ApiError {
-    ApiError::not_implemented(format!("a network that crosses hosts {reason}"))
+    ApiError::not_implemented(format!("an overlay network {reason}"))
 }
 
 /// Returns the static addresses in a container create request, by network.
@@ -270,16 +270,16 @@ mod tests {
             "invalid MTU: x",
         );
         check(r#"{"Options":{"encrypted":""}}"#, "is not encrypted");
-        check(r#"{"EnableIPv6":true}"#, "has IPv4 only");
-        check(r#"{"Ingress":true}"#, "is no ingress network");
-        check(r#"{"IPAM":{"Driver":"other"}}"#, "leave --ipam-driver out");
+        check(r#"{"EnableIPv6":true}"#, "supports only IPv4");
+        check(r#"{"Ingress":true}"#, "cannot be an ingress network");
+        check(r#"{"IPAM":{"Driver":"other"}}"#, "remove --ipam-driver");
         check(
             r#"{"IPAM":{"Config":[{"Gateway":"10.1.0.1"}]}}"#,
-            "leave --gateway",
+            "remove --gateway",
         );
         check(
             r#"{"IPAM":{"Config":[{"Subnet":"10.1.0.0/16"},{"Subnet":"10.2.0.0/16"}]}}"#,
-            "has one subnet",
+            "supports only one subnet",
         );
     }
 

@@ -229,8 +229,8 @@ pub fn check_build_arguments(json: &str) -> Result<(), ApiError> {
     match policy {
         None => Ok(()),
         Some(name) => Err(ApiError::bad_parameter(format!(
-            "build argument {name}: builds take no wishes of where they run; what is built comes to each node that needs it, and \
-             engines with the label com.flotilla.builder=false build nothing"
+            "build argument {name}: builds do not support placement rules; the image is copied to each node that needs it, and \
+             engines with the label com.flotilla.builder=false do not run builds"
         ))),
     }
 }
@@ -251,11 +251,11 @@ fn read_rescheduling(policies: &[String]) -> Result<Option<bool>, ApiError> {
         [one] if lenient::is_keyword(one, "off") => Ok(Some(false)),
         [one] if lenient::is_keyword(one, "on-node-failure") => Ok(Some(true)),
         [one] => Err(ApiError::bad_parameter(format!(
-            "invalid reschedule policy {}: it is on-node-failure or off",
+            "invalid reschedule policy {}: expected on-node-failure or off",
             crate::go_text::quote(one)
         ))),
         several => Err(ApiError::bad_parameter(format!(
-            "a container has one reschedule policy, on-node-failure or off, and not {}: {}",
+            "expected one reschedule policy, on-node-failure or off, but got {}: {}",
             several.len(),
             several.join(", ")
         ))),
@@ -343,10 +343,10 @@ impl Policy {
     fn read_array(&self, text: &str) -> Result<Vec<String>, ApiError> {
         serde_json::from_str(text).map_err(|_| {
             let or = self.list.map_or_else(String::new, |list| {
-                format!("; without brackets, {list} takes them with semicolons between")
+                format!("; without brackets, {list} accepts a semicolon-separated list")
             });
             ApiError::bad_parameter(format!(
-                "the label {} must be a JSON array of texts, as in [\"{}\"], and is {}{or}",
+                "the label {} must be a JSON array of strings, as in [\"{}\"], but is {}{or}",
                 self.label,
                 self.example,
                 crate::go_text::quote(text),
@@ -556,15 +556,15 @@ mod tests {
         );
         assert_rejected(
             r#"{"Image":"a","Env":["reschedule:always"]}"#,
-            "invalid reschedule policy \"always\": it is on-node-failure or off",
+            "invalid reschedule policy \"always\": expected on-node-failure or off",
         );
         assert_rejected(
             r#"{"Image":"a","Env":["reschedule:off","reschedule:on-node-failure"]}"#,
-            "a container has one reschedule policy, on-node-failure or off, and not 2: off, on-node-failure",
+            "expected one reschedule policy, on-node-failure or off, but got 2: off, on-node-failure",
         );
         assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.reschedule-policies":"on-node-failure"}}"#,
-            "the label com.docker.swarm.reschedule-policies must be a JSON array of texts, as in [\"on-node-failure\"], and is \"on-node-failure\"",
+            "the label com.docker.swarm.reschedule-policies must be a JSON array of strings, as in [\"on-node-failure\"], but is \"on-node-failure\"",
         );
     }
 
@@ -588,7 +588,9 @@ mod tests {
             let rejected = check_build_arguments(rule).expect_err(rule);
             assert_eq!(rejected.status, http::StatusCode::BAD_REQUEST);
             assert!(
-                rejected.message.contains("builds take no wishes"),
+                rejected
+                    .message
+                    .contains("builds do not support placement rules"),
                 "{rejected:?}"
             );
         }
@@ -606,23 +608,23 @@ mod tests {
     fn malformed_rules_are_rejected() {
         assert_rejected(
             r#"{"Image":"a","Env":["constraint:zone=b"]}"#,
-            "invalid constraint \"zone=b\": it has neither == nor !=, as in zone==b",
+            "invalid constraint \"zone=b\": expected == or !=, as in zone==b",
         );
         assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.constraints":"zone==b"}}"#,
-            "the label com.docker.swarm.constraints must be a JSON array of texts, as in [\"zone==b\"], and is \"zone==b\"; without brackets, com.flotilla.constraint takes them with semicolons between",
+            "the label com.docker.swarm.constraints must be a JSON array of strings, as in [\"zone==b\"], but is \"zone==b\"; without brackets, com.flotilla.constraint accepts a semicolon-separated list",
         );
         assert_rejected(
             r#"{"Image":"a","Env":["whitelist:zone==b"]}"#,
-            "invalid constraint \"zone==b\": a whitelist names nodes, as in node==host1|host2",
+            "invalid constraint \"zone==b\": a whitelist must list nodes, as in node==host1|host2",
         );
         assert_rejected(
             r#"{"Image":"a","Env":["affinity:container=web"]}"#,
-            "invalid affinity \"container=web\": it has neither == nor !=, as in container==web",
+            "invalid affinity \"container=web\": expected == or !=, as in container==web",
         );
         assert_rejected(
             r#"{"Image":"a","Labels":{"com.docker.swarm.constraints":"[\"zone\"]"}}"#,
-            "invalid constraint \"zone\": it has neither == nor !=, as in zone==b",
+            "invalid constraint \"zone\": expected == or !=, as in zone==b",
         );
     }
 }

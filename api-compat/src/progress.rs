@@ -191,7 +191,10 @@ impl Merger {
             .filter_map(|node| match &node.outcome {
                 Some(Ok(())) => None,
                 Some(Err(reason)) => Some((node.name.as_str(), reason.as_str())),
-                None => Some((node.name.as_str(), "the engine's answer broke off")),
+                None => Some((
+                    node.name.as_str(),
+                    "the engine's response ended unexpectedly",
+                )),
             })
             .collect();
         let newer = self
@@ -422,7 +425,7 @@ mod tests {
         );
         check(
             "n1.",
-            "Pull complete/n1; error: 1 of 2 nodes failed: n2: the engine's answer broke off",
+            "Pull complete/n1; error: 1 of 2 nodes failed: n2: the engine's response ended unexpectedly",
         );
     }
 
@@ -430,7 +433,7 @@ mod tests {
     fn queued_node_has_its_own_line() {
         check(
             "n1+; n2+; n1> Downloading/l/5",
-            "Downloading/l/5; error: the engine's answer broke off",
+            "Downloading/l/5; error: the engine's response ended unexpectedly",
         );
         check_queued(
             1,

@@ -65,7 +65,7 @@ pub fn take(update: &[u8]) -> Result<(Vec<u8>, Option<RestartPolicy>), Malformed
 
 /// The error for an invalid restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no restart policy")]
+#[error("invalid restart policy")]
 pub struct NoPolicy;
 
 impl RestartPolicy {

@@ -47,7 +47,7 @@ fn normalise<'a>(edit: &mut Edit<'a>, owner: View<'a>) -> Result<bool, ApiError>
         };
         let kind = kind(&given).ok_or_else(|| {
             ApiError::bad_parameter(format!(
-                "the label {} is {given:?}: it may be \"shared\" (the same on every node) or \
+                "the label {} is {given:?}: expected \"shared\" (the same on every node) or \
                  \"per-node\" (one on each)",
                 labels::VOLUME
             ))

@@ -447,14 +447,14 @@ impl Networks {
         };
         let reject = |reason: &str| {
             Err(Rejected(format!(
-                "a service in the network {exclusive} {reason}"
+                "a service on the network {exclusive} {reason}"
             )))
         };
         if joined.len() > 1 {
-            return reject("cannot be in other networks too");
+            return reject("cannot join other networks");
         }
         if !task.ports.is_empty() {
-            return reject("cannot publish ports: leave the ports out");
+            return reject("cannot publish ports: remove the published ports");
         }
         Ok(Self {
             mode,
@@ -499,7 +499,7 @@ fn host_config_label(spec: &ServiceSpec) -> Result<Map<String, Value>, ApiError>
         return Ok(Map::new());
     };
     let Ok(Value::Object(members)) = serde_json::from_str(text) else {
-        return reject(r#"it is no JSON object, as in {"ShmSize":67108864}"#);
+        return reject(r#"expected a JSON object, as in {"ShmSize":67108864}"#);
     };
     let is_spec_field = |name: &&String| {
         SPEC_FIELDS

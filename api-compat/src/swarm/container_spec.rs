@@ -308,7 +308,8 @@ fn security(privileges: &Fields<'_>) -> Result<Vec<String>, ApiError> {
 fn seccomp_profile(seccomp: &Fields<'_>) -> Result<String, ApiError> {
     let profile = STANDARD.decode(seccomp.text("Profile")?).ok();
     let profile = profile.and_then(|profile| String::from_utf8(profile).ok());
-    profile.ok_or_else(|| ApiError::bad_parameter("the seccomp profile is not base64 of a text"))
+    profile
+        .ok_or_else(|| ApiError::bad_parameter("the seccomp profile is not base64-encoded UTF-8"))
 }
 
 /// Converts the `CredentialSpec` of a Windows container to security options.
@@ -323,7 +324,7 @@ fn credentials(spec: &Fields<'_>) -> Result<Vec<String>, ApiError> {
         !registry.is_empty(),
     ) {
         (true, false, false) => Err(ApiError::not_implemented(
-            "a credential spec cannot come from a config here: give it as file:// or registry://",
+            "credential specs from configs are not supported: use file:// or registry://",
         )),
         (false, true, false) => Ok(vec![format!("credentialspec=file://{file}")]),
         (false, false, true) => Ok(vec![format!("credentialspec=registry://{registry}")]),
@@ -337,7 +338,7 @@ fn credentials(spec: &Fields<'_>) -> Result<Vec<String>, ApiError> {
 }
 
 pub(super) fn unknown(what: &str, value: &str, known: &str) -> ApiError {
-    ApiError::bad_parameter(format!("invalid {what} {}: it is {known}", quote(value)))
+    ApiError::bad_parameter(format!("invalid {what} {}: expected {known}", quote(value)))
 }
 
 impl Mount {
@@ -392,7 +393,7 @@ fn references(
         }
         if reference.object("Runtime")?.is_present() {
             return Err(ApiError::not_implemented(format!(
-                "{kind} {name}: only credential specs are for the runtime, and those cannot come from a {kind} here"
+                "{kind} {name}: runtime targets are only for credential specs, which cannot be read from a {kind}"
             )));
         }
         if !file.is_present() {
@@ -432,7 +433,7 @@ fn owner(file: &Fields<'_>, field: &str) -> Result<String, ApiError> {
     match owner.parse::<u32>() {
         Ok(_) => Ok(owner),
         Err(_) => Err(ApiError::bad_parameter(format!(
-            "{field} of the file {} is no number: {}",
+            "{field} of the file {} is not a number: {}",
             file.text("Name")?,
             quote(&owner)
         ))),

@@ -181,9 +181,9 @@ impl EntrySpec {
         };
         let has_names = !self.routes.is_empty() && self.routes.iter().all(Route::has_exact_host);
         let is_acme = matches!(self.tls, Some(Tls::Acme(_)));
-        let http_port = "a published port in HTTP mode, as by -p 80:8080";
+        let http_port = "a published port in HTTP mode, for example with -p 80:8080";
         let http_mode =
-            "a published port in HTTP mode, as by -p 80:8080 and com.flotilla.http=true";
+            "a published port in HTTP mode, for example with -p 80:8080 and com.flotilla.http=true";
         let requirements = [
             (!self.routes.is_empty() && !has_http, ROUTE, http_port),
             (self.tls.is_some() && !has_http, TLS, http_port),
@@ -200,7 +200,7 @@ impl EntrySpec {
             (
                 !http_ports_published,
                 HTTP,
-                "its TCP ports published, as by -p 80:8080",
+                "its TCP ports published, for example with -p 80:8080",
             ),
             (
                 is_acme && !has_names,

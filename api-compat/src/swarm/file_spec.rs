@@ -190,7 +190,7 @@ mod tests {
         );
         check(
             r#"{"Name":"a","Data":"c2Vj","Templating":{"Name":"x"}}"#,
-            "invalid template driver \"x\": it is golang",
+            "invalid template driver \"x\": expected golang",
         );
         check(
             r#"{"Name":"a"}"#,

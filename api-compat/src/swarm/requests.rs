@@ -37,7 +37,7 @@ pub fn init(body: &str) -> Result<Init, ApiError> {
     };
     if request.bool("ForceNewCluster")? {
         return unsupported(
-            "--force-new-cluster (`flotilla recover` goes on with one manager if most are lost)",
+            "--force-new-cluster (`flotilla recover` restarts from one manager after quorum loss)",
         );
     }
     if request.bool("AutoLockManagers")? {
@@ -60,7 +60,7 @@ pub fn init(body: &str) -> Result<Init, ApiError> {
         &*request.text("Availability")?.to_ascii_lowercase(),
         "" | "active"
     ) {
-        return unsupported("--availability (`docker node update --availability` does it)");
+        return unsupported("--availability (use `docker node update --availability`)");
     }
     Ok(Init {
         spec: build_spec(&request.object("Spec")?)?,
@@ -126,7 +126,7 @@ fn build_spec(request: &Fields<'_>) -> Result<String, ApiError> {
     let defaults = request.object("TaskDefaults")?;
     if defaults.object("LogDriver")?.is_present() {
         return Err(ApiError::not_implemented(
-            "a log driver for all tasks is not supported by a cluster: give it with each service (--log-driver), or set it on the \
+            "a log driver for all tasks is not supported by a cluster: set it per service (--log-driver), or set it on the \
              engines",
         ));
     }
@@ -176,7 +176,7 @@ impl NodeUpdate {
         let new_name = spec.text("Name")?;
         if !new_name.is_empty() && new_name != name {
             return Err(ApiError::not_implemented(
-                "a node cannot be renamed: its name is the one of its host, or the one with which it was added",
+                "a node cannot be renamed: it keeps its hostname, or the name it was added with",
             ));
         }
         let invalid = |what: &str, value: &str| {

@@ -65,7 +65,7 @@ fn check_text(text: &str) -> Result<(), String> {
     let first = crontab(&in_utc.join(" "))?.find_next(Timestamp::UNIX_EPOCH);
     first
         .map(drop)
-        .map_err(|_| format!("names a day that does not come in four years: {text}"))
+        .map_err(|_| format!("matches no date within four years: {text}"))
 }
 
 /// Returns the fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the

@@ -271,7 +271,7 @@ impl ServiceSpec {
         match self.labels.get(labels::DRAIN) {
             Some(text) if lenient::duration(text).is_none() => {
                 Err(ApiError::bad_parameter(format!(
-                    "the label {}={text} must be a time such as 30s",
+                    "the label {}={text} must be a duration such as 30s",
                     labels::DRAIN
                 )))
             }
@@ -456,14 +456,14 @@ impl PortConfig {
             let number = port.count(field)?;
             u16::try_from(number).map_err(|_| {
                 ApiError::bad_parameter(format!(
-                    "{field} of a published port is {number}: ports end at 65535"
+                    "{field} of a published port is {number}: the maximum is 65535"
                 ))
             })
         };
         let target = number("TargetPort")?;
         if target == 0 {
             return Err(ApiError::bad_parameter(
-                "a published port must say which port of the container it leads to",
+                "a published port must specify a target port",
             ));
         }
         let protocol = port.text("Protocol")?.to_ascii_lowercase();

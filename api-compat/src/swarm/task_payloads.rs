@@ -71,7 +71,7 @@ fn expanded(
             "failed to expand templated {kind} {name}: {reason}"
         ))
     };
-    let text = std::str::from_utf8(data).map_err(|_| "it is no text".to_owned());
+    let text = std::str::from_utf8(data).map_err(|_| "invalid UTF-8".to_owned());
     let expanded = text.and_then(|text| {
         let expanded = context.expand_payload(text, available);
         expanded.map_err(|error| match file.is_secret {

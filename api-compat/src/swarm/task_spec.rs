@@ -132,7 +132,7 @@ impl TaskSpec {
         let runtime = task.text("Runtime")?;
         if !matches!(&*runtime, "" | "container") {
             return Err(ApiError::not_implemented(format!(
-                "services with the runtime {} are not supported: they run containers",
+                "services with the runtime {} are not supported: use the container runtime",
                 quote(&runtime)
             )));
         }

@@ -116,7 +116,7 @@ impl fmt::Display for TaskState {
 
 /// The error for an invalid task state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no state of a task")]
+#[error("invalid task state")]
 pub struct NoTaskState;
 
 impl FromStr for TaskState {

@@ -155,7 +155,7 @@ fn hostconfig_label_sets_extra_options() {
     let error = |label: &str| with_label(label).expect_err("refused");
     assert_eq!(
         error("x"),
-        r#"the label com.flotilla.hostconfig: it is no JSON object, as in {"ShmSize":67108864}"#
+        r#"the label com.flotilla.hostconfig: expected a JSON object, as in {"ShmSize":67108864}"#
     );
     assert_eq!(
         error(r#"{"binds":[]}"#),
@@ -188,12 +188,12 @@ fn host_network_excludes_other_networks_and_ports() {
     let rejected = with(&["host"], json!([{"TargetPort": 80}])).expect_err("refused");
     assert_eq!(
         rejected,
-        "a service in the network host cannot publish ports: leave the ports out"
+        "a service on the network host cannot publish ports: remove the published ports"
     );
     let rejected = with(&["host", "front"], json!([])).expect_err("refused");
     assert_eq!(
         rejected,
-        "a service in the network host cannot be in other networks too"
+        "a service on the network host cannot join other networks"
     );
 }
 

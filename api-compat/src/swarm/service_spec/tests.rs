@@ -224,11 +224,11 @@ fn invalid_values_are_rejected() {
     );
     reject(
         &task(&json!({"Placement": {"Preferences": [{"Spread": {"SpreadDescriptor": "zone"}}]}})),
-        "invalid placement preference \"zone\": it is spread=node.labels.NAME or spread=engine.labels.NAME",
+        "invalid placement preference \"zone\": expected spread=node.labels.NAME or spread=engine.labels.NAME",
     );
     reject(
         &task(&json!({"Runtime": "plugin"})),
-        "services with the runtime \"plugin\" are not supported: they run containers",
+        "services with the runtime \"plugin\" are not supported: use the container runtime",
     );
 }
 
@@ -308,7 +308,7 @@ fn published_ports_are_validated() {
     );
     reject(
         &ports(json!([{"TargetPort": 70_000}])),
-        "TargetPort of a published port is 70000: ports end at 65535",
+        "TargetPort of a published port is 70000: the maximum is 65535",
     );
     reject(
         &json!({"EndpointSpec": {"Mode": "dnsrr", "Ports": [port]}}),

@@ -140,7 +140,8 @@ impl Context {
 
     /// Expands a templated spec field.
     pub fn expand(&self, text: &str) -> Result<String, TemplateError> {
-        let mut none = |name: &str, _: &str| Err(format!("{name} is for secrets and configs"));
+        let mut none =
+            |name: &str, _: &str| Err(format!("{name} is available only in secrets and configs"));
         self.run(text, &[], &mut none)
     }
 
@@ -161,7 +162,7 @@ impl Context {
             let data = data.ok_or_else(|| format!("{function} target {name} not found"))?;
             let text = std::str::from_utf8(data);
             text.map(str::to_owned)
-                .map_err(|_| format!("{function} {name} is no text"))
+                .map_err(|_| format!("{function} {name} is not valid UTF-8"))
         })?;
         Ok(Expanded { text, is_secret })
     }

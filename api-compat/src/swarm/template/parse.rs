@@ -243,7 +243,7 @@ impl Parser<'_> {
                 "continue" => nodes.push(Node::Continue),
                 "define" | "template" | "block" => {
                     return Err(error(format!(
-                        "{{{{{word}}}}} is not supported here: write its content in its place"
+                        "{{{{{word}}}}} is not supported here: inline its content"
                     )));
                 }
                 _ => nodes.push(Node::Action(self.pipe(at, rest.collect())?)),
@@ -258,7 +258,7 @@ impl Parser<'_> {
         read: impl FnOnce(&mut Self) -> Result<T, ParseError>,
     ) -> Result<T, ParseError> {
         if self.depth == DEPTH_MAX {
-            let problem = format!("more than {DEPTH_MAX} blocks or parentheses within each other");
+            let problem = format!("more than {DEPTH_MAX} nested blocks or parentheses");
             return Err(ParseError { at, problem });
         }
         self.depth += 1;

@@ -263,7 +263,7 @@ impl Executor<'_> {
         let result = match (functions::is_builtin(name), values) {
             (true, values) => functions::call(name, values),
             (false, [Value::Text(argument)]) => (self.lookup)(name, argument).map(Value::Text),
-            (false, _) => Err(format!("{name} needs one text")),
+            (false, _) => Err(format!("{name} expects one string argument")),
         };
         let at = command.first().map_or(0, |function| function.at);
         let value = result.map_err(|problem| ExecError {
@@ -320,7 +320,7 @@ impl Executor<'_> {
         self.budget = left.ok_or_else(|| ExecError {
             at,
             expression: "template".to_owned(),
-            problem: format!("it needs more than {} MiB", BUDGET_BYTES >> 20),
+            problem: format!("expansion exceeds {} MiB", BUDGET_BYTES >> 20),
         })?;
         Ok(())
     }

@@ -143,7 +143,7 @@ fn errors_include_the_location() {
     reject("{{$x}}", r#"1: undefined variable "$x""#);
     reject(
         "{{template \"x\"}}",
-        "1: {{template}} is not supported here: write its content in its place",
+        "1: {{template}} is not supported here: inline its content",
     );
     reject(
         r#"{{index "abc" 9}}"#,
@@ -184,7 +184,7 @@ fn payloads_read_environment_secrets_and_configs() {
     );
     check(
         r#"{{secret "bin"}}"#,
-        &exec_error("bin", "bin is no text"),
+        &exec_error("bin", "bin is not valid UTF-8"),
         false,
     );
 }
@@ -194,7 +194,7 @@ fn expansion_is_bounded() {
     let exceeds_budget = |text: &str| {
         let actual = context(&labels()).expand(text).expect_err("too much");
         assert!(
-            actual.to_string().ends_with("it needs more than 16 MiB"),
+            actual.to_string().ends_with("expansion exceeds 16 MiB"),
             "{actual}"
         );
     };
@@ -206,15 +206,9 @@ fn expansion_is_bounded() {
     exceeds_budget("{{range 9000000000}}{{end}}");
     exceeds_budget("{{range 100000}}{{range 100000}}{{end}}{{end}}");
     let deep = "{{if 1}}".repeat(100_000);
-    reject(
-        &deep,
-        "1: more than 50 blocks or parentheses within each other",
-    );
+    reject(&deep, "1: more than 50 nested blocks or parentheses");
     let deep = format!("{{{{{}1}}}}", "(".repeat(100_000));
-    reject(
-        &deep,
-        "1: more than 50 blocks or parentheses within each other",
-    );
+    reject(&deep, "1: more than 50 nested blocks or parentheses");
 }
 
 proptest! {
