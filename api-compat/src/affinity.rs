@@ -75,7 +75,7 @@ impl Affinity {
     pub fn exact(&self) -> Option<&str> {
         match &self.pattern {
             Pattern::Text { text, .. } => Some(text),
-            Pattern::Regex(_) | Pattern::Network { .. } | Pattern::OneOf(_) => None,
+            Pattern::Regex(_) | Pattern::Network(_) | Pattern::OneOf(_) => None,
         }
     }
 

@@ -14,8 +14,10 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use regex::bytes::Regex;
 
+use crate::cidr;
 use crate::regular_expression;
 
 /// A condition on a node.
@@ -58,7 +60,7 @@ pub enum Key {
 pub(crate) enum Pattern {
     Text { text: String, ignore_case: bool },
     Regex(Regex),
-    Network { address: IpAddr, prefix: u8 },
+    Network(IpNet),
     OneOf(Vec<Self>),
 }
 
@@ -341,23 +343,11 @@ fn compile(pattern: &str, ignore_case: bool) -> Result<Regex, regex::Error> {
 }
 
 fn parse_network(value: &str) -> Result<Pattern, String> {
-    let invalid =
-        || format!("{value} is neither an IP address nor a network, as in 10.0.0.5 or 10.0.0.0/24");
-    let (address, prefix) = match value.split_once('/') {
-        Some((address, prefix)) => (address, Some(prefix)),
-        None => (value, None),
-    };
-    let address: IpAddr = address.parse().map_err(|_| invalid())?;
-    let bits = if address.is_ipv4() { 32 } else { 128 };
-    let prefix = match prefix {
-        None => bits,
-        Some(prefix) => prefix
-            .parse()
-            .ok()
-            .filter(|prefix| *prefix <= bits)
-            .ok_or_else(invalid)?,
-    };
-    Ok(Pattern::Network { address, prefix })
+    let address = value.parse::<IpAddr>().ok();
+    let network = address.map(IpNet::from).or_else(|| cidr::parse(value));
+    network.map(Pattern::Network).ok_or_else(|| {
+        format!("{value} is neither an IP address nor a network, as in 10.0.0.5 or 10.0.0.0/24")
+    })
 }
 
 impl Pattern {
@@ -366,27 +356,12 @@ impl Pattern {
             Self::Text { text, ignore_case } if *ignore_case => text.eq_ignore_ascii_case(value),
             Self::Text { text, .. } => text == value,
             Self::Regex(regex) => regex.is_match(value.as_bytes()),
-            Self::Network { address, prefix } => value
-                .parse()
-                .is_ok_and(|value| is_within(value, *address, *prefix)),
+            Self::Network(network) => value
+                .parse::<IpAddr>()
+                .is_ok_and(|address| network.contains(&address)),
             Self::OneOf(patterns) => patterns.iter().any(|pattern| pattern.is_match(value)),
         }
     }
-}
-
-/// Returns true if the first `prefix` bits of both addresses are equal.
-fn is_within(value: IpAddr, network: IpAddr, prefix: u8) -> bool {
-    let (value, network, bits) = match (value, network) {
-        (IpAddr::V4(value), IpAddr::V4(network)) => (
-            u128::from(value.to_bits()),
-            u128::from(network.to_bits()),
-            32,
-        ),
-        (IpAddr::V6(value), IpAddr::V6(network)) => (value.to_bits(), network.to_bits(), 128),
-        _ => return false,
-    };
-    let host_bits = u32::from(bits - prefix);
-    (value ^ network).checked_shr(host_bits).unwrap_or(0) == 0
 }
 
 #[cfg(test)]

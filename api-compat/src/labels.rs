@@ -324,16 +324,7 @@ pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 
 /// Returns the Levenshtein distance between two strings, in bytes.
 pub(crate) fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (line, letter) in one.bytes().enumerate() {
-        let mut corner = std::mem::replace(&mut row[0], line + 1);
-        for (column, filter) in other.bytes().enumerate() {
-            let changed = corner + usize::from(letter != filter);
-            corner = row[column + 1];
-            row[column + 1] = changed.min(corner + 1).min(row[column] + 1);
-        }
-    }
-    row[other.len()]
+    strsim::generic_levenshtein(&Vec::from(one), &Vec::from(other))
 }
 
 /// Returns true if every value of the filter `key` (`name` or `name=value`) matches these labels.

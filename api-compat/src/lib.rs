@@ -7,6 +7,7 @@
 
 pub mod affinity;
 pub mod asked_names;
+mod cidr;
 pub mod claim;
 pub mod compose;
 pub mod constraint;

@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::json_edit::{Edit, quote};
 use crate::json_view::{Malformed, View};
 use crate::network_overlay::DRIVER as OVERLAY;
-use crate::{labels, network_options};
+use crate::{cidr, labels, network_options};
 
 /// The driver used if the request names none.
 const DEFAULT_DRIVER: &str = "bridge";
@@ -134,7 +134,7 @@ impl<'a> Create<'a> {
     /// Hosts have a route to the subnets of their bridges.
     pub fn subnet_around(&self, address: IpAddr) -> Option<&str> {
         let mut routed = self.routed.iter().map(|subnet| &**subnet);
-        routed.find(|subnet| Block::parse(subnet).is_some_and(|block| block.holds(address)))
+        routed.find(|subnet| cidr::parse(subnet).is_some_and(|block| block.contains(&address)))
     }
 
     /// Returns the value of a label.
@@ -348,51 +348,6 @@ fn labels(root: View<'_>) -> Result<Labels<'_>, ApiError> {
     Ok(labels)
 }
 
-/// An address block as the client wrote it. The address may be any in the block.
-struct Block {
-    address: IpAddr,
-    bits: u32,
-}
-
-impl Block {
-    fn parse(text: &str) -> Option<Self> {
-        let (address, bits) = text.split_once('/')?;
-        let block = Self {
-            address: address.parse().ok()?,
-            bits: bits.parse().ok()?,
-        };
-        (block.bits <= width(block.address)).then_some(block)
-    }
-
-    fn first(&self) -> IpAddr {
-        masked(self.address, self.bits)
-    }
-
-    fn holds(&self, address: IpAddr) -> bool {
-        address.is_ipv4() == self.address.is_ipv4() && masked(address, self.bits) == self.first()
-    }
-}
-
-const fn width(address: IpAddr) -> u32 {
-    match address {
-        IpAddr::V4(_) => 32,
-        IpAddr::V6(_) => 128,
-    }
-}
-
-fn masked(address: IpAddr, bits: u32) -> IpAddr {
-    match address {
-        IpAddr::V4(address) => {
-            let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
-            IpAddr::V4((u32::from(address) & mask).into())
-        }
-        IpAddr::V6(address) => {
-            let mask = u128::MAX.checked_shl(128 - bits).unwrap_or(0);
-            IpAddr::V6((u128::from(address) & mask).into())
-        }
-    }
-}
-
 fn subnet<'a>(config: &View<'a>) -> Option<Cow<'a, str>> {
     config.get_folded("Subnet")?.str()
 }
@@ -402,8 +357,8 @@ fn check_families(root: View<'_>, configs: &[View<'_>]) -> Result<(), ApiError> 
     let count = |is_family: fn(IpAddr) -> bool| {
         let blocks = configs
             .iter()
-            .filter_map(|config| Block::parse(&subnet(config)?));
-        blocks.filter(|block| is_family(block.address)).count()
+            .filter_map(|config| cidr::parse(&subnet(config)?));
+        blocks.filter(|block| is_family(block.addr())).count()
     };
     let (ipv4_count, ipv6_count) = (
         count(|address| address.is_ipv4()),
@@ -446,22 +401,24 @@ fn ipam_errors(config: View<'_>) -> Vec<String> {
         value.filter(|text| !text.is_empty())
     };
     let subnet = text("Subnet").unwrap_or_default();
-    let Some(block) = Block::parse(&subnet) else {
+    let Some(block) = cidr::parse(&subnet) else {
         return vec![format!(
             "invalid subnet {subnet}: invalid CIDR block notation"
         )];
     };
     let mut errors = Vec::new();
-    if block.first() != block.address {
-        let canonical = format!("{}/{}", block.first(), block.bits);
+    if block.network() != block.addr() {
+        let canonical = block.trunc();
         errors.push(format!("invalid subnet {subnet}: it should be {canonical}"));
     }
     if let Some(range) = text("IPRange") {
-        match Block::parse(&range) {
+        match cidr::parse(&range) {
             None => errors.push(format!(
                 "invalid ip-range {range}: invalid CIDR block notation"
             )),
-            Some(inner) if inner.bits < block.bits || !block.holds(inner.address) => {
+            Some(inner)
+                if inner.prefix_len() < block.prefix_len() || !block.contains(&inner.addr()) =>
+            {
                 errors.push(format!(
                     "invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"
                 ))
@@ -470,9 +427,9 @@ fn ipam_errors(config: View<'_>) -> Vec<String> {
         }
     }
     if let Some(gateway) = text("Gateway") {
-        match gateway.parse() {
+        match gateway.parse::<IpAddr>() {
             Err(_) => errors.push(format!("invalid gateway {gateway}: invalid address")),
-            Ok(address) if !block.holds(address) => errors.push(format!(
+            Ok(address) if !block.contains(&address) => errors.push(format!(
                 "invalid gateway {gateway}: parent subnet {subnet} doesn't contain this address"
             )),
             Ok(_) => {}
@@ -480,9 +437,9 @@ fn ipam_errors(config: View<'_>) -> Vec<String> {
     }
     let auxiliary = config.get_folded("AuxiliaryAddresses");
     for (name, address) in auxiliary.iter().flat_map(View::string_pairs) {
-        match address.parse() {
+        match address.parse::<IpAddr>() {
             Err(_) => errors.push(format!("invalid auxiliary address {name}: invalid address")),
-            Ok(address) if !block.holds(address) => errors.push(format!(
+            Ok(address) if !block.contains(&address) => errors.push(format!(
                 "invalid auxiliary address {name}: parent subnet {subnet} doesn't contain this address"
             )),
             Ok(_) => {}

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::service_spec::{PortConfig, PublishMode, ServiceSpec};
@@ -39,7 +40,7 @@ pub struct EntrySpec {
     pub listen: Option<IpAddr>,
     /// The HTTP version used towards tasks. If unset, it depends on the request.
     pub backend_protocol: Option<BackendProtocol>,
-    trusted_proxies: Vec<Subnet>,
+    trusted_proxies: Vec<IpNet>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -86,13 +87,6 @@ pub enum BackendProtocol {
     Http2,
 }
 
-/// A range of IP addresses in CIDR notation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Subnet {
-    address: IpAddr,
-    prefix: u32,
-}
-
 impl EntrySpec {
     pub(super) fn read(
         labels: &BTreeMap<String, String>,
@@ -133,7 +127,7 @@ impl EntrySpec {
                 labels,
                 TRUSTED_PROXIES,
                 "a list such as 10.0.0.0/8,192.0.2.7",
-                |text| list(text, Subnet::read),
+                |text| list(text, subnet),
             )?
             .unwrap_or_default(),
         };
@@ -157,7 +151,7 @@ impl EntrySpec {
     /// Returns true if this address is one of the service's trusted proxies.
     pub fn trusts(&self, address: IpAddr) -> bool {
         let mut subnets = self.trusted_proxies.iter();
-        subnets.any(|subnet| subnet.contains(address.to_canonical()))
+        subnets.any(|subnet| subnet.contains(&address.to_canonical()))
     }
 
     /// Returns the first label with an unmet requirement, and that requirement.
@@ -358,29 +352,13 @@ impl BackendProtocol {
     }
 }
 
-impl Subnet {
-    /// Parses `10.0.0.0/8`, or a single address.
-    fn read(text: &str) -> Option<Self> {
-        let (first, prefix) = text
-            .split_once('/')
-            .map_or((text, None), |(first, prefix)| (first, Some(prefix)));
-        let address = address(first)?.to_canonical();
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Some(bits), |prefix| prefix.parse().ok())?;
-        (prefix <= bits).then_some(Self { address, prefix })
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        let common = match (self.address, address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            _ => return false,
-        };
-        common >= self.prefix
+/// Parses `10.0.0.0/8`, or a single address. An IPv4-mapped address counts as IPv4.
+fn subnet(text: &str) -> Option<IpNet> {
+    match text.split_once('/') {
+        Some((first, prefix)) => {
+            IpNet::new(address(first)?.to_canonical(), prefix.parse().ok()?).ok()
+        }
+        None => Some(address(text)?.to_canonical().into()),
     }
 }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use tar::{Builder, EntryType, Header};
 
 use crate::json_view::View;
 
@@ -48,7 +49,7 @@ pub struct Entry<'a> {
 
 /// Writes files as an archive without its [`END`]. `modified` is in Unix seconds.
 pub fn archive(files: &[Entry<'_>], modified: u64) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut builder = Builder::new(Vec::new());
     let mut directories = BTreeSet::new();
     for file in files {
         let slashes = file.path.match_indices('/');
@@ -62,15 +63,18 @@ pub fn archive(files: &[Entry<'_>], modified: u64) -> Vec<u8> {
                     mode: 0o755,
                     data: &[],
                 };
-                add(&mut bytes, b'5', &directory, modified);
+                append(&mut builder, EntryType::Directory, &directory, modified);
             }
         }
-        add(&mut bytes, b'0', file, modified);
+        append(&mut builder, EntryType::Regular, file, modified);
     }
-    bytes
+    // Finishing the builder would append the end marker.
+    std::mem::take(builder.get_mut())
 }
 
-fn add(bytes: &mut Vec<u8>, kind: u8, entry: &Entry<'_>, modified: u64) {
+/// Appends an entry with its path verbatim. [`Builder::append_data`] would fail on some paths that a spec can contain,
+/// such as one with a NUL byte; validating them is left to the engine.
+fn append(builder: &mut Builder<Vec<u8>>, kind: EntryType, entry: &Entry<'_>, modified: u64) {
     if entry.path.len() > NAME_MAX {
         let long = Entry {
             path: "././@LongLink",
@@ -79,45 +83,21 @@ fn add(bytes: &mut Vec<u8>, kind: u8, entry: &Entry<'_>, modified: u64) {
             mode: 0o644,
             data: &[entry.path.as_bytes(), &[0]].concat(),
         };
-        add(bytes, b'L', &long, 0);
+        append(builder, EntryType::GNULongName, &long, 0);
     }
-    bytes.extend_from_slice(&header(kind, entry, modified));
-    bytes.extend_from_slice(entry.data);
-    bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
-}
-
-fn header(kind: u8, entry: &Entry<'_>, modified: u64) -> [u8; BLOCK] {
-    let mut header = [0; BLOCK];
     let name = &entry.path.as_bytes()[..entry.path.len().min(NAME_MAX)];
-    header[..name.len()].copy_from_slice(name);
-    put_number(&mut header[100..108], entry.mode.into());
-    put_number(&mut header[108..116], entry.uid.into());
-    put_number(&mut header[116..124], entry.gid.into());
-    put_number(&mut header[124..136], entry.data.len() as u64);
-    put_number(&mut header[136..148], modified);
-    header[156] = kind;
-    header[257..265].copy_from_slice(b"ustar\x0000");
-    // The sum counts its own field as blanks.
-    header[148..156].fill(b' ');
-    let sum: u64 = header.iter().map(|byte| u64::from(*byte)).sum();
-    put_number(&mut header[148..155], sum);
-    header
-}
-
-/// Writes an octal number with an empty byte behind it, or a binary one if there is no room for that.
-fn put_number(field: &mut [u8], number: u64) {
-    let digits = field.len() - 1;
-    let octal = format!("{number:0digits$o}");
-    if octal.len() == digits {
-        field[..digits].copy_from_slice(octal.as_bytes());
-        field[digits] = 0;
-        return;
-    }
-    let bytes = number.to_be_bytes();
-    let kept = bytes.len().min(digits);
-    field.fill(0);
-    field[digits + 1 - kept..].copy_from_slice(&bytes[bytes.len() - kept..]);
-    field[0] = 0x80;
+    let mut header = Header::new_gnu();
+    header.as_old_mut().name[..name.len()].copy_from_slice(name);
+    header.set_entry_type(kind);
+    header.set_mode(entry.mode);
+    header.set_uid(entry.uid.into());
+    header.set_gid(entry.gid.into());
+    header.set_size(entry.data.len() as u64);
+    header.set_mtime(modified);
+    header.set_cksum();
+    builder
+        .append(&header, entry.data)
+        .expect("writing to a vector cannot fail");
 }
 
 #[cfg(test)]
@@ -152,6 +132,20 @@ mod tests {
         let stat = r#"{"name":"key","size":3,"mode":292,"mtime":"1970-01-02T01:00:00+01:00","linkTarget":""}"#;
         assert_eq!(changed_at(STANDARD.encode(stat).as_bytes()), Some(86_400));
         assert_eq!(changed_at(b"?"), None);
+    }
+
+    #[test]
+    fn any_path_is_archived_without_an_end_marker() {
+        for path in ["key", "a\0b", "..", ""] {
+            let file = Entry {
+                path,
+                uid: 0,
+                gid: 0,
+                mode: 0o444,
+                data: b"x",
+            };
+            assert_eq!(archive(&[file], 0).len(), 2 * BLOCK, "{path:?}");
+        }
     }
 
     #[test]

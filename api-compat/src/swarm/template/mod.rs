@@ -2,6 +2,13 @@
 //!
 //! The language is Go's `text/template`, without named templates. All values are available once the task is scheduled.
 //!
+//! The `gtmpl-ng` crate (1.0) cannot replace this module, because it differs from swarm mode in ways that users see:
+//!
+//! - A missing label expands to `<no value>`. In swarm mode, `.Service.Labels.x` fails and `index` yields "".
+//! - Its error messages are not Go's, and it prints structs as maps.
+//! - Its functions are plain `fn` pointers, so `env`, `secret` and `config` cannot capture the task's data.
+//! - Its limits apply to each render, not to all templates of a task together.
+//!
 //! Source: swarmkit `template`; Go `text/template`, as in Go 1.24.
 //!
 //! **Invariant**: a template can read only its service, node and task, and its own container's environment, secrets and

@@ -101,8 +101,8 @@ fn format_value(layout: &Layout, verb: char, value: &Value) -> String {
         ('v', value) => value.formatted(),
         ('s', Value::Map(_) | Value::Object(..)) => value.formatted(),
         ('q', Value::Text(text)) => quote(&truncate(text, layout)),
-        ('x', Value::Text(text)) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
-        ('X', Value::Text(text)) => text.bytes().map(|byte| format!("{byte:02X}")).collect(),
+        ('x', Value::Text(text)) => hex::encode(text),
+        ('X', Value::Text(text)) => hex::encode_upper(text),
         ('T', value) => value.type_name().to_owned(),
         ('t', Value::Bool(value)) => value.to_string(),
         ('x', Value::Int(number)) => with_radix_prefix(
