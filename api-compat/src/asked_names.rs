@@ -19,7 +19,7 @@ use crate::version::ApiVersion;
 
 /// The aliases and name servers that a client requested.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AskedNames {
+pub struct RequestedDns {
     /// The aliases on each overlay network, by network name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<String, Vec<String>>,
@@ -32,7 +32,7 @@ pub struct AskedNames {
     pub switches: Vec<Ipv4Addr>,
 }
 
-impl AskedNames {
+impl RequestedDns {
     /// Parses the label's value. Returns `None` if it is malformed.
     pub fn read(label: &str) -> Option<Self> {
         serde_json::from_str(label).ok()
@@ -49,7 +49,7 @@ impl AskedNames {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Label {
     #[serde(flatten)]
-    pub(crate) names: AskedNames,
+    pub(crate) names: RequestedDns,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) options: Option<ReplacedOptions>,
 }
@@ -83,9 +83,9 @@ pub fn take_for_node(
 ) {
     let edit = body.edit();
     let root = edit.root();
-    let mut requested = AskedNames {
+    let mut requested = RequestedDns {
         switches: servers.to_vec(),
-        ..AskedNames::default()
+        ..RequestedDns::default()
     };
     let endpoints = endpoints(root);
     for endpoint in endpoints.iter().flat_map(View::members) {
@@ -126,7 +126,7 @@ pub fn take_for_node(
 }
 
 /// Returns the number of name servers in a create request.
-pub fn own_servers(body: &mut Body<'_>) -> usize {
+pub fn name_server_count(body: &mut Body<'_>) -> usize {
     let host = body.edit().root().get_folded("HostConfig");
     let servers = host.and_then(|host| host.get_folded("Dns"));
     servers.map_or(0, |servers| servers.elements().count())
@@ -171,6 +171,10 @@ pub(crate) fn strings(list: View<'_>) -> Vec<String> {
 fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("texts are JSON")
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{RequestedDns as AskedNames, name_server_count as own_servers};
 
 #[cfg(test)]
 mod tests {

@@ -7,14 +7,14 @@ use crate::json_view::View;
 
 /// The CPU and memory that must be free on the node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Claim {
+pub struct ResourceRequest {
     /// Billionths of a CPU; 0 requests none.
     pub cpu_nanos: u64,
     /// Bytes; 0 requests none.
     pub memory_bytes: u64,
 }
 
-impl Claim {
+impl ResourceRequest {
     /// Reads a `HostConfig`. Invalid values count as zero, because the engine will reject them.
     pub fn of_host_config(host: View<'_>) -> Self {
         Self::of(|key| host.get_folded(key).filter(is_set))
@@ -83,6 +83,10 @@ fn count_cpus(set: &str) -> u64 {
     seen.len() as u64
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::ResourceRequest as Claim;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,8 +95,8 @@ mod tests {
     fn check(host: &str, cpu_nanos: u64, memory_bytes: u64) {
         let view = View::parse(host.as_bytes()).expect("JSON");
         assert_eq!(
-            Claim::of_host_config(view),
-            Claim {
+            ResourceRequest::of_host_config(view),
+            ResourceRequest {
                 cpu_nanos,
                 memory_bytes
             },
@@ -140,8 +144,8 @@ mod tests {
             let config = View::parse(host.as_bytes()).expect("JSON");
             let updated = View::parse(update.as_bytes()).expect("JSON");
             assert_eq!(
-                Claim::of_update(updated, config),
-                Claim {
+                ResourceRequest::of_update(updated, config),
+                ResourceRequest {
                     cpu_nanos,
                     memory_bytes
                 },

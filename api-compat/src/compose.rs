@@ -3,7 +3,7 @@
 //! Source: Compose 5.5 `pkg/api/labels.go` and `pkg/compose/pre_start.go`.
 
 use crate::json_view::View;
-use crate::labels::GROUP;
+use crate::labels::COMPOSE_PROJECT;
 
 /// The name of the engine that runs a container, which `docker compose ps` prints. Added to responses, never stored.
 pub const ENGINE: &str = "com.docker.compose.engine";
@@ -18,7 +18,7 @@ pub fn is_hook(has_label: impl Fn(&str) -> bool) -> bool {
 
 /// Returns true if responses show [`ENGINE`] on this container.
 pub fn shows_engine(has_label: impl Fn(&str) -> bool) -> bool {
-    has_label(GROUP) && has_label(SERVICE)
+    has_label(COMPOSE_PROJECT) && has_label(SERVICE)
 }
 
 /// [`shows_engine`] for a JSON object of labels.

@@ -22,7 +22,7 @@ use crate::version::ApiVersion;
 
 /// The fields of a list item that Flotilla uses. Missing, `null` and unknown members are accepted.
 #[derive(Debug, Clone, Default)]
-pub struct Head<'a> {
+pub struct ItemFields<'a> {
     /// `Id`
     pub id: Cow<'a, str>,
     /// `Names`, each with its leading slash; aliases of links have a second one.
@@ -88,7 +88,7 @@ pub struct Mount<'a> {
     pub destination: Cow<'a, str>,
 }
 
-impl<'a> Head<'a> {
+impl<'a> ItemFields<'a> {
     /// Parses a list item.
     pub fn parse(item: &'a [u8]) -> Result<Self, Malformed> {
         Ok(Self::of(View::parse(item)?))
@@ -205,7 +205,7 @@ fn networks<'a>(settings: View<'a>) -> Vec<Network<'a>> {
 }
 
 /// Values that replace the engine's in a rendered item.
-pub struct ShownAs<'a> {
+pub struct RenderOptions<'a> {
     /// The node name.
     pub name: &'a str,
     /// The node ID.
@@ -239,7 +239,7 @@ const ABSENT: u32 = u32::MAX;
 
 impl Template {
     /// Applies the changes that do not depend on time or client.
-    pub fn new(item: &[u8], node: &ShownAs<'_>) -> Result<Self, Malformed> {
+    pub fn new(item: &[u8], node: &RenderOptions<'_>) -> Result<Self, Malformed> {
         let mut edit = Edit::new(item)?;
         edit_labels(&mut edit, node.name);
         if node.prefix_names {
@@ -571,6 +571,10 @@ fn rewrite_network_ids(edit: &mut Edit<'_>, network_id: &dyn Fn(&str) -> Option<
     }
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{ItemFields as Head, RenderOptions as ShownAs};
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -597,8 +601,8 @@ mod tests {
         (id == "abc").then(|| "net1".to_owned())
     }
 
-    fn node(address: Option<&'static str>, prefix_names: bool) -> ShownAs<'static> {
-        ShownAs {
+    fn node(address: Option<&'static str>, prefix_names: bool) -> RenderOptions<'static> {
+        RenderOptions {
             name: "host1",
             id: "n1",
             address,
@@ -608,8 +612,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn rendered(item: &str, node: &ShownAs<'_>, version: ApiVersion) -> String {
-        let item_fields = Head::parse(item.as_bytes()).expect("an item");
+    fn rendered(item: &str, node: &RenderOptions<'_>, version: ApiVersion) -> String {
+        let item_fields = ItemFields::parse(item.as_bytes()).expect("an item");
         let template = Template::new(item.as_bytes(), node).expect("an item");
         let mut out = Vec::new();
         let status = ContainerStatus::parse(&item_fields.status);
@@ -737,7 +741,7 @@ mod tests {
 
     #[test]
     fn parses_fields_for_lists_and_filters() {
-        let item_fields = Head::parse(ITEM.as_bytes()).expect("an item");
+        let item_fields = ItemFields::parse(ITEM.as_bytes()).expect("an item");
         assert_eq!(
             (item_fields.name(), item_fields.created, &*item_fields.state),
             ("web", 1_731_000_000, "running")
@@ -762,9 +766,9 @@ mod tests {
             (&*item_fields.mounts[0].name, &*item_fields.network_mode),
             ("data", "bridge")
         );
-        let alias_first = Head {
+        let alias_first = ItemFields {
             names: vec!["/db/alias".into(), "/web".into()],
-            ..Head::default()
+            ..ItemFields::default()
         };
         assert_eq!(alias_first.name(), "web");
     }
@@ -782,7 +786,7 @@ mod tests {
         fn mutated_items_render_valid_json(cut in 0..ITEM.len(), put in "[\\[\\]{}\",:0a]{0,3}") {
             let mut item = ITEM.to_owned();
             item.replace_range(cut..(cut + put.len()).min(ITEM.len()), &put);
-            if Head::parse(item.as_bytes()).is_ok() {
+            if ItemFields::parse(item.as_bytes()).is_ok() {
                 let template = Template::new(item.as_bytes(), &node(Some("192.0.2.7"), true)).expect("well-formed");
                 let mut out = Vec::new();
                 template.render(&mut out, ApiVersion::MIN, "running", "Up 1 second");

@@ -16,9 +16,9 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use crate::claim::Claim;
+use crate::claim::ResourceRequest;
 use crate::error::ApiError;
-use crate::generic::Wishes;
+use crate::generic::GenericRequests;
 use crate::go_text;
 use crate::json_edit::{Change, Edit, quote};
 use crate::json_view::View;
@@ -36,9 +36,9 @@ pub struct Create<'a> {
     /// `Labels`
     pub labels: Vec<(Cow<'a, str>, Cow<'a, str>)>,
     /// CPU and memory.
-    pub claim: Claim,
+    pub claim: ResourceRequest,
     /// Generic resources, such as GPUs.
-    pub generic: Wishes,
+    pub generic: GenericRequests,
     /// `HostConfig.PortBindings`
     pub host_ports: Vec<HostPort<'a>>,
     /// `HostConfig.PublishAllPorts`: every exposed port, also those of the image, gets a random host port.
@@ -46,7 +46,7 @@ pub struct Create<'a> {
     /// `ExposedPorts`, such as `80/tcp`.
     pub exposed: Vec<Cow<'a, str>>,
     /// Containers that must be on the same node.
-    pub needs: Vec<Need<'a>>,
+    pub needs: Vec<Dependency<'a>>,
     /// Named volumes.
     pub volumes: Vec<Volume<'a>>,
     /// True if the container requests an anonymous volume, which no other container shares.
@@ -85,8 +85,13 @@ pub enum NetworkMode<'a> {
 
 impl NetworkMode<'_> {
     /// Returns true for host networking, where ports are not published.
-    pub fn is_the_hosts(&self) -> bool {
+    pub fn is_host(&self) -> bool {
         *self == Self::Host
+    }
+
+    #[doc(hidden)]
+    pub fn is_the_hosts(&self) -> bool {
+        self.is_host()
     }
 
     /// Returns true if the container's ports can be published.
@@ -109,12 +114,12 @@ pub struct HostPort<'a> {
     /// The host's address; empty for all addresses.
     pub address: Cow<'a, str>,
     /// The requested host port.
-    pub wanted: Wanted,
+    pub wanted: PortChoice,
 }
 
 /// The acceptable numbers for a host port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum PortChoice {
     /// Any number: none was given, or 0.
     Random,
     /// Exactly this number.
@@ -125,16 +130,16 @@ pub enum Wanted {
 
 /// A container that another one depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Need<'a> {
+pub struct Dependency<'a> {
     /// The kind of dependency.
-    pub kind: NeedKind,
+    pub kind: DependencyKind,
     /// The name or ID, as given.
     pub container: Cow<'a, str>,
 }
 
 /// The kind of dependency between two containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NeedKind {
+pub enum DependencyKind {
     /// `HostConfig.Links`
     Link,
     /// `HostConfig.VolumesFrom`
@@ -162,7 +167,7 @@ pub struct Volume<'a> {
 
 /// A network's name and ID on the container's engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct EngineNetwork {
     /// The name on the engine.
     pub name: String,
     /// The ID on the engine, for endpoints that give one.
@@ -312,7 +317,7 @@ impl<'a> Body<'a> {
         }
         let host = root.get_folded("HostConfig");
         create.anonymous_volumes = has_anonymous_volume(root, host);
-        create.generic = Wishes::of_create(host, create.labels.iter().cloned())?;
+        create.generic = GenericRequests::of_create(host, create.labels.iter().cloned())?;
         if is_exclusive(&create.labels) {
             create.exclusive = self.restart_policy();
         }
@@ -320,7 +325,7 @@ impl<'a> Body<'a> {
             create.join_endpoints(root);
             return Ok(create);
         };
-        create.claim = Claim::of_host_config(host);
+        create.claim = ResourceRequest::of_host_config(host);
         create.publish_all = bool_field(host, "PublishAllPorts");
         create.auto_remove = bool_field(host, "AutoRemove");
         create.restart_policy = host
@@ -396,7 +401,7 @@ impl<'a> Body<'a> {
     }
 
     /// Replaces references to networks with the engine's own name and ID, where `joined` knows them.
-    pub fn set_networks(&mut self, joined: impl Fn(&str) -> Option<Joined>) {
+    pub fn set_networks(&mut self, joined: impl Fn(&str) -> Option<EngineNetwork>) {
         let root = self.edit.root();
         let mode = root
             .get_folded("HostConfig")
@@ -526,10 +531,15 @@ impl<'a> Body<'a> {
 impl<'a> Create<'a> {
     /// Returns the key, number and protocol of each unbound port that `PublishAllPorts` publishes. The caller must
     /// first add the image's exposed ports to `exposed`.
-    pub fn published_besides(&self) -> impl Iterator<Item = (&str, u16, &str)> {
+    pub fn auto_published_ports(&self) -> impl Iterator<Item = (&str, u16, &str)> {
         let is_bound = |key: &str| self.host_ports.iter().any(|port| port.key == *key);
         let exposed = exposed_ports(&self.exposed).filter(|_| self.publish_all);
         exposed.filter(move |(key, ..)| !is_bound(key))
+    }
+
+    #[doc(hidden)]
+    pub fn published_besides(&self) -> impl Iterator<Item = (&str, u16, &str)> {
+        self.auto_published_ports()
     }
 
     /// Returns true if a mounted host path is the engine's socket. Such a container sees one node only.
@@ -542,13 +552,16 @@ impl<'a> Create<'a> {
 
     /// Returns the names or IDs of the containers that this one depends on.
     pub fn needed(&self) -> impl Iterator<Item = String> {
-        let bare = |need: &Need<'_>| need.container.trim_start_matches('/').to_owned();
+        let bare = |need: &Dependency<'_>| need.container.trim_start_matches('/').to_owned();
         self.needs.iter().map(bare)
     }
 
     /// Returns the names or IDs of the linked containers.
     pub fn linked(&self) -> impl Iterator<Item = String> {
-        let links = self.needs.iter().filter(|need| need.kind == NeedKind::Link);
+        let links = self
+            .needs
+            .iter()
+            .filter(|need| need.kind == DependencyKind::Link);
         links.map(|link| link.container.trim_start_matches('/').to_owned())
     }
 
@@ -560,8 +573,8 @@ impl<'a> Create<'a> {
             "none" => NetworkMode::None,
             _ => match after(&mode, CONTAINER_MODE_PREFIX) {
                 Some(container) => {
-                    self.needs.push(Need {
-                        kind: NeedKind::Network,
+                    self.needs.push(Dependency {
+                        kind: DependencyKind::Network,
                         container: container.clone(),
                     });
                     NetworkMode::Container(container)
@@ -659,29 +672,33 @@ fn bare_path(path: &str) -> String {
 }
 
 /// Returns the containers that this `HostConfig` depends on: for a shared namespace, for volumes, or through a link.
-pub fn needs(host: View<'_>) -> Vec<Need<'_>> {
-    let network = after(&text(host, "NetworkMode"), CONTAINER_MODE_PREFIX).map(|container| Need {
-        kind: NeedKind::Network,
-        container,
-    });
+pub fn needs(host: View<'_>) -> Vec<Dependency<'_>> {
+    let network =
+        after(&text(host, "NetworkMode"), CONTAINER_MODE_PREFIX).map(|container| Dependency {
+            kind: DependencyKind::Network,
+            container,
+        });
     network
         .into_iter()
         .chain(non_network_dependencies(host))
         .collect()
 }
 
-fn non_network_dependencies(host: View<'_>) -> Vec<Need<'_>> {
+fn non_network_dependencies(host: View<'_>) -> Vec<Dependency<'_>> {
     let mut needs = Vec::new();
     for (kind, field) in [
-        (NeedKind::Link, "Links"),
-        (NeedKind::VolumesFrom, "VolumesFrom"),
+        (DependencyKind::Link, "Links"),
+        (DependencyKind::VolumesFrom, "VolumesFrom"),
     ] {
         let named = strings(host, field).map(|entry| before(&entry, ':'));
-        needs.extend(named.map(|container| Need { kind, container }));
+        needs.extend(named.map(|container| Dependency { kind, container }));
     }
-    for (kind, field) in [(NeedKind::Pid, "PidMode"), (NeedKind::Ipc, "IpcMode")] {
+    for (kind, field) in [
+        (DependencyKind::Pid, "PidMode"),
+        (DependencyKind::Ipc, "IpcMode"),
+    ] {
         let container = after(&text(host, field), CONTAINER_MODE_PREFIX);
-        needs.extend(container.map(|container| Need { kind, container }));
+        needs.extend(container.map(|container| Dependency { kind, container }));
     }
     needs
 }
@@ -781,19 +798,19 @@ fn host_ports<'a>(bindings: View<'a>) -> Result<Vec<HostPort<'a>>, ApiError> {
     Ok(ports)
 }
 
-fn wanted(host_port: &str) -> Option<Wanted> {
+fn wanted(host_port: &str) -> Option<PortChoice> {
     let port = split_port(host_port).0;
     if port.is_empty() {
-        return Some(Wanted::Random);
+        return Some(PortChoice::Random);
     }
     let (first, last) = port.split_once('-').unwrap_or((port, port));
     match (
         go_text::parse_port(first).ok()?,
         go_text::parse_port(last).ok()?,
     ) {
-        (0, 0) => Some(Wanted::Random),
-        (first, last) if first == last => Some(Wanted::Number(first)),
-        (first, last) => (first < last).then_some(Wanted::Range(first, last)),
+        (0, 0) => Some(PortChoice::Random),
+        (first, last) if first == last => Some(PortChoice::Number(first)),
+        (first, last) => (first < last).then_some(PortChoice::Range(first, last)),
     }
 }
 
@@ -889,3 +906,9 @@ fn after<'a>(text: &Cow<'a, str>, prefix: &str) -> Option<Cow<'a, str>> {
             .map(|rest| Cow::Owned(rest.to_owned())),
     }
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{
+    Dependency as Need, DependencyKind as NeedKind, EngineNetwork as Joined, PortChoice as Wanted,
+};

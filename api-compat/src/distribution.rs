@@ -11,7 +11,7 @@ use crate::json_view::View;
 
 /// A distribution inspect response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Described {
+pub struct DistributionInspect {
     /// The digest that the name refers to.
     pub digest: String,
     /// The body of the response.
@@ -19,7 +19,7 @@ pub struct Described {
 }
 
 /// Builds the response from `GET /images/{name}/json?manifests=1`.
-pub fn of_image(image: View<'_>) -> Option<Described> {
+pub fn of_image(image: View<'_>) -> Option<DistributionInspect> {
     let descriptor = image.get("Descriptor")?;
     let (media_type, digest) = (
         descriptor.text_of("mediaType"),
@@ -43,7 +43,7 @@ pub fn of_image(image: View<'_>) -> Option<Described> {
         quote(&digest),
         platforms.join(",")
     );
-    Some(Described {
+    Some(DistributionInspect {
         digest: digest.into_owned(),
         body,
     })
@@ -78,6 +78,10 @@ fn platform(image: View<'_>) -> Option<String> {
         )
     })
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::DistributionInspect as Described;
 
 #[cfg(test)]
 mod tests {

@@ -67,9 +67,9 @@ impl fmt::Display for Amount {
 
 /// The amounts that a container requests, by resource name. Resources that it does not request are missing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Wishes(BTreeMap<String, Amount>);
+pub struct GenericRequests(BTreeMap<String, Amount>);
 
-impl Wishes {
+impl GenericRequests {
     /// Reads a create request. Labels override `HostConfig`. Fails if a label's amount is invalid.
     pub fn of_create<'a>(
         host: Option<View<'_>>,
@@ -201,8 +201,8 @@ fn parse_cdi(id: &str) -> Option<(&str, Amount)> {
 }
 
 /// Returns the resources that an engine reports in `GenericResources` of its `/info`. Each named one counts one.
-pub fn offered(info: View<'_>) -> BTreeMap<String, u32> {
-    let mut offered: BTreeMap<String, u32> = BTreeMap::new();
+pub fn advertised(info: View<'_>) -> BTreeMap<String, u32> {
+    let mut advertised: BTreeMap<String, u32> = BTreeMap::new();
     let resources = info.get("GenericResources");
     for resource in resources.iter().flat_map(View::elements) {
         let named = resource.get("NamedResourceSpec").map(|spec| (spec, 1));
@@ -211,17 +211,17 @@ pub fn offered(info: View<'_>) -> BTreeMap<String, u32> {
             (spec, count.unwrap_or(u32::MAX))
         });
         for (spec, count) in named.into_iter().chain(discrete) {
-            let all = offered
+            let all = advertised
                 .entry(spec.text_of("Kind").into_owned())
                 .or_default();
             *all = all.saturating_add(count);
         }
     }
-    offered
+    advertised
 }
 
 /// Returns the resources that a node's labels declare. Non-numeric values are ignored.
-pub fn stated(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u32)> {
+pub fn declared(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, u32)> {
     let candidates = labels.range(PREFIX.to_owned()..);
     candidates
         .take_while(|(key, _)| key.starts_with(PREFIX))
@@ -229,7 +229,7 @@ pub fn stated(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, 
 }
 
 /// Rejects a node's resource label whose value is not a number.
-pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
+pub fn check_declared(key: &str, value: &str) -> Result<(), ApiError> {
     let is_number = || lenient::parse::<u32>(value).is_some();
     if resource(key).is_none() || is_number() {
         return Ok(());
@@ -240,11 +240,18 @@ pub fn check_stated(key: &str, value: &str) -> Result<(), ApiError> {
     )))
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{
+    GenericRequests as Wishes, advertised as offered, check_declared as check_stated,
+    declared as stated,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn describe(requested: &Wishes) -> String {
+    fn describe(requested: &GenericRequests) -> String {
         let all = requested
             .iter()
             .map(|(name, amount)| format!("{name} {amount}"));
@@ -258,7 +265,7 @@ mod tests {
         let labels = labels
             .iter()
             .map(|(key, value)| ((*key).into(), (*value).into()));
-        let message = match Wishes::of_create(Some(view), labels) {
+        let message = match GenericRequests::of_create(Some(view), labels) {
             Ok(requested) => describe(&requested),
             Err(error) => error.message,
         };
@@ -327,7 +334,7 @@ mod tests {
     #[test]
     fn inspect_ignores_invalid_labels() {
         let read = |json: &str| {
-            describe(&Wishes::of_inspect(
+            describe(&GenericRequests::of_inspect(
                 View::parse(json.as_bytes()).expect("JSON"),
             ))
         };
@@ -343,8 +350,12 @@ mod tests {
 
     #[test]
     fn engine_advertises_discrete_and_named_resources() {
-        let read =
-            |json: &str| format!("{:?}", offered(View::parse(json.as_bytes()).expect("JSON")));
+        let read = |json: &str| {
+            format!(
+                "{:?}",
+                advertised(View::parse(json.as_bytes()).expect("JSON"))
+            )
+        };
         assert_eq!(read(r#"{"GenericResources":null}"#), "{}");
         assert_eq!(
             read(
@@ -369,11 +380,11 @@ mod tests {
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .into();
         assert_eq!(
-            stated(&labels).collect::<Vec<_>>(),
+            declared(&labels).collect::<Vec<_>>(),
             [("fpga", 2), ("ssd", 0)]
         );
         let message =
-            check_stated("com.flotilla.resource.gpu", "all").map_err(|error| error.message);
+            check_declared("com.flotilla.resource.gpu", "all").map_err(|error| error.message);
         assert_eq!(
             message,
             Err(
@@ -383,7 +394,7 @@ mod tests {
         );
         for (key, value) in [("com.flotilla.resource.gpu", "4"), ("zone", "all")] {
             assert_eq!(
-                check_stated(key, value).map_err(|error| error.message),
+                check_declared(key, value).map_err(|error| error.message),
                 Ok(())
             );
         }

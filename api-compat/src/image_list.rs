@@ -28,20 +28,20 @@ pub struct ImageQuery {
     filters: Filters,
     dangling: Option<bool>,
     references: Vec<Glob>,
-    until: Option<Built>,
+    until: Option<BuildTime>,
     live: bool,
 }
 
 /// An image's build time: Unix seconds, and nanoseconds, which lists do not contain.
-pub type Built = (i64, i32);
+pub type BuildTime = (i64, i32);
 
 /// The combined result of the filters `before`, `until` and `since`: see [`ImageQuery::resolved`].
 #[derive(Debug, Clone, Default)]
 pub struct Resolved {
     /// Shows only images built before this.
-    before: Option<Built>,
+    before: Option<BuildTime>,
     /// Shows only images built after this.
-    since: Option<Built>,
+    since: Option<BuildTime>,
 }
 
 impl Resolved {
@@ -89,7 +89,7 @@ impl ImageQuery {
             .contains("dangling")
             .then(|| filters.bool_or("dangling", false))
             .transpose()?;
-        let mut until: Option<Built> = None;
+        let mut until: Option<BuildTime> = None;
         for value in filters.get("until") {
             let time = timestamp::parse(value, now)?;
             let time = time.map(|time| (time.as_second(), time.subsec_nanosecond()));
@@ -119,8 +119,13 @@ impl ImageQuery {
     }
 
     /// Returns true if cached lists cannot serve the request: for intermediate images, shared sizes and manifests.
-    pub fn asks_for_more(&self) -> bool {
+    pub fn needs_live_query(&self) -> bool {
         self.live
+    }
+
+    #[doc(hidden)]
+    pub fn asks_for_more(&self) -> bool {
+        self.needs_live_query()
     }
 
     /// Returns the values of `before`.
@@ -137,8 +142,8 @@ impl ImageQuery {
     /// [`since`](Self::since) name.
     pub fn resolved(
         &self,
-        before: impl IntoIterator<Item = Built>,
-        since: impl IntoIterator<Item = Built>,
+        before: impl IntoIterator<Item = BuildTime>,
+        since: impl IntoIterator<Item = BuildTime>,
     ) -> Resolved {
         Resolved {
             before: before.into_iter().chain(self.until).min(),
@@ -209,7 +214,7 @@ pub struct Source<'a> {
 
 /// Tag assignments and ID aliases, which the engines' lists do not include.
 #[derive(Debug, Clone, Default)]
-pub struct Known<'a> {
+pub struct TagIndex<'a> {
     /// The image that each tag was last assigned to.
     pub tags: BTreeMap<&'a str, &'a str>,
     /// Alternate IDs: an engine with another kind of image store has its own ID for an image. Maps it to the ID that is
@@ -220,7 +225,7 @@ pub struct Known<'a> {
 /// Merges the lists into one row per image, newest first. A tag goes to the image that it was last assigned to, if a
 /// healthy node has that image. Otherwise it goes to the image that most healthy nodes hold under it, then to the
 /// newest, then to the one with the smallest ID. A container created now would get the same image.
-pub fn merge<'a>(sources: &[Source<'a>], known: &Known<'a>) -> Vec<Row<'a>> {
+pub fn merge<'a>(sources: &[Source<'a>], known: &TagIndex<'a>) -> Vec<Row<'a>> {
     let mut rows: BTreeMap<Cow<'a, str>, Row<'a>> = BTreeMap::new();
     for source in sources {
         for image in &source.images {
@@ -243,7 +248,7 @@ pub fn merge<'a>(sources: &[Source<'a>], known: &Known<'a>) -> Vec<Row<'a>> {
 }
 
 /// Assigns each tag to a single row.
-fn assign_tags(rows: &mut [Row<'_>], known: &Known<'_>) {
+fn assign_tags(rows: &mut [Row<'_>], known: &TagIndex<'_>) {
     let mut holders: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
         for tag in row.tags.keys() {
@@ -426,6 +431,10 @@ fn array(strings: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     format!("[{}]", quoted.join(","))
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{BuildTime as Built, TagIndex as Known};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -492,14 +501,14 @@ mod tests {
             strings
                 .iter()
                 .filter_map(|text| Some((text.parse().ok()?, 0)))
-                .collect::<Vec<Built>>()
+                .collect::<Vec<BuildTime>>()
         };
         let resolved = query.resolved(
             number(query.before().collect()),
             number(query.since().collect()),
         );
         let mut shown = Vec::new();
-        for mut row in merge(&sources(true), &Known::default()) {
+        for mut row in merge(&sources(true), &TagIndex::default()) {
             if query.select(&mut row, &resolved) {
                 let tags: Vec<_> = row.tags.keys().map(String::as_str).collect();
                 shown.push(format!(
@@ -521,28 +530,29 @@ mod tests {
 
     #[test]
     fn time_filters_compare_nanoseconds() {
-        let check = |until: &str, before: Option<Built>, since: Option<Built>, wanted: &[i32]| {
-            let mut query = Query::default();
-            if !until.is_empty() {
-                query.set("filters", &format!("{{\"until\":[\"{until}\"]}}"));
-            }
-            let query = ImageQuery::parse(&query, ApiVersion::MAX, Timestamp::UNIX_EPOCH);
-            let query = query.expect("a time");
-            let resolved = query.resolved(before, since);
-            let rows = merge(&sources(true), &Known::default());
-            let row = rows.iter().find(|row| row.created == 20).expect("a row");
-            let shown = [1, 2, 3].into_iter().filter(|nanos| {
-                let mut row = row.clone();
-                row.nanos = *nanos;
-                query.select(&mut row, &resolved)
-            });
-            assert_eq!(
-                shown.collect::<Vec<_>>(),
-                wanted,
-                "{until} {before:?} {since:?}"
-            );
-            assert!(resolved.depends_on_nanos(20) && !resolved.depends_on_nanos(19));
-        };
+        let check =
+            |until: &str, before: Option<BuildTime>, since: Option<BuildTime>, wanted: &[i32]| {
+                let mut query = Query::default();
+                if !until.is_empty() {
+                    query.set("filters", &format!("{{\"until\":[\"{until}\"]}}"));
+                }
+                let query = ImageQuery::parse(&query, ApiVersion::MAX, Timestamp::UNIX_EPOCH);
+                let query = query.expect("a time");
+                let resolved = query.resolved(before, since);
+                let rows = merge(&sources(true), &TagIndex::default());
+                let row = rows.iter().find(|row| row.created == 20).expect("a row");
+                let shown = [1, 2, 3].into_iter().filter(|nanos| {
+                    let mut row = row.clone();
+                    row.nanos = *nanos;
+                    query.select(&mut row, &resolved)
+                });
+                assert_eq!(
+                    shown.collect::<Vec<_>>(),
+                    wanted,
+                    "{until} {before:?} {since:?}"
+                );
+                assert!(resolved.depends_on_nanos(20) && !resolved.depends_on_nanos(19));
+            };
         check("", Some((20, 2)), None, &[1]);
         check("", None, Some((20, 2)), &[3]);
         check("", Some((21, 0)), Some((20, 1)), &[2, 3]);
@@ -558,7 +568,7 @@ mod tests {
             "",
             "aa[web:1,web:latest]n1+n2 dd[host:5000/x:1]n2 bb[db:1]n1 cc[]n1",
         );
-        let down = merge(&sources(false), &Known::default());
+        let down = merge(&sources(false), &TagIndex::default());
         assert!(
             down[1].tags.contains_key("web:latest"),
             "only healthy nodes decide"
@@ -570,7 +580,7 @@ mod tests {
         let check = |tags: &[(&'static str, &'static str)],
                      twins: &[(&'static str, &'static str)],
                      expected: &str| {
-            let known = Known {
+            let known = TagIndex {
                 tags: tags.iter().copied().collect(),
                 twins: twins.iter().copied().collect(),
             };
@@ -633,7 +643,7 @@ mod tests {
 
     #[test]
     fn unmerged_fields_are_preserved() {
-        let rows = merge(&sources(true), &Known::default());
+        let rows = merge(&sources(true), &TagIndex::default());
         let shown = |index: usize, version| {
             let mut out = Vec::new();
             let row: &Row<'_> = &rows[index];

@@ -74,7 +74,7 @@ fn swarm_member(swarm: Option<&Swarm>) -> String {
 
 /// Cluster-wide values, which no single engine can report.
 #[derive(Debug, Clone, Default)]
-pub struct Pool {
+pub struct ClusterInfo {
     /// `ID`
     pub id: String,
     /// `Name`
@@ -231,7 +231,7 @@ pub fn bytes_size(bytes: u64) -> String {
 }
 
 /// Returns the response for a single-engine cluster: the engine's own, with the cluster's `Swarm` section.
-pub fn of_one(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, Malformed> {
+pub fn for_single_engine(info: &[u8], swarm: Option<&Swarm>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(info)?;
     if let Some(engines) = edit.root().get("Swarm")
         && (swarm.is_some() || engines.text_of("LocalNodeState") != "inactive")
@@ -258,7 +258,7 @@ pub fn with_warnings(info: &[u8], warnings: &[String]) -> Result<Vec<u8>, Malfor
 
 /// Returns the response of a cluster. `infos` are the engines' last responses and may be empty. The first one supplies
 /// the settings that are not merged.
-pub fn merge(infos: &[View<'_>], totals: &Pool) -> Result<Vec<u8>, Malformed> {
+pub fn merge(infos: &[View<'_>], totals: &ClusterInfo) -> Result<Vec<u8>, Malformed> {
     let base = infos.first().map_or("{}", View::as_json);
     let mut edit = Edit::new(base.as_bytes())?;
     let root = edit.root();
@@ -296,7 +296,7 @@ pub fn merge(infos: &[View<'_>], totals: &Pool) -> Result<Vec<u8>, Malformed> {
 }
 
 /// Returns the merged value of a member; `None` keeps the first engine's.
-fn merged(key: &str, value: View<'_>, infos: &[View<'_>], totals: &Pool) -> Option<String> {
+fn merged(key: &str, value: View<'_>, infos: &[View<'_>], totals: &ClusterInfo) -> Option<String> {
     let differs = || {
         infos.iter().any(|info| {
             info.get(key)
@@ -504,6 +504,10 @@ pub fn for_version(info: &[u8], version: ApiVersion) -> Result<Vec<u8>, Malforme
     Ok(edit.finish())
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{ClusterInfo as Pool, for_single_engine as of_one};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -517,7 +521,7 @@ mod tests {
 
     #[test]
     fn merged_features_are_the_intersection() {
-        let totals = Pool {
+        let totals = ClusterInfo {
             name: "fleet".to_owned(),
             containers: 5,
             running: 2,
@@ -526,7 +530,7 @@ mod tests {
             cpus: 6,
             generic: [("gpu".to_owned(), 3)].into(),
             rows: vec![("Nodes".to_owned(), "2".to_owned())],
-            ..Pool::default()
+            ..ClusterInfo::default()
         };
         let merged = merge(&[view(ONE), view(TWO)], &totals).expect("well-formed");
         let text = String::from_utf8(merged).expect("text");
@@ -571,10 +575,10 @@ mod tests {
     fn single_engine_info_is_preserved() {
         let inactive = ONE.replace("active", "inactive");
         assert_eq!(
-            of_one(inactive.as_bytes(), None).expect("well-formed"),
+            for_single_engine(inactive.as_bytes(), None).expect("well-formed"),
             inactive.as_bytes()
         );
-        let swarm = of_one(ONE.as_bytes(), None).expect("well-formed");
+        let swarm = for_single_engine(ONE.as_bytes(), None).expect("well-formed");
         assert!(String::from_utf8(swarm).expect("text").contains(NO_SWARM));
     }
 
@@ -610,10 +614,10 @@ mod tests {
             );
         };
         let inactive = ONE.replace("active", "inactive");
-        render(of_one(inactive.as_bytes(), Some(&swarm)).expect("well-formed"));
-        let totals = Pool {
+        render(for_single_engine(inactive.as_bytes(), Some(&swarm)).expect("well-formed"));
+        let totals = ClusterInfo {
             swarm: Some(swarm),
-            ..Pool::default()
+            ..ClusterInfo::default()
         };
         render(merge(&[view(ONE), view(TWO)], &totals).expect("well-formed"));
     }

@@ -9,10 +9,10 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::asked_names;
-use crate::claim::Claim;
+use crate::claim::ResourceRequest;
 use crate::compose;
 use crate::create::needs;
-use crate::generic::Wishes;
+use crate::generic::GenericRequests;
 use crate::json_edit::{Change, Edit, quote};
 use crate::json_view::{Malformed, View};
 use crate::labels;
@@ -21,7 +21,7 @@ use crate::published::{Row, Rows};
 use crate::requested::Requested;
 
 /// Values that replace or extend the engine's in a rendered inspect response.
-pub struct ShownAs<'a> {
+pub struct RenderOptions<'a> {
     /// The member `Node`.
     pub node: Node<'a>,
     /// The address of published ports; `None` keeps the engine's.
@@ -85,7 +85,7 @@ struct NodeFields<'a> {
 /// Removes the hidden labels, adds `Node`, and shows the node's address, the cluster's network IDs and the requested
 /// DNS names. Optionally puts the node into the name. Fields that the cluster rewrote on create are shown as the client
 /// sent them.
-pub fn edit(inspect: &[u8], rendering: &ShownAs<'_>) -> Result<Vec<u8>, Malformed> {
+pub fn edit(inspect: &[u8], rendering: &RenderOptions<'_>) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     let root = edit.root();
     if let Some(all) = root.at(&["Config", "Labels"]) {
@@ -126,7 +126,7 @@ pub fn edit(inspect: &[u8], rendering: &ShownAs<'_>) -> Result<Vec<u8>, Malforme
     asked_names::restore(&mut edit);
     if let Some(failure) = root.at(&["State", "Error"]) {
         let message = failure.str().unwrap_or_default();
-        if let Cow::Owned(rewritten) = with_our_ids(&message, rendering.network_id) {
+        if let Cow::Owned(rewritten) = with_cluster_ids(&message, rendering.network_id) {
             edit.replace(failure, quote(&rewritten));
         }
     }
@@ -139,7 +139,7 @@ pub fn edit(inspect: &[u8], rendering: &ShownAs<'_>) -> Result<Vec<u8>, Malforme
 }
 
 /// Replaces the engine's network IDs in a message with the cluster's. Borrows the text if it contains none.
-pub fn with_our_ids<'a>(
+pub fn with_cluster_ids<'a>(
     message: &'a str,
     network_id: &dyn Fn(&str) -> Option<String>,
 ) -> Cow<'a, str> {
@@ -183,9 +183,9 @@ pub struct Summary<'a> {
     /// `Name` without its slash.
     pub name: Cow<'a, str>,
     /// The requested CPU and memory.
-    pub claim: Claim,
+    pub claim: ResourceRequest,
     /// The requested generic resources.
-    pub generic: Wishes,
+    pub generic: GenericRequests,
     /// `Config.ExposedPorts`, such as `80/tcp`.
     pub exposed: Vec<Cow<'a, str>>,
     /// `State.StartedAt`; `None` if it was never started.
@@ -262,7 +262,7 @@ impl<'a> Summary<'a> {
                 .unwrap_or_default();
         }
         if let Some(host) = root.get("HostConfig") {
-            summary.claim = Claim::of_host_config(host);
+            summary.claim = ResourceRequest::of_host_config(host);
             summary.restart_policy = host
                 .get("RestartPolicy")
                 .map(|p| p.text_of("Name"))
@@ -278,7 +278,7 @@ impl<'a> Summary<'a> {
             summary.needs = bare.collect();
             summary.links = links(host);
         }
-        summary.generic = Wishes::of_inspect(root);
+        summary.generic = GenericRequests::of_inspect(root);
         let exposed = root.at(&["Config", "ExposedPorts"]);
         let exposed = exposed.iter().flat_map(View::members);
         summary.exposed = exposed.map(|port| port.key).collect();
@@ -337,6 +337,10 @@ fn time(text: &str) -> Option<Timestamp> {
         .filter(|_| !text.starts_with("0001-01-01T00:00:00"))
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{RenderOptions as ShownAs, with_cluster_ids as with_our_ids};
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -359,7 +363,7 @@ mod tests {
         address: Option<&'static str>,
         prefix_name: bool,
         labels: &'a [(String, String)],
-    ) -> ShownAs<'a> {
+    ) -> RenderOptions<'a> {
         let node = Node {
             id: "n1",
             ip: "192.0.2.7",
@@ -369,7 +373,7 @@ mod tests {
             memory_bytes: 9,
             labels,
         };
-        ShownAs {
+        RenderOptions {
             node,
             address,
             prefix_name,
@@ -395,7 +399,7 @@ mod tests {
                 r#"{"HostIp":"192.0.2.7","HostPort":"8080"}"#,
             )
             .replace(r#""abc"}}}}"#, &format!(r#""net1"}}}}}},"Node":{node}}}"#));
-        let edited = |rendering: &ShownAs<'_>| {
+        let edited = |rendering: &RenderOptions<'_>| {
             String::from_utf8(edit(INSPECT.as_bytes(), rendering).expect("JSON")).expect("text")
         };
         assert_eq!(
@@ -469,7 +473,7 @@ mod tests {
         );
         assert_eq!(
             summary.claim,
-            Claim {
+            ResourceRequest {
                 cpu_nanos: 500_000_000,
                 memory_bytes: 64
             }

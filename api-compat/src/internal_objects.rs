@@ -6,7 +6,7 @@
 //!
 //! **Invariant**: no object counts as internal because of its labels alone.
 
-use crate::container_item::Head;
+use crate::container_item::ItemFields;
 use crate::create::Body;
 use crate::event::Event;
 use crate::json_view::View;
@@ -36,7 +36,7 @@ pub fn is_helper(container: View<'_>) -> bool {
     if !label.and_then(|id| id.str()).is_some_and(|id| is_id(&id)) {
         return false;
     }
-    let item = Head::of(container);
+    let item = ItemFields::of(container);
     // The image's entrypoint comes first.
     let command = container.text_of("Command");
     item.network_mode == "none"
@@ -69,7 +69,7 @@ pub fn is_switch(name: &str, has_label: impl Fn(&str) -> bool) -> bool {
 }
 
 /// [`is_switch`] for a list item.
-pub fn is_switch_item(item: &Head<'_>) -> bool {
+pub fn is_switch_item(item: &ItemFields<'_>) -> bool {
     let has_label = |label: &str| item.label(label).is_some();
     item.names.iter().any(|name| is_switch(name, has_label))
 }
@@ -104,12 +104,12 @@ pub fn is_switch_image(image: View<'_>) -> bool {
         && tags.all(|tag| is_own(&tag))
 }
 
-/// Returns true for the list item of an empty image that a manager imported, see [`labels::NOTHING`].
+/// Returns true for the list item of an empty image that a manager imported, see [`labels::PLACEHOLDER_IMAGE`].
 pub fn is_placeholder_image(image: View<'_>) -> bool {
     let Some(all) = image.get("Labels") else {
         return false;
     };
-    all.text_of(labels::NOTHING) == "1"
+    all.text_of(labels::PLACEHOLDER_IMAGE) == "1"
         && all.members().count() == 1
         && image.int_of("Size") <= EMPTY_IMAGE_MAX_BYTES
 }
@@ -197,7 +197,7 @@ mod tests {
             assert_eq!(satisfies(is_switch_image, &image), expected, "{image}");
         }
         for (size, expected) in [(0, true), (9000, true), (2_000_000, false)] {
-            let image = json!({"Labels": {labels::NOTHING: "1"}, "Size": size});
+            let image = json!({"Labels": {labels::PLACEHOLDER_IMAGE: "1"}, "Size": size});
             assert_eq!(satisfies(is_placeholder_image, &image), expected, "{image}");
         }
     }

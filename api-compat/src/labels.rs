@@ -27,7 +27,7 @@ pub const SWITCH: &str = "com.flotilla.switch";
 /// image.
 pub const SWITCH_IMAGE: &str = "com.flotilla.switch.image";
 /// Marks an empty placeholder image, used to untag another image. It is never listed.
-pub const NOTHING: &str = "com.flotilla.nothing";
+pub const PLACEHOLDER_IMAGE: &str = "com.flotilla.nothing";
 /// The requested restart policy of a container that its engine must not restart. Hidden from clients.
 pub const RESTART: &str = "com.flotilla.restart";
 /// The fields of a create request that the cluster rewrote, see [`crate::requested`]. Hidden from clients.
@@ -44,7 +44,7 @@ pub const TASK_NAME: &str = "com.docker.swarm.task.name";
 /// the task that receives files. Helpers are never listed.
 pub const HELPER: &str = "com.flotilla.helper";
 /// The project name that Compose puts on its containers, networks and volumes.
-pub const GROUP: &str = "com.docker.compose.project";
+pub const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 /// The node of a container: shown in lists, never stored.
 pub const NODE: &str = "com.flotilla.node";
 
@@ -119,7 +119,7 @@ pub fn entry_group(label: impl Fn(&str) -> Option<String>) -> Option<String> {
     }
     Some(format!(
         "compose {}/{}",
-        label(GROUP)?,
+        label(COMPOSE_PROJECT)?,
         label(COMPOSE_SERVICE)?
     ))
 }
@@ -137,7 +137,7 @@ pub fn service_group(id: &str) -> String {
 /// Returns the Compose project that a list request filters by.
 pub fn project_in(filters: &Filters) -> Option<&str> {
     let mut labels = filters.get("label");
-    labels.find_map(|label| label.strip_prefix(GROUP)?.strip_prefix('='))
+    labels.find_map(|label| label.strip_prefix(COMPOSE_PROJECT)?.strip_prefix('='))
 }
 
 /// Returns true if clients must not see this label. Compose and others compare labels exactly.
@@ -275,7 +275,7 @@ pub fn check_of_node(label: &str, value: &str) -> Result<(), ApiError> {
         )));
     }
     match generic::resource(label) {
-        Some(_) => generic::check_stated(label, value),
+        Some(_) => generic::check_declared(label, value),
         None => check_allowed("node", label, &[SLOTS, RESOURCE]),
     }
 }
@@ -338,6 +338,10 @@ pub(crate) fn all_match(filters: &Filters, key: &str, labels: Option<View<'_>>) 
         None => label(filter).is_some(),
     })
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{COMPOSE_PROJECT as GROUP, PLACEHOLDER_IMAGE as NOTHING};
 
 #[cfg(test)]
 mod tests {
@@ -432,7 +436,7 @@ mod tests {
             let message = checked.expect_err(expected).message;
             assert!(message.contains(expected), "{message}");
         }
-        assert_eq!(check_of_network(GROUP), Ok(()));
+        assert_eq!(check_of_network(COMPOSE_PROJECT), Ok(()));
         assert_eq!(check_of_volume(VOLUME), Ok(()));
         assert_eq!(check_of_node("com.flotilla.resource.gpu", "1"), Ok(()));
     }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use crate::container_item::{Head, Port};
+use crate::container_item::{ItemFields, Port};
 use crate::json_edit::quote;
 use crate::json_view::{Malformed, View};
 use crate::labels;
@@ -38,7 +38,7 @@ impl LastKnown<'_> {
     /// Builds the response body, which the caller then passes to [`crate::inspect::edit`].
     pub fn inspect(&self, item: &[u8]) -> Result<Vec<u8>, Malformed> {
         let view = View::parse(item)?;
-        let fields = Head::of(view);
+        let fields = ItemFields::of(view);
         let raw = |path: &[&str], absent: &str| {
             let found = view.at(path).filter(|value| value.as_json() != "null");
             found.map_or_else(|| absent.to_owned(), |value| value.as_json().to_owned())

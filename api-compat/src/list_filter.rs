@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::container_item::{Head, Order};
+use crate::container_item::{ItemFields, Order};
 use crate::container_status::ContainerStatus;
 use crate::error::ApiError;
 use crate::filters::{CONTAINERS, Filters, Patterns};
@@ -165,7 +165,7 @@ impl ListQuery {
     }
 
     /// Returns true if the container matches. Ignores the limit.
-    pub fn matches(&self, item: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
+    pub fn matches(&self, item: &ItemFields<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
         let running = matches!(&*item.state, "running" | "paused" | "restarting");
         (running || self.shows_stopped())
             && self.matches_position(item, facts, resolved)
@@ -188,7 +188,12 @@ impl ListQuery {
             && self.matches_port(item)
     }
 
-    fn matches_position(&self, item: &Head<'_>, facts: &Facts<'_>, resolved: &Resolved) -> bool {
+    fn matches_position(
+        &self,
+        item: &ItemFields<'_>,
+        facts: &Facts<'_>,
+        resolved: &Resolved,
+    ) -> bool {
         let order = Order::of(facts.created_nanos, &item.id);
         resolved
             .before
@@ -199,7 +204,7 @@ impl ListQuery {
 
     /// Matches a name with and without its slash. The form with the node's name in front counts only if a pattern
     /// contains a slash inside; otherwise every pattern could match node names.
-    fn matches_name(&self, item: &Head<'_>, facts: &Facts<'_>) -> bool {
+    fn matches_name(&self, item: &ItemFields<'_>, facts: &Facts<'_>) -> bool {
         if self.names.is_empty() {
             return true;
         }
@@ -211,7 +216,7 @@ impl ListQuery {
                 && self.names.is_match(&format!("/{}/{name}", facts.node_name)))
     }
 
-    fn matches_id(&self, item: &Head<'_>) -> bool {
+    fn matches_id(&self, item: &ItemFields<'_>) -> bool {
         !self.filters.contains("id")
             || self
                 .filters
@@ -220,7 +225,7 @@ impl ListQuery {
             || self.filters.get("id").next().is_none()
     }
 
-    fn matches_status(&self, item: &Head<'_>, running: bool, facts: &Facts<'_>) -> bool {
+    fn matches_status(&self, item: &ItemFields<'_>, running: bool, facts: &Facts<'_>) -> bool {
         let status = ContainerStatus::parse(&item.status);
         let exited = || match status.exit_code() {
             Some(code) if !running => self.exited.contains(&i64::from(code)),
@@ -233,7 +238,7 @@ impl ListQuery {
                 .exact_match("health", facts.health.unwrap_or(status.health()))
     }
 
-    fn matches_volume(&self, item: &Head<'_>) -> bool {
+    fn matches_volume(&self, item: &ItemFields<'_>) -> bool {
         !self.filters.contains("volume")
             || self.filters.get("volume").any(|expected| {
                 item.mounts.iter().any(|mount| {
@@ -248,7 +253,7 @@ impl ListQuery {
             })
     }
 
-    fn matches_network(&self, item: &Head<'_>, resolved: &Resolved) -> bool {
+    fn matches_network(&self, item: &ItemFields<'_>, resolved: &Resolved) -> bool {
         !self.filters.contains("network")
             || item.networks.iter().any(|network| {
                 resolved.builtin_networks.contains(&*network.name)
@@ -258,7 +263,7 @@ impl ListQuery {
             })
     }
 
-    fn matches_port(&self, item: &Head<'_>) -> bool {
+    fn matches_port(&self, item: &ItemFields<'_>) -> bool {
         if self.publish.is_empty() && self.expose.is_empty() {
             return true;
         }
@@ -281,7 +286,7 @@ impl PortRange {
 }
 
 /// Returns the container's own name, without slash and node. Names from links look like `/other/alias` and are skipped.
-fn own_name<'a>(item: &'a Head<'_>, node: &str) -> &'a str {
+fn own_name<'a>(item: &'a ItemFields<'_>, node: &str) -> &'a str {
     let bare = |name: &'a str| {
         let name = name.strip_prefix('/').unwrap_or(name);
         name.strip_prefix(node)
@@ -382,7 +387,7 @@ mod tests {
         let query = ListQuery::parse(&parsed)?;
         let items: Vec<_> = ITEMS
             .iter()
-            .map(|item| Head::parse(item.as_bytes()).expect("an item"))
+            .map(|item| ItemFields::parse(item.as_bytes()).expect("an item"))
             .collect();
         let position = |name: Option<&str>| {
             items
@@ -473,7 +478,7 @@ mod tests {
             (r#"["/db/alias"]"#, ""),
         ] {
             let item = format!(r#"{{"Id":"aa","Names":{names}}}"#);
-            let item = Head::parse(item.as_bytes()).expect("an item");
+            let item = ItemFields::parse(item.as_bytes()).expect("an item");
             assert_eq!(own_name(&item, "host1"), expected, "{names}");
         }
     }

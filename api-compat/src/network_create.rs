@@ -227,7 +227,7 @@ fn put<'a>(edit: &mut Edit<'a>, object: View<'a>, field: &str, json: &str) {
 }
 
 /// Renders a network that does not exist on any engine yet, as a network without containers.
-pub fn shown(
+pub fn render_pending(
     spec: &[u8],
     name: &str,
     id: impl Display,
@@ -275,7 +275,7 @@ pub fn shown(
 }
 
 /// Rewrites an engine's description of a cluster network: substitutes the cluster's ID and removes hidden labels.
-pub fn with_our_id(network: View<'_>, id: impl Display) -> Result<Vec<u8>, Malformed> {
+pub fn with_cluster_id(network: View<'_>, id: impl Display) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(network.as_json().as_bytes())?;
     let root = edit.root();
     edit.set(&["Id"], &format!("\"{id}\""));
@@ -447,6 +447,10 @@ fn ipam_errors(config: View<'_>) -> Vec<String> {
     }
     errors
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{render_pending as shown, with_cluster_id as with_our_id};
 
 #[cfg(test)]
 mod tests {
@@ -660,8 +664,9 @@ mod tests {
 
     #[test]
     fn pending_network_renders_without_containers() {
-        let text =
-            |spec: &str| shown(spec.as_bytes(), "x", "id", "2024-11-07T17:20:00Z").expect("JSON");
+        let text = |spec: &str| {
+            render_pending(spec.as_bytes(), "x", "id", "2024-11-07T17:20:00Z").expect("JSON")
+        };
         assert_eq!(
             text(r#"{"Name":"x"}"#),
             concat!(
@@ -689,7 +694,7 @@ mod tests {
         let from_engine = r#"{"Name":"x","Id":"e1","Labels":{"com.flotilla.network":"n","a":"b","com.flotilla.cluster":"c"}}"#;
         let view = View::parse(from_engine.as_bytes()).expect("JSON");
         assert_eq!(
-            String::from_utf8(with_our_id(view, "ours").expect("JSON")).expect("text"),
+            String::from_utf8(with_cluster_id(view, "ours").expect("JSON")).expect("text"),
             r#"{"Name":"x","Id":"ours","Labels":{"a":"b"}}"#
         );
     }
@@ -703,7 +708,7 @@ mod tests {
             if Create::read(broken.as_bytes()).is_ok() {
                 let forwarded = for_engine(broken.as_bytes(), "y", &[("l", "1")]).expect("well-formed");
                 prop_assert!(View::parse(&forwarded).is_ok());
-                prop_assert!(View::parse(shown(broken.as_bytes(), "y", 1, 2).expect("well-formed").as_bytes()).is_ok());
+                prop_assert!(View::parse(render_pending(broken.as_bytes(), "y", 1, 2).expect("well-formed").as_bytes()).is_ok());
             }
             let config = format!(r#"{{"Name":"x","IPAM":{{"Config":[{{"Subnet":"fd00::1/{bits}"}}]}}}}"#);
             let _ = Create::read(config.as_bytes());

@@ -114,8 +114,13 @@ impl NetworkQuery {
     }
 
     /// Returns true if the engines must be queried, because their lists do not report which networks are in use.
-    pub fn asks_for_use(&self) -> bool {
+    pub fn needs_live_query(&self) -> bool {
         self.filters.get("dangling").next().is_some()
+    }
+
+    #[doc(hidden)]
+    pub fn asks_for_use(&self) -> bool {
+        self.needs_live_query()
     }
 
     /// Returns true for unused networks only, false for used ones only, and `None` for both.

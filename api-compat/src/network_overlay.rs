@@ -11,7 +11,7 @@ use crate::create::{Body, endpoints};
 use crate::error::ApiError;
 use crate::json_edit::{Edit, quote};
 use crate::json_view::{Malformed, View};
-use crate::network_create::shown;
+use crate::network_create::render_pending;
 use crate::version::ApiVersion;
 
 /// The driver's name.
@@ -66,7 +66,7 @@ pub fn from_swarm_scope(body: &[u8]) -> Result<Option<Vec<u8>>, ApiError> {
 
 /// The addressing that a client requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AskedAddresses {
+pub struct RequestedAddresses {
     /// The subnet.
     pub subnet: Option<String>,
     /// The part of the subnet used for dynamic allocation.
@@ -75,7 +75,7 @@ pub struct AskedAddresses {
     pub mtu: Option<u32>,
 }
 
-impl AskedAddresses {
+impl RequestedAddresses {
     /// Reads a body that `network_create::Create` has accepted.
     pub fn read(body: &[u8]) -> Result<Self, ApiError> {
         let root = View::parse(body).map_err(|error| ApiError::bad_parameter(error.to_string()))?;
@@ -175,7 +175,7 @@ pub fn static_addresses(create: &[u8]) -> Vec<(String, Ipv4Addr)> {
 /// stay valid when the container is rescheduled. Engines before 25 do this themselves.
 ///
 /// Before API 1.44 a create request has a single MAC address, which applies to the network in `NetworkMode`.
-pub fn keep_hardware_addresses(body: &mut Body<'_>, overlays: &[&str], version: ApiVersion) {
+pub fn pin_mac_addresses(body: &mut Body<'_>, overlays: &[&str], version: ApiVersion) {
     let edit = body.edit();
     let root = edit.root();
     let lacks_mac = |object: View<'_>| {
@@ -210,7 +210,7 @@ fn static_address(endpoint: View<'_>) -> Option<Ipv4Addr> {
 }
 
 /// Renders an overlay network for clients. `members` holds the JSON members of `Containers`.
-pub fn shown_crossing(
+pub fn render(
     spec: &[u8],
     name: &str,
     id: impl Display,
@@ -218,7 +218,7 @@ pub fn shown_crossing(
     subnet: impl Display,
     members: &[String],
 ) -> Result<String, Malformed> {
-    let plain = shown(spec, name, id, created)?;
+    let plain = render_pending(spec, name, id, created)?;
     let mut edit = Edit::new(plain.as_bytes())?;
     let range = View::parse(spec)?.get_folded("IPAM");
     let range = range.and_then(|ipam| ipam.get_folded("Config")?.elements().next());
@@ -239,6 +239,13 @@ pub fn shown_crossing(
     Ok(String::from_utf8_lossy(&edit.finish()).into_owned())
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{
+    RequestedAddresses as AskedAddresses, pin_mac_addresses as keep_hardware_addresses,
+    render as shown_crossing,
+};
+
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
@@ -248,8 +255,8 @@ mod tests {
     #[test]
     fn unsupported_options_are_rejected() {
         let check = |body: &str, expected: &str| {
-            let actual = match AskedAddresses::read(body.as_bytes()) {
-                Ok(AskedAddresses { subnet, range, mtu }) => {
+            let actual = match RequestedAddresses::read(body.as_bytes()) {
+                Ok(RequestedAddresses { subnet, range, mtu }) => {
                     format!(
                         "{} {} {mtu:?}",
                         subnet.unwrap_or_default(),
@@ -296,7 +303,7 @@ mod tests {
             });
             let body = body.to_string();
             let mut body = Body::parse(body.as_bytes()).expect("a create");
-            keep_hardware_addresses(&mut body, &["ov"], ApiVersion::new(1, version));
+            pin_mac_addresses(&mut body, &["ov"], ApiVersion::new(1, version));
             let forwarded: Value = serde_json::from_slice(&body.finish()).expect("JSON");
             let endpoints = &forwarded["NetworkingConfig"]["EndpointsConfig"];
             assert_eq!(endpoints["local"]["MacAddress"], Value::Null);
@@ -312,7 +319,7 @@ mod tests {
     fn rendering_matches_swarm_mode() {
         let spec = br#"{"Name":"ov","Driver":"overlay","Attachable":true,"Labels":{"a":"b"}}"#;
         let members = [r#""c1":{"Name":"web"}"#.to_owned()];
-        let shown = shown_crossing(spec, "ov", "ID", "then", "10.128.0.0/18", &members);
+        let shown = render(spec, "ov", "ID", "then", "10.128.0.0/18", &members);
         let shown: Value = serde_json::from_str(&shown.expect("JSON")).expect("JSON");
         assert_eq!(shown["Scope"], "swarm");
         assert_eq!(shown["Driver"], "overlay");

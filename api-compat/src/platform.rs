@@ -6,7 +6,7 @@
 //! placement.
 
 /// Parses a platform into Docker's names for its operating system and architecture.
-pub fn asked(text: &str) -> Option<(String, String)> {
+pub fn parse(text: &str) -> Option<(String, String)> {
     let text = text.to_ascii_lowercase();
     let parts: Vec<&str> = text.split('/').collect();
     let is_word = |part: &&str| {
@@ -50,6 +50,10 @@ fn architecture(name: &str) -> &str {
     }
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::parse as asked;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,7 +61,7 @@ mod tests {
     #[test]
     fn platform_aliases_are_normalised() {
         let check = |text: &str, expected: Option<&str>| {
-            let actual = asked(text).map(|(os, arch)| format!("{os}/{arch}"));
+            let actual = parse(text).map(|(os, arch)| format!("{os}/{arch}"));
             assert_eq!(actual.as_deref(), expected, "{text}");
         };
         check("linux/amd64", Some("linux/amd64"));

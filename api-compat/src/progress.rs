@@ -260,7 +260,7 @@ pub fn error(line: &[u8]) -> Option<String> {
 }
 
 /// Returns true for a line about a layer or an error. Other lines are about the whole image.
-pub fn is_of_a_layer_or_an_error(line: &[u8]) -> bool {
+pub fn is_layer_or_error(line: &[u8]) -> bool {
     let Ok(view) = View::parse(line.trim_ascii()) else {
         return false;
     };
@@ -271,22 +271,26 @@ pub fn is_of_a_layer_or_an_error(line: &[u8]) -> bool {
 /// Returns a message that lists the failed nodes and their errors, or `None` if none failed.
 pub fn failure(failed: &[(&str, &str)], total: usize) -> Option<String> {
     let (_, first) = failed.first()?;
-    if failed.len() == total && failed.iter().all(|(_, reason)| say_the_same(reason, first)) {
+    if failed.len() == total
+        && failed
+            .iter()
+            .all(|(_, reason)| equal_ignoring_digits(reason, first))
+    {
         return Some((*first).to_owned());
     }
     Some(format!(
         "{} of {total} nodes failed: {}",
         failed.len(),
-        each_once(failed.iter().copied())
+        group_by_message(failed.iter().copied())
     ))
 }
 
 /// Lists messages with their nodes. Nodes with the same message share one entry.
-pub fn each_once<'a>(reported: impl Iterator<Item = (&'a str, &'a str)>) -> String {
+pub fn group_by_message<'a>(reported: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     let mut parts: Vec<(&str, Vec<&str>)> = Vec::new();
     for (node, message) in reported {
         let mut known = parts.iter_mut();
-        match known.find(|(known, _)| say_the_same(known, message)) {
+        match known.find(|(known, _)| equal_ignoring_digits(known, message)) {
             Some((_, nodes)) => nodes.push(node),
             None => parts.push((message, vec![node])),
         }
@@ -298,7 +302,7 @@ pub fn each_once<'a>(reported: impl Iterator<Item = (&'a str, &'a str)>) -> Stri
 
 /// Returns true if two messages differ only in digits. Engines include their own addresses and ports when they cannot
 /// reach a registry.
-pub fn say_the_same(one: &str, other: &str) -> bool {
+pub fn equal_ignoring_digits(one: &str, other: &str) -> bool {
     let parts = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
     one == other || parts(one) == parts(other)
 }
@@ -325,6 +329,13 @@ fn rank(status: &str) -> Option<u8> {
         _ => return None,
     })
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{
+    equal_ignoring_digits as say_the_same, group_by_message as each_once,
+    is_layer_or_error as is_of_a_layer_or_an_error,
+};
 
 #[cfg(test)]
 mod tests {

@@ -32,14 +32,14 @@ pub enum RestartPolicy {
 }
 
 /// Replaces the engine's restart policy in an inspect response with the requested one.
-pub fn shown_in(inspect: &[u8], policy: RestartPolicy) -> Result<Vec<u8>, Malformed> {
+pub fn set_in_inspect(inspect: &[u8], policy: RestartPolicy) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(inspect)?;
     edit.set(&["HostConfig", "RestartPolicy"], &policy.to_json());
     Ok(edit.finish())
 }
 
 /// Returns the requested policy from an inspect response, or `None` unless the cluster restarts the container.
-pub fn kept_in(inspect: &[u8]) -> Option<RestartPolicy> {
+pub fn from_inspect(inspect: &[u8]) -> Option<RestartPolicy> {
     let root = View::parse(inspect).ok()?;
     let label = root.at(&["Config", "Labels"])?.get(labels::RESTART)?;
     label.str()?.parse().ok()
@@ -66,7 +66,7 @@ pub fn take(update: &[u8]) -> Result<(Vec<u8>, Option<RestartPolicy>), Malformed
 /// The error for an invalid restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid restart policy")]
-pub struct NoPolicy;
+pub struct ParseRestartPolicyError;
 
 impl RestartPolicy {
     /// Reads the `RestartPolicy` of a create request or update request. Field names are case-insensitive.
@@ -124,11 +124,11 @@ impl fmt::Display for RestartPolicy {
 }
 
 impl FromStr for RestartPolicy {
-    type Err = NoPolicy;
+    type Err = ParseRestartPolicyError;
 
-    fn from_str(text: &str) -> Result<Self, NoPolicy> {
+    fn from_str(text: &str) -> Result<Self, ParseRestartPolicyError> {
         let (name, most) = text.split_once(':').unwrap_or((text, "0"));
-        let most = most.parse().map_err(|_| NoPolicy)?;
+        let most = most.parse().map_err(|_| ParseRestartPolicyError)?;
         [
             Self::No,
             Self::Always,
@@ -137,7 +137,7 @@ impl FromStr for RestartPolicy {
         ]
         .into_iter()
         .find(|policy| policy.name() == name)
-        .ok_or(NoPolicy)
+        .ok_or(ParseRestartPolicyError)
     }
 }
 
@@ -153,6 +153,12 @@ impl<'de> Deserialize<'de> for RestartPolicy {
         text.parse().map_err(D::Error::custom)
     }
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{
+    ParseRestartPolicyError as NoPolicy, from_inspect as kept_in, set_in_inspect as shown_in,
+};
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use crate::stream::{Header, Stream};
 
 /// The task that wrote a line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Writer {
+pub struct LogSource {
     /// The node ID.
     pub node: String,
     /// The service ID.
@@ -25,7 +25,7 @@ pub struct Writer {
 
 /// The log format that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Form {
+pub struct LogFormat {
     /// Prefix each line with its timestamp.
     pub timestamps: bool,
     /// Include the node, service and task IDs.
@@ -70,7 +70,7 @@ impl Line {
     }
 
     /// Formats the line for a client.
-    pub fn write(&self, source: &Writer, options: Form) -> Vec<u8> {
+    pub fn write(&self, source: &LogSource, options: LogFormat) -> Vec<u8> {
         let (time, details, text) = parts(&self.bytes);
         let mut line = Vec::with_capacity(self.bytes.len() + 192);
         if options.timestamps {
@@ -78,7 +78,7 @@ impl Line {
             line.push(b' ');
         }
         if options.details {
-            let Writer {
+            let LogSource {
                 node,
                 service,
                 task,
@@ -119,19 +119,23 @@ fn parts(line: &[u8]) -> (&[u8], &[u8], &[u8]) {
     }
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::{LogFormat as Form, LogSource as Writer};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ALL: Form = Form {
+    const ALL: LogFormat = LogFormat {
         timestamps: true,
         details: true,
         framed: false,
     };
 
     #[track_caller]
-    fn check(line: &str, options: Form, expected: &str) {
-        let source = Writer {
+    fn check(line: &str, options: LogFormat, expected: &str) {
+        let source = LogSource {
             node: "n".to_owned(),
             service: "s".to_owned(),
             task: "t".to_owned(),
@@ -150,7 +154,7 @@ mod tests {
         check(&plain, ALL, &format!("{time} {ids} two  words\n"));
         let with_own = format!("{time} a=b text\n");
         check(&with_own, ALL, &format!("{time} {ids},a=b text\n"));
-        let bare = Form {
+        let bare = LogFormat {
             timestamps: false,
             details: false,
             framed: true,

@@ -13,7 +13,7 @@ fn network_references_are_rewritten() {
     fn check(body: &str, expected: &str) {
         let mut edited = Body::parse(body.as_bytes()).expect("a body");
         edited.set_networks(|reference| {
-            matches!(reference, "front" | "f1" | "n1/front").then(|| Joined {
+            matches!(reference, "front" | "f1" | "n1/front").then(|| EngineNetwork {
                 name: "front".to_owned(),
                 id: "e1".to_owned(),
             })
@@ -308,7 +308,7 @@ fn exposed_ports_are_bound() {
         let mut body = Body::parse(body.as_bytes()).expect("a body");
         let request = body.read().expect("readable");
         let keys: Vec<_> = request
-            .published_besides()
+            .auto_published_ports()
             .map(|port| port.0.to_owned())
             .collect();
         let ports: Vec<_> = keys.iter().map(|key| (&**key, 20_000)).collect();

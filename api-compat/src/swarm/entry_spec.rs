@@ -28,7 +28,7 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// The ingress configuration of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct EntrySpec {
+pub struct IngressSpec {
     http: HttpPorts,
     /// The HTTP routes. A service without routes does not share its ports.
     pub routes: Vec<Route>,
@@ -87,7 +87,7 @@ pub enum BackendProtocol {
     Http2,
 }
 
-impl EntrySpec {
+impl IngressSpec {
     pub(super) fn read(
         labels: &BTreeMap<String, String>,
         ports: &[PortConfig],
@@ -362,12 +362,16 @@ fn subnet(text: &str) -> Option<IpNet> {
     }
 }
 
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::IngressSpec as EntrySpec;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Reads labels that are separated by `|`, for a service with the ports 22 and 80.
-    fn read(labels: &str) -> Result<EntrySpec, ApiError> {
+    fn read(labels: &str) -> Result<IngressSpec, ApiError> {
         let pairs = labels.split('|').filter_map(|pair| pair.split_once('='));
         let pairs = pairs.map(|(name, text)| (format!("com.flotilla.{name}"), text.to_owned()));
         let ports = [22, 80].map(|published| PortConfig {
@@ -377,7 +381,7 @@ mod tests {
             published,
             mode: PublishMode::Ingress,
         });
-        EntrySpec::read(&pairs.collect(), &ports)
+        IngressSpec::read(&pairs.collect(), &ports)
     }
 
     /// `expected` is the list of ports in HTTP mode, or part of the error message.

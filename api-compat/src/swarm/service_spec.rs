@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::container_spec::unknown;
 use super::depends_on::{self, Dependency};
-use super::entry_spec::{self, EntrySpec};
+use super::entry_spec::{self, IngressSpec};
 use super::fields::Fields;
 use super::task_spec::{NetworkAttachment, TaskSpec};
 use super::{container_body, names};
@@ -202,7 +202,7 @@ impl ServiceSpec {
             task,
         };
         read.check_ports()?;
-        EntrySpec::read(&read.labels, &read.ports)?;
+        IngressSpec::read(&read.labels, &read.ports)?;
         read.check_labels()?;
         read.check_exclusive()?;
         container_body::check(&read)?;
@@ -315,8 +315,8 @@ impl ServiceSpec {
     }
 
     /// Returns the ingress configuration.
-    pub fn entry(&self) -> EntrySpec {
-        EntrySpec::read(&self.labels, &self.ports).unwrap_or_default()
+    pub fn entry(&self) -> IngressSpec {
+        IngressSpec::read(&self.labels, &self.ports).unwrap_or_default()
     }
 
     /// How long a task's connections may drain before it stops.

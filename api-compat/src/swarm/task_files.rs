@@ -143,7 +143,7 @@ pub fn with_mounts(
 
 fn mounts(files: &[TaskFile<'_>], volume: &str, cluster: &str) -> Vec<Value> {
     let mount = |target: &str, path: &str| {
-        let mut mount = whole(volume, target, cluster);
+        let mut mount = volume_mount(volume, target, cluster);
         mount["ReadOnly"] = json!(true);
         mount["VolumeOptions"]["Subpath"] = json!(path);
         mount
@@ -156,7 +156,7 @@ fn mounts(files: &[TaskFile<'_>], volume: &str, cluster: &str) -> Vec<Value> {
 }
 
 /// Returns a mount of a task's entire files volume.
-pub fn whole(volume: &str, target: &str, cluster: &str) -> Value {
+pub fn volume_mount(volume: &str, target: &str, cluster: &str) -> Value {
     json!({
         "Type": "volume",
         "Source": volume,
@@ -188,6 +188,10 @@ fn target(target: &str, is_secret: bool) -> String {
     }
     format!("/{}", parts.join("/"))
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::volume_mount as whole;
 
 #[cfg(test)]
 mod tests {

@@ -117,14 +117,18 @@ impl fmt::Display for TaskState {
 /// The error for an invalid task state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid task state")]
-pub struct NoTaskState;
+pub struct ParseTaskStateError;
 
 impl FromStr for TaskState {
-    type Err = NoTaskState;
+    type Err = ParseTaskStateError;
 
-    fn from_str(text: &str) -> Result<Self, NoTaskState> {
+    fn from_str(text: &str) -> Result<Self, ParseTaskStateError> {
         let mut all = Self::ALL.into_iter();
         all.find(|state| state.name().eq_ignore_ascii_case(text))
-            .ok_or(NoTaskState)
+            .ok_or(ParseTaskStateError)
     }
 }
+
+// Aliases for compatibility with released names.
+#[doc(hidden)]
+pub use self::ParseTaskStateError as NoTaskState;
