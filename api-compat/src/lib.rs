@@ -1,71 +1,50 @@
 //! Docker's Engine API as types and bytes: routes, versions, queries, bodies, errors and stream framing.
 //!
-//! Describes what one engine answers or accepts, and knows nothing about clusters. Every function takes values and
-//! returns values. The reference is Engine 28.5 (API 1.51); an item that follows a rule of its source says so.
+//! The crate parses requests, and edits and merges engine responses. It holds no cluster state. Flotilla's own labels
+//! and placement rules are in [`extensions`]. The reference is Engine 28.5 (API 1.51); modules that follow its source
+//! code name the files.
 //!
-//! **Invariant**: nothing here awaits, reads a clock, draws a random number, or panics on what a client sent.
+//! **Invariant**: all functions are pure. They use no I/O, clock or RNG, and never panic on client input.
 
-pub mod affinity;
-pub mod asked_names;
-mod cidr;
-pub mod claim;
-pub mod compose;
-pub mod constraint;
-pub mod container_dns;
-pub mod container_item;
-pub mod container_status;
-pub mod create;
-pub mod disk_usage;
-pub mod distribution;
-pub mod duration_text;
-pub mod error;
-pub mod event;
-pub mod features;
-pub mod filters;
-pub mod generic;
-pub mod glob;
-mod go_text;
-pub mod headers;
-pub mod image_inspect;
-pub mod image_list;
-pub mod image_ref;
-pub mod info;
-pub mod ingress;
-pub mod inspect;
-pub mod internal_objects;
-pub mod json_edit;
-pub mod json_view;
-pub mod label_warnings;
-pub mod labels;
-pub mod last_known;
-pub mod lenient;
-pub mod lines;
-pub mod list_filter;
-pub mod network_create;
-pub mod network_list;
-pub mod network_members;
-mod network_options;
-pub mod network_overlay;
-pub mod older_client;
-pub mod platform;
-pub mod policies;
-pub mod progress;
-pub mod published;
-pub mod query;
-pub mod recreate;
-mod regular_expression;
-pub mod requested;
-pub mod restart_policy;
-pub mod route;
-mod shorthand;
-pub mod stream;
+pub mod containers;
+pub mod extensions;
+pub mod go;
+pub mod images;
+pub mod json;
+pub mod networks;
+pub mod protocol;
 pub mod swarm;
-pub mod task_logs;
-pub mod timestamp;
-pub mod version;
-pub mod volume_create;
-pub mod volume_labels;
-pub mod volume_list;
+pub mod system;
+pub mod volumes;
 
-pub use error::ApiError;
-pub use version::ApiVersion;
+pub use protocol::error::ApiError;
+pub use protocol::version::ApiVersion;
+
+// Aliases for compatibility with released module paths.
+#[doc(hidden)]
+pub use self::{
+    containers::{
+        compose, create, dns as container_dns, features, inspect, last_known, list_filter,
+        list_item as container_item, published_ports as published, recreate, resources as claim,
+        restart_policy, status as container_status,
+    },
+    extensions::{
+        affinity, constraint, dns_names as asked_names, generic_resources as generic, ingress,
+        internal_objects, label_warnings, labels, original_request as requested, policies,
+        values as lenient,
+    },
+    go::{duration as duration_text, glob, timestamp},
+    images::{
+        distribution, inspect as image_inspect, list as image_list, platform, progress,
+        reference as image_ref,
+    },
+    json::{edit as json_edit, view as json_view},
+    networks::{
+        create as network_create, list as network_list, members as network_members,
+        overlay as network_overlay,
+    },
+    protocol::{error, filters, headers, lines, older_client, query, route, stream, version},
+    swarm::task_logs,
+    system::{disk_usage, event, info},
+    volumes::{create as volume_create, labels as volume_labels, list as volume_list},
+};

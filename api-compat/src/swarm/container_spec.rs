@@ -15,9 +15,9 @@ use serde_json::{Map, Value, json};
 
 use super::fields::Fields;
 use super::normalize;
-use crate::error::ApiError;
-use crate::go_text::quote;
-use crate::image_ref::ImageRef;
+use crate::go::strconv::quote;
+use crate::images::reference::ImageRef;
+use crate::protocol::error::ApiError;
 
 /// The container of a task.
 #[derive(Debug, Clone, PartialEq, Default)]

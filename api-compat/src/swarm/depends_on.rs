@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::error::ApiError;
-use crate::labels::DEPENDS_ON;
-use crate::lenient;
+use crate::extensions::labels::DEPENDS_ON;
+use crate::extensions::values;
+use crate::protocol::error::ApiError;
 
 /// The label with the name of a service's stack.
 const STACK: &str = "com.docker.stack.namespace";
@@ -39,16 +39,15 @@ pub fn read(name: &str, labels: &BTreeMap<String, String>) -> Result<Vec<Depende
     let invalid =
         |reason| ApiError::bad_parameter(format!("the label {DEPENDS_ON}={text} {reason}"));
     let stack = labels.get(STACK).map(String::as_str);
-    let all =
-        lenient::trim(text)
-            .split(',')
-            .map(|one| match dependency(lenient::trim(one), stack) {
-                Some(one) if one.service == name => Err(invalid("names the service itself")),
-                Some(one) => Ok(one),
-                None => Err(invalid(
-                    "must be a list such as cache:started,db:healthy,migrate:completed",
-                )),
-            });
+    let all = values::trim(text)
+        .split(',')
+        .map(|one| match dependency(values::trim(one), stack) {
+            Some(one) if one.service == name => Err(invalid("names the service itself")),
+            Some(one) => Ok(one),
+            None => Err(invalid(
+                "must be a list such as cache:started,db:healthy,migrate:completed",
+            )),
+        });
     all.collect()
 }
 
@@ -63,7 +62,7 @@ fn dependency(text: &str, stack: Option<&str>) -> Option<Dependency> {
         ("completed", Condition::Completed),
         ("service_completed_successfully", Condition::Completed),
     ];
-    let condition = lenient::keyword(condition, &conditions)?;
+    let condition = values::keyword(condition, &conditions)?;
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
     let service = stack.map_or_else(|| name.to_owned(), |stack| format!("{stack}_{name}"));
     (!name.is_empty() && name.chars().all(is_allowed)).then_some(Dependency { service, condition })

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use crate::create::{kind_of, syntax_error};
-use crate::error::ApiError;
-use crate::json_view::{Member, View, fold};
+use crate::containers::create::{kind_of, syntax_error};
+use crate::json::view::{Member, View, fold};
+use crate::protocol::error::ApiError;
 
 /// An optional object in a spec, with its path for error messages.
 #[derive(Debug, Clone)]

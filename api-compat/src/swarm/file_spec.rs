@@ -15,7 +15,7 @@ use serde_json::json;
 use super::container_spec::unknown;
 use super::fields::Fields;
 use super::names;
-use crate::error::ApiError;
+use crate::protocol::error::ApiError;
 
 /// Distinguishes secrets from configs, which are otherwise handled alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::task_state::TaskState;
-use crate::error::ApiError;
-use crate::filters::{self, Filters};
+use crate::protocol::error::ApiError;
+use crate::protocol::filters::{self, Filters};
 
 type Labels = BTreeMap<String, String>;
 

@@ -10,21 +10,26 @@
 pub mod container_body;
 pub mod container_spec;
 pub mod depends_on;
-pub mod entry_spec;
 mod fields;
 pub mod file_spec;
 pub mod filter;
-pub mod kept;
+pub mod ingress_spec;
 pub mod names;
 pub mod normalize;
 pub mod requests;
+pub mod responses;
 pub mod schedule;
 mod schema;
 pub mod service_spec;
-pub mod show;
+pub mod stored_spec;
 pub mod task_archive;
 pub mod task_files;
+pub mod task_logs;
 pub mod task_payloads;
 pub mod task_spec;
 pub mod task_state;
 pub mod template;
+
+// Aliases for compatibility with released module paths.
+#[doc(hidden)]
+pub use self::{ingress_spec as entry_spec, responses as show, stored_spec as kept};

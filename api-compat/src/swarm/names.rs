@@ -2,7 +2,7 @@
 //!
 //! Source: swarmkit `manager/controlapi/common.go`.
 
-use crate::error::ApiError;
+use crate::protocol::error::ApiError;
 
 /// Validates a service name, which must be usable as a DNS label.
 pub fn check_service(name: &str) -> Result<(), ApiError> {

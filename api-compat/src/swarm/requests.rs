@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::fields::Fields;
-use super::show::{Availability, Role};
-use crate::error::ApiError;
+use super::responses::{Availability, Role};
+use crate::protocol::error::ApiError;
 
 /// The default number of terminated tasks retained per slot.
 const DEFAULT_TASK_HISTORY: i64 = 5;

@@ -6,9 +6,9 @@ use cronexpr::{Crontab, FallbackTimezoneOption, ParseOptions};
 use jiff::Timestamp;
 
 use super::service_spec::ServiceSpec;
-use crate::error::ApiError;
-use crate::labels::SCHEDULE;
-use crate::lenient;
+use crate::extensions::labels::SCHEDULE;
+use crate::extensions::values;
+use crate::protocol::error::ApiError;
 
 /// The catch-up window for a missed run, in minutes.
 const CATCH_UP_MINUTES: i64 = 60;
@@ -71,13 +71,12 @@ fn check_text(text: &str) -> Result<(), String> {
 /// Returns the fields in upper case, then the time zone. Expands a macro, and moves a leading `CRON_TZ=ZONE` to the
 /// end.
 fn words(text: &str) -> Vec<String> {
-    let mut given = lenient::trim(text).split_whitespace().peekable();
+    let mut given = values::trim(text).split_whitespace().peekable();
     let zone = given.next_if(|word| word.starts_with("CRON_TZ=") || word.starts_with("TZ="));
     let zone = zone
         .and_then(|word| word.split_once('='))
         .map(|(_, zone)| zone);
-    let expanded =
-        given.flat_map(|word| lenient::keyword(word, &MACROS).unwrap_or(word).split(' '));
+    let expanded = given.flat_map(|word| values::keyword(word, &MACROS).unwrap_or(word).split(' '));
     let mut words: Vec<_> = expanded.chain(zone).map(str::to_owned).collect();
     words
         .iter_mut()

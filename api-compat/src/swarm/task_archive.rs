@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use tar::{Builder, EntryType, Header};
 
-use crate::json_view::View;
+use crate::json::view::View;
 
 /// The tar block size.
 const BLOCK: usize = 512;

@@ -10,9 +10,9 @@
 use serde_json::{Value, json};
 
 use super::container_spec::{ContainerSpec, FileReference};
-use crate::error::ApiError;
-use crate::labels::CLUSTER;
-use crate::version::ApiVersion;
+use crate::extensions::labels::CLUSTER;
+use crate::protocol::error::ApiError;
+use crate::protocol::version::ApiVersion;
 
 /// The first API version that supports volume subpaths.
 pub const SINCE: ApiVersion = ApiVersion::new(1, 45);

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::container_spec::{ContainerSpec, unknown};
 use super::fields::Fields;
-use crate::constraint::{Constraint, Key};
-use crate::error::ApiError;
-use crate::go_text::quote;
+use crate::extensions::constraint::{Constraint, Key};
+use crate::go::strconv::quote;
+use crate::protocol::error::ApiError;
 
 /// The task template of a service.
 #[derive(Debug, Clone, PartialEq)]

@@ -424,7 +424,7 @@ proptest! {
         }));
         broken.insert_str(at.min(broken.len()), &text);
         let _ = ServiceSpec::parse(&broken);
-        let _ = crate::swarm::kept::with_defaults(&broken);
-        let _ = crate::swarm::kept::for_version(&broken, crate::ApiVersion::new(1, 30));
+        let _ = crate::swarm::stored_spec::with_defaults(&broken);
+        let _ = crate::swarm::stored_spec::for_version(&broken, crate::ApiVersion::new(1, 30));
     }
 }

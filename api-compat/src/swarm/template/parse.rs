@@ -7,7 +7,7 @@
 
 use super::token::{Kind, Token, tokens};
 use super::value::Value;
-use crate::go_text::quote;
+use crate::go::strconv::quote;
 
 /// The maximum nesting depth of blocks and parentheses.
 const DEPTH_MAX: usize = 50;

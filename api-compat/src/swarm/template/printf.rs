@@ -6,7 +6,7 @@
 //! **Invariant**: widths and precisions are capped at [`WIDTH_MAX`].
 
 use super::value::Value;
-use crate::go_text::quote;
+use crate::go::strconv::quote;
 
 /// The maximum width and precision.
 const WIDTH_MAX: usize = 100;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::functions;
 use super::parse::{Node, Operand, Pipe, Term};
 use super::value::Value;
-use crate::go_text::quote;
+use crate::go::strconv::quote;
 
 /// The maximum total size of the values and output of one task's templates.
 pub(super) const BUDGET_BYTES: usize = 16 << 20;

@@ -120,7 +120,7 @@ fn number(rest: &str) -> Result<(Kind, usize), String> {
         (None, Ok(number)) if is_decimal => Ok((Kind::Float(number), length)),
         _ => Err(format!(
             "bad number syntax: {}",
-            crate::go_text::quote(text)
+            crate::go::strconv::quote(text)
         )),
     }
 }

@@ -1,0 +1,13 @@
+//! Flotilla's additions to the Engine API: labels, placement rules and internal objects.
+
+pub mod affinity;
+pub mod constraint;
+pub mod dns_names;
+pub mod generic_resources;
+pub mod ingress;
+pub mod internal_objects;
+pub mod label_warnings;
+pub mod labels;
+pub mod original_request;
+pub mod policies;
+pub mod values;

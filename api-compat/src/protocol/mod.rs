@@ -1,0 +1,11 @@
+//! The HTTP layer shared by all endpoints: routes, versions, queries, errors and stream framing.
+
+pub mod error;
+pub mod filters;
+pub mod headers;
+pub mod lines;
+pub mod older_client;
+pub mod query;
+pub mod route;
+pub mod stream;
+pub mod version;

@@ -1,0 +1,5 @@
+//! Volume requests and responses.
+
+pub mod create;
+pub mod labels;
+pub mod list;
