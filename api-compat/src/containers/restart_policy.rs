@@ -69,7 +69,7 @@ pub fn take(update: &[u8]) -> Result<(Vec<u8>, Option<RestartPolicy>), Malformed
 pub struct ParseRestartPolicyError;
 
 impl RestartPolicy {
-    /// Reads the `RestartPolicy` of a create request or update request. Field names are case-insensitive.
+    /// Reads the `RestartPolicy` of a create or update request. Field names are case-insensitive.
     pub fn read(policy: View<'_>) -> Option<Self> {
         let name = policy.get_folded("Name").and_then(|name| name.str());
         let most = policy.get_folded("MaximumRetryCount");

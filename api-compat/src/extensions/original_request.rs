@@ -55,7 +55,7 @@ impl Requested {
         record(original, edited, |_| Self::default(), None)
     }
 
-    /// Returns a body after a further edit, with what that changed added to its record. Pass `id` when the body goes to
+    /// Returns a body after a further edit, with the new changes added to its record. Pass `id` when the body goes to
     /// an engine.
     pub fn record_more(original: &[u8], edited: Vec<u8>, id: Option<&str>) -> Vec<u8> {
         record(original, edited, std::convert::identity, id)

@@ -526,11 +526,11 @@ mod tests {
 
     #[test]
     fn parses_reschedule_policy() {
-        let check = |message: &str, expected: bool, sent: &str| {
-            let body = format!(r#"{{"Image":"a",{message}}}"#);
+        let check = |fields: &str, expected: bool, sent: &str| {
+            let body = format!(r#"{{"Image":"a",{fields}}}"#);
             let mut read = Body::parse(body.as_bytes()).expect("a body");
             let policies = Policies::take(&mut read).expect("policies");
-            assert_eq!(policies.moves, Some(expected), "{message}");
+            assert_eq!(policies.moves, Some(expected), "{fields}");
             let text = String::from_utf8(read.finish()).expect("text");
             assert_eq!(text, format!(r#"{{"Image":"a",{sent}}}"#));
         };

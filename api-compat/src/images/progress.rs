@@ -122,11 +122,11 @@ impl Merger {
         };
         match view.get("error").and_then(|error| error.str()) {
             Some(error) => self.ended(node, Err(error.into_owned())),
-            None => self.reported(node, view, &text).into_iter().collect(),
+            None => self.record_line(node, view, &text).into_iter().collect(),
         }
     }
 
-    fn reported(&mut self, node: usize, view: View<'_>, text: &str) -> Option<String> {
+    fn record_line(&mut self, node: usize, view: View<'_>, text: &str) -> Option<String> {
         if self.operation == Operation::Load && view.get("stream").is_none() {
             return self.is_representative(node).then(|| text.to_owned());
         }

@@ -1,7 +1,7 @@
 //! Parses subnets in CIDR notation.
 //!
-//! The address and prefix length go through the standard library, because [`IpNet`]'s own parser has a different
-//! grammar: it accepts leading zeros in an IPv4 address, which engines reject.
+//! The prefix length is parsed separately, because [`IpNet`]'s own parser rejects spellings such as `/008`, which
+//! stored specs may contain.
 
 use ipnet::IpNet;
 

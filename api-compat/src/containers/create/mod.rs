@@ -393,9 +393,9 @@ impl<'a> Body<'a> {
             let source = mount.get_folded("Source");
             let named = source.filter(|_| &*text(mount, "Type") == "image");
             if let Some(source) = named
-                && let Some(resolve) = source.str().and_then(|name| resolve(&name))
+                && let Some(resolved) = source.str().and_then(|name| resolve(&name))
             {
-                self.edit.replace(source, quote(&resolve));
+                self.edit.replace(source, quote(&resolved));
             }
         }
     }
@@ -445,9 +445,9 @@ impl<'a> Body<'a> {
             let named = text
                 .as_deref()
                 .and_then(|text| text.strip_prefix(CONTAINER_MODE_PREFIX));
-            if let (Some(mode), Some(resolve)) = (mode, named.and_then(&resolve)) {
+            if let (Some(mode), Some(resolved)) = (mode, named.and_then(&resolve)) {
                 self.edit
-                    .replace(mode, quote(&format!("{CONTAINER_MODE_PREFIX}{resolve}")));
+                    .replace(mode, quote(&format!("{CONTAINER_MODE_PREFIX}{resolved}")));
             }
         }
         // On user-defined networks, engines read links from the endpoints.
@@ -460,7 +460,7 @@ impl<'a> Body<'a> {
                 let text = entry.str().unwrap_or_default();
                 let (name, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
                 match resolve(name) {
-                    Some(resolve) => Change::Replace(quote(&format!("{resolve}{rest}"))),
+                    Some(resolved) => Change::Replace(quote(&format!("{resolved}{rest}"))),
                     None => Change::Keep,
                 }
             });

@@ -177,7 +177,7 @@ const DRAIN: Duration = Duration::from_secs(10);
 const TASKS_MAX: u64 = 100_000;
 
 impl ServiceSpec {
-    /// Parses the spec of a create request or update request. Applies swarm mode's validation with its error messages,
+    /// Parses the spec of a create or update request. Applies swarm mode's validation with its error messages,
     /// and also rejects settings that would have no effect.
     pub fn parse(json: &str) -> Result<Self, ApiError> {
         let spec = Fields::parse(json, "ServiceSpec")?;
