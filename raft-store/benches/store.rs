@@ -1,5 +1,5 @@
-//! How fast one member promises on a real disk, and how soon it is back:
-//! `cargo bench -p raft-store`, with `TMPDIR` on the disk in question.
+//! Measures the commit throughput and restart time of one member on a real disk. Run `cargo bench -p raft-store` with
+//! `TMPDIR` on that disk.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_store::{
-    Blob, BlobId, Bytewise, ClusterId, DurableDisk, Identity, Machine, MemberId, Options,
+    Blob, BlobId, ClusterId, DurableDisk, Identity, Machine, MemberId, Options, RandomAccessFile,
     RestoreError, Store,
 };
 
@@ -26,7 +26,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-fn later() -> Instant {
+fn deadline() -> Instant {
     now() + Duration::from_secs(600)
 }
 
@@ -67,14 +67,14 @@ impl Machine for Table {
 
 /// Counts the syncs of a file.
 #[derive(Debug)]
-struct Counting {
+struct CountingFile {
     file: File,
     syncs: AtomicU64,
 }
 
-impl Bytewise for Counting {
+impl RandomAccessFile for CountingFile {
     fn len(&self) -> io::Result<u64> {
-        Bytewise::len(&self.file)
+        RandomAccessFile::len(&self.file)
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
@@ -86,7 +86,7 @@ impl Bytewise for Counting {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        Bytewise::set_len(&self.file, len)
+        RandomAccessFile::set_len(&self.file, len)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -95,10 +95,10 @@ impl Bytewise for Counting {
     }
 }
 
-fn file(path: &Path) -> io::Result<Arc<Counting>> {
+fn file(path: &Path) -> io::Result<Arc<CountingFile>> {
     let mut options = File::options();
     let file = options.read(true).write(true).create(true).truncate(false);
-    Ok(Arc::new(Counting {
+    Ok(Arc::new(CountingFile {
         file: file.open(path)?,
         syncs: AtomicU64::new(0),
     }))
@@ -128,10 +128,10 @@ async fn fill(
                         bytes,
                     });
                     let blobs = blobs.into_iter().collect();
-                    let begun = now();
-                    let proposed = store.propose_with([0; 16], command.into(), blobs, later());
+                    let started = now();
+                    let proposed = store.propose_with([0; 16], command.into(), blobs, deadline());
                     proposed.await.expect("applied");
-                    times.push(begun.elapsed());
+                    times.push(started.elapsed());
                 }
                 times
             };
@@ -156,24 +156,24 @@ async fn measure(name: &str, count: u64, callers: u64, size: usize, blob: usize)
     let options = Options::new(now);
     let store = Store::open(IDENTITY.member, Table::default(), disk, options).expect("opens");
     let before = file.syncs.load(Ordering::Relaxed);
-    let begun = now();
+    let started = now();
     let times = fill(&store, count, callers, size, blob).await;
-    let took = begun.elapsed();
+    let elapsed = started.elapsed();
     let syncs = file.syncs.load(Ordering::Relaxed) - before;
     let percentile = |part: usize| times[(times.len() - 1) * part / 100];
     println!(
         "{name}: {:.0}/s, p50 {:.2?}, p99 {:.2?}, max {:.2?}; {:.3} syncs a proposal; file {} MB",
-        times.len() as f64 / took.as_secs_f64(),
+        times.len() as f64 / elapsed.as_secs_f64(),
         percentile(50),
         percentile(99),
         percentile(100),
         syncs as f64 / times.len() as f64,
-        Bytewise::len(&*file).expect("known") >> 20,
+        RandomAccessFile::len(&*file).expect("known") >> 20,
     );
     store.shutdown().await;
 }
 
-/// A state of a hundred thousand placements, and as long a log as there ever is.
+/// Measures a restart with 100,000 placements and the longest log that compaction allows.
 async fn restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path();
@@ -187,20 +187,20 @@ async fn restart() {
     store.shutdown().await;
     for how in ["closed", "crashed"] {
         let crashed = tempfile::tempdir().expect("a directory");
-        let begun = now();
+        let started = now();
         let disk = DurableDisk::open(path).expect("opens");
-        let checked = begun.elapsed();
+        let checked = started.elapsed();
         let store = Store::open(IDENTITY.member, Table::default(), disk, options).expect("opens");
         let entries = store.applied();
         println!(
             "restart, {how}: {:.2?} ({checked:.2?} of it to check {} MB), entry {entries}",
-            begun.elapsed(),
+            started.elapsed(),
             std::fs::metadata(DurableDisk::path(path))
-                .expect("there")
+                .expect("present")
                 .len()
                 >> 20,
         );
-        // What is copied while it is open looks as after a crash.
+        // A copy of the open file looks like the file after a crash.
         let copy = DurableDisk::path(crashed.path());
         std::fs::copy(DurableDisk::path(path), copy).expect("copies");
         store.shutdown().await;

@@ -1,9 +1,9 @@
-//! How fast three members promise together, each a process with a disk of its own file, over TCP:
-//! `cargo bench -p raft-store --bench three_processes`, with `TMPDIR` on the disk in question.
+//! Measures the commit throughput of three members, each a process with its own log file, connected over TCP. Run
+//! `cargo bench -p raft-store --bench three_processes` with `TMPDIR` on the disk to measure.
 //!
-//! This process leads and has the callers. It starts the two others as children.
+//! This process is the leader and runs the clients. The followers are its children.
 //!
-//! **Invariant**: a child ends with its connection to this process, so none is left over, however this one ends.
+//! **Invariant**: a child exits when its connection to this process closes, so none is ever orphaned.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,13 +29,13 @@ const CALLERS: usize = 64;
 const COMMAND_BYTES: usize = 1000;
 const ROUNDS: usize = 5;
 const ROUND: Duration = Duration::from_secs(2);
-/// What three members have to reach.
-const WANTED: f64 = 5000.0;
-/// Time limit for all of it.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The required throughput of three members, in commands per second.
+const MIN_THROUGHPUT: f64 = 5000.0;
+/// The timeout for the whole benchmark.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The first argument of a child.
 const FOLLOWER: &str = "--follower";
-/// The size of queues and buffers is that of the managers' links.
+/// Queue and buffer sizes match those of the links between managers.
 const QUEUE: usize = 1024;
 const BATCH: usize = 64;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -79,15 +79,15 @@ impl Machine for Count {
     }
 }
 
-/// Carries messages both ways until the connection ends.
-async fn converse(
+/// Relays messages in both directions until the connection closes.
+async fn relay(
     stream: TcpStream,
     store: Store<Count>,
     mut outgoing: mpsc::Receiver<Message>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let (reader, writer) = stream.into_split();
-    let hear = async {
+    let receive = async {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
         while let Some(message) = Message::read(&mut reader, FRAME_BYTES).await? {
             let delivered = store.deliver(message).await;
@@ -95,7 +95,7 @@ async fn converse(
         }
         Ok(())
     };
-    let speak = async {
+    let send = async {
         let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
         while let Some(first) = outgoing.recv().await {
             first.write(&mut writer).await?;
@@ -110,13 +110,13 @@ async fn converse(
         Ok(())
     };
     tokio::select! {
-        heard = hear => heard,
-        spoken = speak => spoken,
+        received = receive => received,
+        sent = send => sent,
     }
 }
 
-/// A follower, as a child of the leader.
-async fn follow(number: u8, address: &str, directory: &Path) -> io::Result<()> {
+/// Runs a follower in a child process.
+async fn run_follower(number: u8, address: &str, directory: &Path) -> io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_u8(number).await?;
     let disk = DurableDisk::create_joining(directory, identity(number));
@@ -127,7 +127,7 @@ async fn follow(number: u8, address: &str, directory: &Path) -> io::Result<()> {
         move |message: Message| message.to == leader && outbox.try_send(message).is_ok();
     let member = identity(number).member;
     let store = Store::open_with(member, Count::default(), disk, transport, Options::new(now))?;
-    converse(stream, store, outgoing).await
+    relay(stream, store, outgoing).await
 }
 
 /// A child process, which is killed when this is dropped.
@@ -144,14 +144,14 @@ impl Follower {
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Makes a cluster of three processes, which this one leads.
-async fn gather(
+/// Starts a three-process cluster with this process as the leader.
+async fn start_cluster(
     directory: &Path,
 ) -> io::Result<(Store<Count>, JoinSet<io::Result<()>>, Vec<Follower>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -176,7 +176,7 @@ async fn gather(
     let store = open(directory, transport)?;
     let mut links = JoinSet::new();
     for (stream, outgoing) in connections {
-        links.spawn(converse(stream, store.clone(), outgoing));
+        links.spawn(relay(stream, store.clone(), outgoing));
     }
     let members = FOLLOWERS.map(|number| identity(number).member);
     let context = Bytes::new();
@@ -184,11 +184,11 @@ async fn gather(
         member,
         context: context.clone(),
     });
-    let changed = store.change(add.into(), now() + PATIENCE).await;
+    let changed = store.change(add.into(), now() + TIMEOUT).await;
     changed.map_err(io::Error::other)?;
-    // They have data once the leader knows of it, and only then can they vote.
+    // Promotion is rejected until the leader has seen the learners replicate.
     while store
-        .change(members.map(Change::Promote).into(), now() + PATIENCE)
+        .change(members.map(Change::Promote).into(), now() + TIMEOUT)
         .await
         .is_err()
     {
@@ -203,17 +203,17 @@ fn open(directory: &Path, transport: impl raft_store::Transport) -> io::Result<S
     Store::open_with(member, Count::default(), disk, transport, Options::new(now))
 }
 
-/// Proposes for a while, and returns the number of commands in a second.
+/// Proposes commands for one round and returns the throughput per second.
 async fn propose(store: &Store<Count>) -> io::Result<f64> {
     let command = Bytes::from(vec![7; COMMAND_BYTES]);
-    let begun = now();
+    let started = now();
     let mut callers = JoinSet::new();
     for _ in 0..CALLERS {
         let (store, command) = (store.clone(), command.clone());
         callers.spawn(async move {
             let mut count = 0;
-            while begun.elapsed() < ROUND {
-                let proposed = store.propose([0; 16], command.clone(), now() + PATIENCE);
+            while started.elapsed() < ROUND {
+                let proposed = store.propose([0; 16], command.clone(), now() + TIMEOUT);
                 proposed.await.map_err(io::Error::other)?;
                 count += 1;
             }
@@ -224,29 +224,29 @@ async fn propose(store: &Store<Count>) -> io::Result<f64> {
     while let Some(caller) = callers.join_next().await {
         count += caller??;
     }
-    Ok(f64::from(count) / begun.elapsed().as_secs_f64())
+    Ok(f64::from(count) / started.elapsed().as_secs_f64())
 }
 
-async fn lead() -> io::Result<()> {
+async fn run_leader() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
     let (one, three) = (directory.path().join("one"), directory.path().join("three"));
     std::fs::create_dir(&one)?;
     std::fs::create_dir(&three)?;
-    let alone = open(&one, raft_store::Nowhere)?;
-    let (together, _links, _followers) = gather(&three).await?;
+    let single = open(&one, raft_store::NoTransport)?;
+    let (replicated, _links, _followers) = start_cluster(&three).await?;
     let mut rates = [Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
-        for (store, rates) in [&alone, &together].into_iter().zip(&mut rates) {
+        for (store, rates) in [&single, &replicated].into_iter().zip(&mut rates) {
             rates.push(propose(store).await?);
         }
     }
-    let [alone, together] = rates.map(|mut rates| {
+    let [single, replicated] = rates.map(|mut rates| {
         rates.sort_unstable_by(f64::total_cmp);
         rates[ROUNDS / 2]
     });
-    println!("{CALLERS} callers, 1 kB: {together:.0}/s by three members, {alone:.0}/s by one");
-    if together < WANTED {
-        return Err(io::Error::other(format!("fewer than {WANTED}/s")));
+    println!("{CALLERS} callers, 1 kB: {replicated:.0}/s by three members, {single:.0}/s by one");
+    if replicated < MIN_THROUGHPUT {
+        return Err(io::Error::other(format!("fewer than {MIN_THROUGHPUT}/s")));
     }
     Ok(())
 }
@@ -263,9 +263,9 @@ fn main() -> ExitCode {
             && follower == FOLLOWER
         {
             let number = number.parse().map_err(io::Error::other)?;
-            return follow(number, address, Path::new(directory)).await;
+            return run_follower(number, address, Path::new(directory)).await;
         }
-        timeout(PATIENCE, lead()).await?
+        timeout(TIMEOUT, run_leader()).await?
     });
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,9 +1,9 @@
-//! Raft: the only module that handles the `raft` crate's messages and its logger.
+//! The wrapper around the `raft` crate, and the only module that handles its messages and its logger.
 //!
-//! Whatever raft wants to store or send leaves this module as our own types. Raft panics on messages that no member
-//! would send, so they are dropped before they reach it. The driver also catches panics and ends the store.
+//! Everything that Raft stores or sends is converted to this crate's types. Raft panics on messages that no correct
+//! member would send, so those are filtered out. The driver also catches panics and stops the store.
 //!
-//! **Invariant**: raft hears of an entry as stored only after [`Consensus::persisted`].
+//! **Invariant**: Raft treats an entry as durable only after [`Consensus::persisted`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -15,56 +15,55 @@ use raft::{Config, ProgressState, RawNode, ReadOnlyOption, SnapshotStatus, State
 
 use crate::log::{Entry, HardState, MemberId, Payload, Stored};
 use crate::membership::{Change, Member, Members, Plan, Refusal, Role, encode_plan, take_plan};
+use crate::memory_log::{MemoryLog, Position};
 use crate::message::Body;
-use crate::recent::{Position, Recent};
 use crate::transfer::Offer;
 
-/// Ticks without a message from the leader before an election starts. Each member adds a delay of up to the same
-/// length.
+/// The election timeout in ticks. Each member adds a jitter of up to the same length.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
-/// Size limit of one message between members. A larger entry travels alone.
+/// The size limit of an append message. A larger entry is sent on its own.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Messages with entries that may be on their way to one member.
-const MESSAGES: usize = 32;
+/// The maximum number of in-flight append messages per follower.
+const MAX_INFLIGHT_MESSAGES: usize = 32;
 /// Size limit of one batch of entries to apply.
 const APPLY_BYTES: u64 = 8 << 20;
-/// Size limit of the entries that are not committed yet. A leader takes no more.
+/// The total size of uncommitted entries at which the leader rejects proposals.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
-/// The number of members whose names are remembered.
-const NAMES: usize = 100;
+/// The number of cached member IDs above which the cache is reset.
+const MAX_CACHED_IDS: usize = 100;
 
-/// The work that raft asks for, in the order of the fields.
+/// A batch of work from Raft, to be handled in field order.
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
     /// Messages that need not wait for a write.
     pub(crate) messages: Vec<(MemberId, Bytes)>,
-    /// Entries that will never be undone.
+    /// Newly committed entries.
     pub(crate) committed: Vec<Entry>,
     /// The members that these entries remove.
     pub(crate) removed: Vec<MemberId>,
-    /// Confirmed reads: the context of the request, and the index.
+    /// Confirmed ReadIndex requests, as context and index.
     pub(crate) reads: Vec<(Vec<u8>, u64)>,
-    /// The rest waits for the disk.
-    pub(crate) rest: Unwritten,
+    /// The work that depends on a disk write.
+    pub(crate) unpersisted: Unpersisted,
 }
 
-/// Data that raft wants on disk, and what waits for that. It may be merged with later data.
+/// State to persist, and the messages that depend on it. Consecutive batches can be merged.
 #[derive(Debug, Default)]
-pub(crate) struct Unwritten {
-    /// True if something must be written. Otherwise it is done once all earlier writes are.
+pub(crate) struct Unpersisted {
+    /// Whether a write is needed. If not, the batch is complete once all earlier writes are.
     pub(crate) sync: bool,
     /// True if a snapshot from another member replaces the log. The entries follow it.
     pub(crate) install: bool,
     pub(crate) entries: Vec<Entry>,
-    /// For [`Consensus::persisted`].
+    /// The `Ready` number to pass to [`Consensus::persisted`].
     pub(crate) number: u64,
-    /// Messages that may be sent once it is on disk.
+    /// Messages to send once the batch is durable.
     pub(crate) messages: Vec<(MemberId, Bytes)>,
 }
 
-impl Unwritten {
-    /// Adds what raft wants on disk after this.
+impl Unpersisted {
+    /// Merges a later batch into this one.
     pub(crate) fn append(&mut self, mut later: Self) {
         if later.install {
             self.install = true;
@@ -80,33 +79,33 @@ impl Unwritten {
     }
 }
 
-/// The result of a message.
+/// The outcome of handling a message.
 #[derive(Debug)]
-pub(crate) enum Heard {
-    /// Raft has handled it.
+pub(crate) enum StepOutcome {
+    /// Raft processed the message.
     Handled,
-    /// It is malformed, or of no use now.
+    /// The message is malformed or stale.
     Dropped,
-    /// A snapshot that this member needs.
+    /// The leader offers a snapshot that this member needs.
     Offered(Offer),
-    /// The leader knows that this member had entries on disk that are not there.
-    Amnesia {
-        /// The index up to which it had them.
+    /// This member has lost entries that it acknowledged to the leader.
+    LogLost {
+        /// An index that it had acknowledged.
         had: u64,
-        /// The last index that it has.
+        /// The last index in its log.
         last: u64,
     },
 }
 
-/// The raft state of one member.
+/// The Raft state of one member.
 pub(crate) struct Consensus {
     me: MemberId,
-    node: RawNode<Recent>,
-    /// The members as of the last entry that was given out.
+    node: RawNode<MemoryLog>,
+    /// The membership as of the last entry returned for applying.
     members: Members,
-    /// The members by raft's numbers, with senders that this member does not know as members yet.
-    names: BTreeMap<u64, MemberId>,
-    /// The number of the write that installs a snapshot, and the snapshot's index.
+    /// Member IDs by Raft node ID, including senders that are not known as members yet.
+    member_ids: BTreeMap<u64, MemberId>,
+    /// The `Ready` number and index of the snapshot being installed.
     installing: Option<(u64, u64)>,
 }
 
@@ -120,13 +119,17 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Creates the member `me` from the data on its disk.
+    /// Restores the member `me` from its stored state.
     ///
     /// # Panics
     ///
-    /// If the stored data is inconsistent.
+    /// If the stored state is inconsistent.
     pub(crate) fn new(me: MemberId, stored: &Stored) -> Self {
-        assert_ne!(me.number(), 0, "a member id that begins with eight zeros");
+        assert_ne!(
+            me.raft_id(),
+            0,
+            "the first eight bytes of a member ID must not all be zero"
+        );
         let snapshot = stored.snapshot.as_ref();
         let start = snapshot.map_or(Position::default(), |snapshot| Position {
             index: snapshot.index,
@@ -135,7 +138,7 @@ impl Consensus {
         let members = match snapshot {
             Some(snapshot) => snapshot.members.clone(),
             None if stored.joining => Members::default(),
-            None => Members::alone(me),
+            None => Members::single(me),
         };
         for (entry, index) in stored.entries.iter().zip(start.index + 1..) {
             assert_eq!(entry.index, index, "a gap in the log");
@@ -152,12 +155,12 @@ impl Consensus {
         };
         let entries: VecDeque<_> = stored.entries.iter().map(raft_entry).collect();
         let config = Config {
-            id: me.number(),
+            id: me.raft_id(),
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: start.index,
             max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: MESSAGES,
+            max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
             max_uncommitted_size: UNCOMMITTED_BYTES,
             check_quorum: true,
             pre_vote: true,
@@ -165,17 +168,17 @@ impl Consensus {
             max_committed_size_per_ready: APPLY_BYTES,
             ..Default::default()
         };
-        let logger = slog::Logger::root(ToTracing, slog::o!());
-        let log = Recent::new(hard, start, members.clone(), entries);
-        let node = RawNode::new(&config, log, &logger).expect("a log that contradicts itself");
+        let logger = slog::Logger::root(TracingDrain, slog::o!());
+        let log = MemoryLog::new(hard, start, members.clone(), entries);
+        let node = RawNode::new(&config, log, &logger).expect("inconsistent log");
         let mut consensus = Self {
             me,
             node,
             members,
-            names: BTreeMap::new(),
+            member_ids: BTreeMap::new(),
             installing: None,
         };
-        consensus.name_members();
+        consensus.cache_member_ids();
         consensus
     }
 
@@ -187,20 +190,20 @@ impl Consensus {
         if !self.may_campaign() {
             return;
         }
-        // A single voter need not wait for others before it starts an election.
+        // A single voter need not wait for the election timeout.
         if self.members.is_only_voter(self.me) {
             self.node.campaign().expect("the only voter can be elected");
         }
-        // Raft would draw a random delay. This one differs between members and terms too, and can be repeated.
-        let delay = scramble(self.me.number() ^ self.term()) % ELECTION_TICKS as u64;
-        let delay = usize::try_from(delay).unwrap_or_default();
+        // Replace Raft's random jitter with a deterministic one that still varies by member and term.
+        let jitter = hash(self.me.raft_id() ^ self.term()) % ELECTION_TICKS as u64;
+        let jitter = usize::try_from(jitter).unwrap_or_default();
         let raft = &mut self.node.raft;
-        raft.set_randomized_election_timeout(ELECTION_TICKS + delay);
+        raft.set_randomized_election_timeout(ELECTION_TICKS + jitter);
         self.node.tick();
     }
 
-    /// Raft panics if an election starts while a snapshot is being installed, or if it is won at once with entries
-    /// that are not on disk yet. It refuses one before all changes of the members are applied.
+    /// Returns true if it is safe to start an election. Raft panics if one starts during a snapshot installation, or is
+    /// won immediately with unpersisted entries. It refuses to campaign until all membership changes are applied.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         let settled = log.persisted == log.last_index() && log.applied == log.committed;
@@ -211,16 +214,16 @@ impl Consensus {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// The leader, if it is known.
+    /// Returns the leader, if known.
     pub(crate) fn leader(&self) -> Option<MemberId> {
-        self.names.get(&self.node.raft.leader_id).copied()
+        self.member_ids.get(&self.node.raft.leader_id).copied()
     }
 
     pub(crate) fn term(&self) -> u64 {
         self.node.raft.term
     }
 
-    /// The index of the last entry.
+    /// Returns the last log index.
     pub(crate) fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
@@ -229,34 +232,33 @@ impl Consensus {
         &self.members
     }
 
-    /// The last index that `member` has on disk, as far as this leader knows.
-    pub(crate) fn replicated(&self, member: MemberId) -> Option<u64> {
-        let progress = self.node.raft.prs().get(member.number())?;
+    /// Returns the match index of `member`, or `None` if this member is not the leader.
+    pub(crate) fn match_index(&self, member: MemberId) -> Option<u64> {
+        let progress = self.node.raft.prs().get(member.raft_id())?;
         self.is_leader().then_some(progress.matched)
     }
 
-    /// The newest part of the log.
-    pub(crate) fn log(&self) -> &Recent {
+    /// Returns the in-memory log.
+    pub(crate) fn log(&self) -> &MemoryLog {
         self.node.store()
     }
 
-    /// Appends to the leader's log and returns the index of the first entry; `None` if raft takes none of them. They
-    /// are not yet committed.
+    /// Appends uncommitted entries to the leader's log. Returns the first index, or `None` if Raft drops the proposal.
     pub(crate) fn propose(&mut self, payloads: &[Payload]) -> Option<u64> {
-        let one = |payload: &Payload| eraftpb::Entry {
+        let convert = |payload: &Payload| eraftpb::Entry {
             data: payload.encode().into(),
             ..Default::default()
         };
         let mut message = eraftpb::Message::new();
         message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.me.number();
-        message.set_entries(payloads.iter().map(one).collect());
+        message.from = self.me.raft_id();
+        message.set_entries(payloads.iter().map(convert).collect());
         let first = self.last() + 1;
         self.node.raft.step(message).ok()?;
         Some(first)
     }
 
-    /// Returns true if a change of the members can be proposed. Raft makes it an empty entry otherwise.
+    /// Returns true if a membership change can be proposed. Otherwise Raft would replace it with an empty entry.
     pub(crate) fn can_change(&self) -> bool {
         let raft = &self.node.raft;
         self.is_leader()
@@ -265,27 +267,27 @@ impl Consensus {
             && !self.members.is_changing()
     }
 
-    /// The difference that these changes make.
+    /// Validates the changes and returns their net effect.
     pub(crate) fn plan(&self, changes: &[Change]) -> Result<Plan, Refusal> {
         let plan = self.members.plan(changes)?;
         let votes = |member: &Member| member.role == Role::Voter;
         for (id, member) in &plan {
             let before = self.members.list().get(id).is_some_and(votes);
             let after = member.as_ref().is_some_and(votes);
-            // A voter without data could make the cluster wait, and could not be told from one that has lost its disk.
-            if after && !before && self.replicated(*id).unwrap_or_default() == 0 {
+            // A voter with an empty log could stall the quorum, and would look like one that has lost its disk.
+            if after && !before && self.match_index(*id).unwrap_or_default() == 0 {
                 return Err(Refusal::Behind(*id));
             }
         }
         Ok(plan)
     }
 
-    /// Proposes a change of the members and returns its index.
+    /// Proposes a membership change and returns its index.
     pub(crate) fn propose_change(&mut self, plan: &Plan) -> Option<u64> {
-        let one = |(id, member): (&MemberId, &Option<_>)| {
+        let convert = |(id, member): (&MemberId, &Option<_>)| {
             let role = member.as_ref().map(|member: &Member| member.role);
             let mut change = eraftpb::ConfChangeSingle::new();
-            change.node_id = id.number();
+            change.node_id = id.raft_id();
             change.set_change_type(match role {
                 Some(Role::Voter) => ConfChangeType::AddNode,
                 Some(Role::Learner) => ConfChangeType::AddLearnerNode,
@@ -294,14 +296,14 @@ impl Consensus {
             change
         };
         let mut change = eraftpb::ConfChangeV2::new();
-        change.set_changes(plan.iter().map(one).collect());
+        change.set_changes(plan.iter().map(convert).collect());
         change.set_context(encode_plan(plan).into());
         self.node.propose_conf_change(Vec::new(), change).ok()?;
         Some(self.last())
     }
 
-    /// Passes leadership on to the voter that has most of the log, and returns it. It may fail.
-    pub(crate) fn hand_over(&mut self) -> Option<MemberId> {
+    /// Starts a leadership transfer to the most up-to-date voter and returns that voter. The transfer may fail.
+    pub(crate) fn transfer_leadership(&mut self) -> Option<MemberId> {
         if !self.is_leader() {
             return None;
         }
@@ -309,18 +311,18 @@ impl Consensus {
         let others = others.filter(|member| *member != self.me);
         let progress = self.node.raft.prs();
         let ready = others.filter_map(|member| {
-            let progress = progress.get(member.number())?;
+            let progress = progress.get(member.raft_id())?;
             Some((progress.recent_active, progress.matched, member))
         });
-        let (_, _, successor) = ready.max()?;
-        self.node.transfer_leader(successor.number());
-        Some(successor)
+        let (_, _, transferee) = ready.max()?;
+        self.node.transfer_leader(transferee.raft_id());
+        Some(transferee)
     }
 
-    /// The member that leadership is being passed on to.
-    pub(crate) fn successor(&self) -> Option<MemberId> {
-        let successor = self.node.raft.lead_transferee?;
-        self.names.get(&successor).copied()
+    /// Returns the target of the leadership transfer in progress.
+    pub(crate) fn transferee(&self) -> Option<MemberId> {
+        let transferee = self.node.raft.lead_transferee?;
+        self.member_ids.get(&transferee).copied()
     }
 
     /// Returns true if there is a leader that can confirm reads. A new leader knows the commit index only after its
@@ -334,27 +336,27 @@ impl Consensus {
         }
     }
 
-    /// Asks the leader, and the leader a majority, what is committed. [`Self::ready`] returns the answer.
+    /// Starts a ReadIndex request, which the leader confirms with a quorum. [`Self::ready`] returns the result.
     pub(crate) fn read(&mut self, context: &[u8]) {
         self.node.read_index(context.to_vec());
     }
 
     /// Handles a message.
-    pub(crate) fn hear(&mut self, from: MemberId, body: &Bytes) -> Heard {
+    pub(crate) fn handle_message(&mut self, from: MemberId, body: &Bytes) -> StepOutcome {
         let Some(message) = self.parse(from, body) else {
-            return Heard::Dropped;
+            return StepOutcome::Dropped;
         };
         let log = &self.node.raft.raft_log;
         let current = message.term >= self.term();
         match message.get_msg_type() {
             // Raft would panic.
             MessageType::MsgHeartbeat if current && message.commit > log.last_index() => {
-                return Heard::Amnesia {
+                return StepOutcome::LogLost {
                     had: message.commit,
                     last: log.last_index(),
                 };
             }
-            MessageType::MsgTimeoutNow if !self.may_campaign() => return Heard::Dropped,
+            MessageType::MsgTimeoutNow if !self.may_campaign() => return StepOutcome::Dropped,
             MessageType::MsgSnapshot if current => {
                 let metadata = message.get_snapshot().get_metadata();
                 let position = Position {
@@ -365,8 +367,8 @@ impl Consensus {
                     || log.match_term(position.index, position.term);
                 if !known {
                     let members = Members::decode(message.get_snapshot().data.clone());
-                    return members.map_or(Heard::Dropped, |members| {
-                        Heard::Offered(Offer {
+                    return members.map_or(StepOutcome::Dropped, |members| {
+                        StepOutcome::Offered(Offer {
                             from,
                             position,
                             members,
@@ -380,8 +382,8 @@ impl Consensus {
         self.step(message)
     }
 
-    /// Handles the offer of a snapshot whose data is here. Returns false if raft does not install it: the offer is from
-    /// an earlier term, or the log has caught up meanwhile.
+    /// Passes a fully downloaded snapshot to Raft. Returns false if Raft ignores it, because the offer is from an
+    /// earlier term or the log has caught up.
     pub(crate) fn install(&mut self, offer: &Offer) -> bool {
         if let Some(message) = self.parse(offer.from, &offer.message) {
             self.step(message);
@@ -389,49 +391,49 @@ impl Consensus {
         self.node.snap().is_some()
     }
 
-    fn step(&mut self, message: eraftpb::Message) -> Heard {
+    fn step(&mut self, message: eraftpb::Message) -> StepOutcome {
         match self.node.step(message) {
-            Ok(()) => Heard::Handled,
-            Err(_) => Heard::Dropped,
+            Ok(()) => StepOutcome::Handled,
+            Err(_) => StepOutcome::Dropped,
         }
     }
 
-    /// Parses a message; `None` if no member would send it.
+    /// Parses a message. Returns `None` if no correct member would send it.
     fn parse(&mut self, from: MemberId, body: &Bytes) -> Option<eraftpb::Message> {
         let message = eraftpb::Message::parse_from_bytes(body).ok()?;
-        let addressed = message.from == from.number()
-            && message.to == self.me.number()
+        let addressed = message.from == from.raft_id()
+            && message.to == self.me.raft_id()
             && message.from != message.to;
-        let sensible = match message.get_msg_type() {
-            // Only the leader proposes and hands over, and it does so itself.
+        let is_valid = match message.get_msg_type() {
+            // Proposals and transfer requests are never forwarded.
             MessageType::MsgPropose | MessageType::MsgTransferLeader => false,
             MessageType::MsgReadIndex => message.term == 0 && message.entries.len() == 1,
             _ => message.term != 0,
         };
-        if !addressed || !sensible {
+        if !addressed || !is_valid {
             return None;
         }
-        if self.names.len() > NAMES {
-            self.names.clear();
-            self.name_members();
+        if self.member_ids.len() > MAX_CACHED_IDS {
+            self.member_ids.clear();
+            self.cache_member_ids();
         }
-        self.names.insert(from.number(), from);
+        self.member_ids.insert(from.raft_id(), from);
         Some(message)
     }
 
-    fn name_members(&mut self) {
+    fn cache_member_ids(&mut self) {
         let members = self.members.list().keys();
-        self.names.insert(self.me.number(), self.me);
-        self.names
-            .extend(members.map(|member| (member.number(), *member)));
+        self.member_ids.insert(self.me.raft_id(), self.me);
+        self.member_ids
+            .extend(members.map(|member| (member.raft_id(), *member)));
     }
 
-    /// A message to `member` was lost.
+    /// Reports that a message to `member` was dropped.
     pub(crate) fn unreachable(&mut self, member: MemberId) {
-        self.node.report_unreachable(member.number());
+        self.node.report_unreachable(member.raft_id());
     }
 
-    /// The members that were offered a snapshot and have not installed it.
+    /// Returns the members that were offered a snapshot and have not installed it.
     pub(crate) fn offered(&self) -> Vec<MemberId> {
         if !self.is_leader() {
             return Vec::new();
@@ -439,19 +441,19 @@ impl Consensus {
         let members = self.members.list().keys().copied();
         let progress = self.node.raft.prs();
         let offered = members.filter(|member| {
-            let progress = progress.get(member.number());
+            let progress = progress.get(member.raft_id());
             progress.is_some_and(|progress| progress.state == ProgressState::Snapshot)
         });
         offered.collect()
     }
 
-    /// A snapshot did not reach `member`. It will be offered again.
+    /// Reports a failed snapshot transfer, so that Raft retries it.
     pub(crate) fn snapshot_failed(&mut self, member: MemberId) {
-        let number = member.number();
+        let number = member.raft_id();
         self.node.report_snapshot(number, SnapshotStatus::Failure);
     }
 
-    /// The next work to do; `None` if there is none.
+    /// Returns the next batch of work, if any.
     pub(crate) fn ready(&mut self) -> Option<Ready> {
         if !self.node.has_ready() {
             return None;
@@ -459,9 +461,9 @@ impl Consensus {
         let mut ready = self.node.ready();
         let number = ready.number();
         let mut messages = ready.take_messages();
-        // What a follower says of its log or vote must be on disk first. That it is alive is true anyway: otherwise a
-        // slow disk would cost the leader its majority.
-        let (free, bound) = ready
+        // Append and vote responses must wait for the write. Heartbeat responses and read requests need not, and
+        // delaying them would let a slow disk cost the leader its quorum.
+        let (immediate, after_write) = ready
             .take_persisted_messages()
             .into_iter()
             .partition::<Vec<_>, _>(|message| {
@@ -470,7 +472,7 @@ impl Consensus {
                     MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex
                 )
             });
-        messages.extend(free);
+        messages.extend(immediate);
         let committed = ready.take_committed_entries();
         let entries = ready.take_entries();
         let reads = ready.take_read_states().into_iter();
@@ -492,7 +494,7 @@ impl Consensus {
         if let Some((position, members)) = &install {
             self.installing = Some((number, position.index));
             self.members = members.clone();
-            self.name_members();
+            self.cache_member_ids();
             let log = self.node.mut_store();
             log.restore(*position, members.clone());
         }
@@ -510,39 +512,38 @@ impl Consensus {
         }
         Some(Ready {
             messages: self.outgoing(messages),
-            committed: our_entries(committed),
+            committed: decode_entries(committed),
             removed,
             reads,
-            rest: Unwritten {
+            unpersisted: Unpersisted {
                 sync,
                 install: install.is_some(),
-                entries: our_entries(entries),
+                entries: decode_entries(entries),
                 number,
-                messages: self.outgoing(bound),
+                messages: self.outgoing(after_write),
             },
         })
     }
 
-    /// Applies a committed change of the members, and returns those that it removes.
+    /// Applies a committed membership change and returns the removed members.
     fn apply_change(&mut self, bytes: &Bytes) -> Vec<MemberId> {
         let change = eraftpb::ConfChangeV2::parse_from_bytes(bytes);
-        let change = change.expect("a change of the members that cannot be understood");
-        // Whether raft refuses a change depends on the log alone, so all members do the same.
+        let change = change.expect("malformed membership change");
+        // Whether Raft rejects a change depends only on the log, so all members agree.
         if let Err(error) = self.node.apply_conf_change(&change) {
-            tracing::warn!(%error, "a change of the members had no effect");
+            tracing::warn!(%error, "membership change rejected by Raft");
             return Vec::new();
         }
         let before: Vec<_> = self.members.list().keys().copied().collect();
-        apply_members(&mut self.members, &change)
-            .expect("a change of the members that cannot be understood");
-        self.name_members();
+        apply_members(&mut self.members, &change).expect("malformed membership change");
+        self.cache_member_ids();
         let removed = before.into_iter();
         removed
             .filter(|member| self.members.was_removed(*member))
             .collect()
     }
 
-    /// Reports that everything up to this number is on disk.
+    /// Reports that all batches up to `number` are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         self.node.on_persist_ready(number);
         if let Some((_, index)) = self.installing.take_if(|(install, _)| *install <= number) {
@@ -559,12 +560,12 @@ impl Consensus {
         }
     }
 
-    /// The term of an entry that is still in the log.
+    /// Returns the term of an entry that has not been compacted.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         self.node.raft.raft_log.term(index).ok()
     }
 
-    /// Drops entries that a snapshot on disk replaces.
+    /// Discards entries covered by a durable snapshot.
     pub(crate) fn compact(&mut self, snapshot: Position, members: Members) {
         let others = self.members.list().len() > 1;
         let log = self.node.mut_store();
@@ -573,7 +574,7 @@ impl Consensus {
 
     fn outgoing(&self, messages: Vec<eraftpb::Message>) -> Vec<(MemberId, Bytes)> {
         let addressed = messages.into_iter().filter_map(|message| {
-            let to = self.names.get(&message.to)?;
+            let to = self.member_ids.get(&message.to)?;
             let body = Body::raft(|bytes| {
                 let written = message.write_to_vec(bytes);
                 written.expect("writing to memory cannot fail");
@@ -584,11 +585,11 @@ impl Consensus {
     }
 }
 
-/// Returns true if a message of raft can be decoded with its entries and the members of its snapshot.
+/// Returns true if a Raft message can be decoded, including its entries and its snapshot's membership.
 pub(crate) fn is_well_formed(message: &Bytes) -> bool {
     let is_entry = |entry: &eraftpb::Entry| match entry.get_entry_type() {
         EntryType::EntryNormal => Payload::decode(entry.data.clone()).is_some(),
-        _ => follow_members(&mut Members::default(), &entry.data).is_some(),
+        _ => replay_conf_change(&mut Members::default(), &entry.data).is_some(),
     };
     eraftpb::Message::parse_from_bytes(message).is_ok_and(|message| {
         let members = &message.get_snapshot().data;
@@ -597,8 +598,8 @@ pub(crate) fn is_well_formed(message: &Bytes) -> bool {
     })
 }
 
-/// Applies a change of the members, as the log has it. `None` if it cannot be understood.
-pub(crate) fn follow_members(members: &mut Members, change: &Bytes) -> Option<()> {
+/// Applies an encoded membership change. Returns `None` if it is malformed.
+pub(crate) fn replay_conf_change(members: &mut Members, change: &Bytes) -> Option<()> {
     let change = eraftpb::ConfChangeV2::parse_from_bytes(change).ok()?;
     apply_members(members, &change)
 }
@@ -613,8 +614,8 @@ fn apply_members(members: &mut Members, change: &eraftpb::ConfChangeV2) -> Optio
     Some(())
 }
 
-/// Spreads the bits of a number.
-fn scramble(number: u64) -> u64 {
+/// Hashes a number.
+fn hash(number: u64) -> u64 {
     let mixed = (number ^ (number >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed ^ (mixed >> 32)
 }
@@ -636,9 +637,9 @@ fn raft_entry(entry: &Entry) -> eraftpb::Entry {
 
 /// # Panics
 ///
-/// If an entry cannot be decoded. Skipping it would make this member differ from the others.
-fn our_entries(entries: Vec<eraftpb::Entry>) -> Vec<Entry> {
-    let one = |entry: eraftpb::Entry| {
+/// If an entry cannot be decoded. Skipping it would make this replica diverge.
+fn decode_entries(entries: Vec<eraftpb::Entry>) -> Vec<Entry> {
+    let convert = |entry: eraftpb::Entry| {
         let index = entry.index;
         let payload = match entry.get_entry_type() {
             EntryType::EntryNormal => Payload::decode(entry.data),
@@ -646,27 +647,27 @@ fn our_entries(entries: Vec<eraftpb::Entry>) -> Vec<Entry> {
                 Some(Payload::Members(entry.data))
             }
         };
-        let payload = payload.unwrap_or_else(|| panic!("entry {index} cannot be understood"));
+        let payload = payload.unwrap_or_else(|| panic!("entry {index} cannot be decoded"));
         Entry {
             index,
             term: entry.term,
             payload,
         }
     };
-    entries.into_iter().map(one).collect()
+    entries.into_iter().map(convert).collect()
 }
 
-/// Forwards raft's log records to `tracing`, with the target `raft`.
-struct ToTracing;
+/// Forwards Raft's log records to `tracing`, with the target `raft`.
+struct TracingDrain;
 
-impl slog::Drain for ToTracing {
+impl slog::Drain for TracingDrain {
     type Ok = ();
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
         let text = || {
             let mut text = Text(record.msg().to_string());
-            // Writing into a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = slog::KV::serialize(&record.kv(), record, &mut text);
             text.0
         };
@@ -675,7 +676,7 @@ impl slog::Drain for ToTracing {
                 tracing::error!(target: "raft", detail = text(), "raft")
             }
             slog::Level::Warning => tracing::warn!(target: "raft", detail = text(), "raft"),
-            // The store itself logs elections. Raft's own messages help only when searching for a fault.
+            // The store logs elections itself. Raft's messages are only useful for debugging.
             slog::Level::Info | slog::Level::Debug => {
                 tracing::debug!(target: "raft", detail = text(), "raft")
             }

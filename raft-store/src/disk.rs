@@ -10,32 +10,32 @@ use bytes::Bytes;
 use crate::log::{BlobChange, Identity, Piece, Snapshot, Stored, Write};
 use crate::machine::{Blob, BlobId};
 
-/// Stores the log. The store uses it from one thread, which it may block.
+/// Storage for the log. The store calls it from one thread, and calls may block.
 pub trait Disk: Send + 'static {
-    /// Reads everything that was written, in order.
+    /// Loads the stored state.
     fn load(&mut self) -> io::Result<Stored>;
 
-    /// Writes all or nothing. After it returns, the data survives a loss of power.
+    /// Writes atomically and durably.
     ///
-    /// After [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`], earlier writes must be intact. The
-    /// store then repeats the same write later. Any other error ends the store.
+    /// After [`io::ErrorKind::StorageFull`] or [`io::ErrorKind::QuotaExceeded`], earlier writes must be intact, and the
+    /// store retries the same write later. Any other error stops the store.
     fn write(&mut self, write: &Write) -> io::Result<()>;
 
     /// Reads a blob; `None` if it is not stored.
     fn blob(&mut self, id: BlobId) -> io::Result<Option<Bytes>>;
 
-    /// Reads a part of the stored snapshot from `offset` on: as many bytes as the disk likes, and none only at its
-    /// end. `None` if the stored snapshot is not the one at `index`. The next part begins where this one ends.
+    /// Reads a chunk of the stored snapshot at `offset`. It may have any size, but is empty only at the end. The next
+    /// chunk starts where this one ends. Returns `None` if the stored snapshot is not the one at `index`.
     fn snapshot(&mut self, index: u64, offset: u64) -> io::Result<Option<Bytes>>;
 
-    /// Reads some of the blobs after `after`, in the order of their ids, and none only at the end.
+    /// Reads the next batch of blobs after `after`, ordered by ID. The batch is empty only at the end.
     fn blobs(&mut self, after: Option<BlobId>) -> io::Result<Vec<Blob>>;
 }
 
-/// Size at which a part of a snapshot is large enough to be sent.
-pub(crate) const PART_BYTES: usize = 1 << 20;
+/// The target size of a chunk in a snapshot transfer.
+pub(crate) const TRANSFER_CHUNK_BYTES: usize = 1 << 20;
 
-/// A disk that stores nothing: the log and the blobs end with the process.
+/// A disk that discards all writes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Volatile;
 
@@ -61,15 +61,14 @@ impl Disk for Volatile {
     }
 }
 
-/// A disk in memory. Clones share the data, so a store opened on a clone continues where the last one ended. For
-/// tests.
+/// An in-memory disk for tests. Clones share their contents, so opening a store on a clone simulates a restart.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryDisk {
-    kept: Arc<Mutex<Kept>>,
+    contents: Arc<Mutex<Contents>>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Contents {
     stored: Stored,
     pieces: Vec<Piece>,
     blobs: BTreeMap<BlobId, Bytes>,
@@ -78,86 +77,94 @@ struct Kept {
 }
 
 impl MemoryDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty disk of a member that waits to be added to a cluster.
+    /// Creates an empty disk for a member that will join an existing cluster.
     pub fn joining() -> Self {
         let disk = Self::default();
-        disk.with(|kept| kept.stored.joining = true);
+        disk.with(|contents| contents.stored.joining = true);
         disk
     }
 
     /// Sets the owner of the disk.
     pub fn owned_by(self, identity: Identity) -> Self {
-        self.with(|kept| kept.stored.identity = Some(identity));
+        self.with(|contents| contents.stored.identity = Some(identity));
         self
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Kept) -> T) -> T {
-        act(&mut self.kept.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, f: impl FnOnce(&mut Contents) -> T) -> T {
+        f(&mut self.contents.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Disk for MemoryDisk {
     fn load(&mut self) -> io::Result<Stored> {
-        Ok(self.with(|kept| {
-            kept.pieces.clear();
-            kept.stored.clone()
+        Ok(self.with(|contents| {
+            contents.pieces.clear();
+            contents.stored.clone()
         }))
     }
 
     fn write(&mut self, write: &Write) -> io::Result<()> {
-        self.with(|kept| {
+        self.with(|contents| {
             if let Some(hard) = write.hard {
-                kept.stored.hard = hard;
+                contents.stored.hard = hard;
             }
             if let Some(snapshot) = &write.install {
-                kept.stored.joining = false;
-                kept.stored.snapshot = Some(snapshot.clone());
-                kept.stored.entries.clear();
-                kept.pieces.clear();
-                kept.blobs = std::mem::take(&mut kept.received);
+                contents.stored.joining = false;
+                contents.stored.snapshot = Some(snapshot.clone());
+                contents.stored.entries.clear();
+                contents.pieces.clear();
+                contents.blobs = std::mem::take(&mut contents.received);
             }
             if let Some(first) = write.entries.first() {
-                kept.stored
+                contents
+                    .stored
                     .entries
                     .retain(|entry| entry.index < first.index);
-                kept.stored.entries.extend(write.entries.iter().cloned());
+                contents
+                    .stored
+                    .entries
+                    .extend(write.entries.iter().cloned());
             }
             if let Some(piece) = &write.piece {
                 if piece.offset == 0 {
-                    kept.pieces.clear();
+                    contents.pieces.clear();
                 }
-                kept.pieces.push(piece.clone());
+                contents.pieces.push(piece.clone());
                 if piece.last {
-                    let pieces = std::mem::take(&mut kept.pieces);
+                    let pieces = std::mem::take(&mut contents.pieces);
                     let data: Vec<_> = pieces.iter().map(|piece| &piece.data[..]).collect();
-                    kept.stored.snapshot = Some(Snapshot {
+                    contents.stored.snapshot = Some(Snapshot {
                         index: piece.index,
                         term: piece.term,
                         members: piece.members.clone(),
                         data: data.concat().into(),
                     });
-                    kept.stored
+                    contents
+                        .stored
                         .entries
                         .retain(|entry| entry.index > piece.index);
                 }
             }
             if let Some(received) = &write.received {
                 if received.first {
-                    kept.received.clear();
+                    contents.received.clear();
                 }
                 let blobs = received.blobs.iter();
-                kept.received
+                contents
+                    .received
                     .extend(blobs.map(|blob| (blob.id, blob.bytes.clone())));
             }
             for change in &write.blobs {
                 match change {
-                    BlobChange::Put(blob) => drop(kept.blobs.insert(blob.id, blob.bytes.clone())),
-                    BlobChange::Delete(id) => drop(kept.blobs.remove(id)),
+                    BlobChange::Put(blob) => {
+                        drop(contents.blobs.insert(blob.id, blob.bytes.clone()))
+                    }
+                    BlobChange::Delete(id) => drop(contents.blobs.remove(id)),
                 }
             }
         });
@@ -165,29 +172,29 @@ impl Disk for MemoryDisk {
     }
 
     fn blob(&mut self, id: BlobId) -> io::Result<Option<Bytes>> {
-        Ok(self.with(|kept| kept.blobs.get(&id).cloned()))
+        Ok(self.with(|contents| contents.blobs.get(&id).cloned()))
     }
 
     fn snapshot(&mut self, index: u64, offset: u64) -> io::Result<Option<Bytes>> {
-        Ok(self.with(|kept| {
-            let snapshot = kept.stored.snapshot.as_ref();
+        Ok(self.with(|contents| {
+            let snapshot = contents.stored.snapshot.as_ref();
             let data = &snapshot.filter(|snapshot| snapshot.index == index)?.data;
             let start = usize::try_from(offset).ok()?;
-            let end = data.len().min(start + PART_BYTES);
+            let end = data.len().min(start + TRANSFER_CHUNK_BYTES);
             (start <= end).then(|| data.slice(start..end))
         }))
     }
 
     fn blobs(&mut self, after: Option<BlobId>) -> io::Result<Vec<Blob>> {
-        Ok(self.with(|kept| {
+        Ok(self.with(|contents| {
             let start = after.map_or(Bound::Unbounded, Bound::Excluded);
             let mut blobs = Vec::new();
             let mut size = 0;
-            for (id, bytes) in kept.blobs.range((start, Bound::Unbounded)) {
+            for (id, bytes) in contents.blobs.range((start, Bound::Unbounded)) {
                 size += bytes.len();
                 let (id, bytes) = (*id, bytes.clone());
                 blobs.push(Blob { id, bytes });
-                if size >= PART_BYTES {
+                if size >= TRANSFER_CHUNK_BYTES {
                     break;
                 }
             }

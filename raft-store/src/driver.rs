@@ -1,7 +1,7 @@
-//! Carries out the core's decisions: writes to disk, applies commands and answers callers. Runs on a thread or step
-//! by step.
+//! Executes the core's outputs: writes to disk, applies commands and replies to callers. Runs on a thread or step by
+//! step.
 //!
-//! **Invariant**: however the store ends, every waiting caller is told why.
+//! **Invariant**: whenever the store stops, every waiting caller receives the reason.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::changing::ChangeRequest;
+use crate::conf_change::ChangeRequest;
 use crate::core::{Committed, Core, End, Input, Now, Output, Proposal, Reply, Ticket};
 use crate::disk::Disk;
 use crate::log::{BlobChange, MemberId, Payload, Snapshot, Stored, Write};
@@ -25,41 +25,41 @@ use crate::message::Message;
 use crate::status::Status;
 use crate::store::{Applied, ChangeError, Ended, Options, ProposeError};
 use crate::transport::Transport;
-use crate::worker::{BlobRequest, Done, Job, Worker};
+use crate::worker::{BlobRequest, Job, JobResult, Worker};
 
-/// A request from a handle to the driver. The permit stands for its place in the queue and is returned when the
-/// driver takes the request out.
+/// A request from a handle to the driver. The permit reserves a queue slot and is released when the request is
+/// dequeued.
 pub(crate) enum Work {
     Propose {
         request_id: [u8; 16],
         command: Bytes,
         blobs: Vec<Blob>,
         deadline: Instant,
-        answer: oneshot::Sender<Result<Applied, ProposeError>>,
+        responder: oneshot::Sender<Result<Applied, ProposeError>>,
         permit: OwnedSemaphorePermit,
     },
     Read {
         deadline: Instant,
-        answer: oneshot::Sender<Result<u64, ProposeError>>,
+        responder: oneshot::Sender<Result<u64, ProposeError>>,
         permit: OwnedSemaphorePermit,
     },
     Blob(BlobRequest),
     Change {
         changes: Vec<Change>,
         deadline: Instant,
-        answer: oneshot::Sender<Result<(), ChangeError>>,
+        responder: oneshot::Sender<Result<(), ChangeError>>,
         permit: OwnedSemaphorePermit,
     },
     HandOver {
         permit: OwnedSemaphorePermit,
     },
-    /// A message from another member. Messages have a queue of their own, so that callers do not keep them out.
+    /// A message from another member. Messages have their own permits, so that callers cannot starve them.
     Deliver {
         message: Message,
         permit: OwnedSemaphorePermit,
     },
-    /// A result from the disk's thread.
-    Disk(Done),
+    /// A result from the disk thread.
+    Disk(JobResult),
     Stop,
 }
 
@@ -69,11 +69,11 @@ pub(crate) struct Published<V> {
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) ended: watch::Sender<Option<Ended>>,
-    pub(crate) room: Arc<Semaphore>,
-    /// Places for messages of other members.
+    pub(crate) slots: Arc<Semaphore>,
+    /// Queue slots for messages from other members.
     pub(crate) inbox: Arc<Semaphore>,
-    /// Notified for every request in the queue. A thread waits on the queue itself, a stepper waits here.
-    pub(crate) asked: Notify,
+    /// Wakes a stepper when a request is enqueued. A driver thread blocks on the queue instead.
+    pub(crate) enqueued: Notify,
 }
 
 enum Waiter {
@@ -83,28 +83,28 @@ enum Waiter {
 }
 
 impl Waiter {
-    /// Answers with an error. The caller may have left already.
-    fn refuse(self, error: ProposeError) {
+    /// Replies with an error, unless the caller is gone.
+    fn fail(self, error: ProposeError) {
         match self {
-            Self::Propose(answer) => drop(answer.send(Err(error))),
-            Self::Read(answer) => drop(answer.send(Err(error))),
-            Self::Change(answer) => drop(answer.send(Err(error.into()))),
+            Self::Propose(responder) => drop(responder.send(Err(error))),
+            Self::Read(responder) => drop(responder.send(Err(error))),
+            Self::Change(responder) => drop(responder.send(Err(error.into()))),
         }
     }
 }
 
-/// The place for work that takes long.
-pub(crate) enum Threads {
-    /// On other threads, while the store continues. Their results go into this queue.
-    Many(SyncSender<Work>),
-    /// Here, between two steps.
-    None,
+/// Where slow work runs.
+pub(crate) enum Executor {
+    /// On background threads, which send their results to this queue.
+    Background(SyncSender<Work>),
+    /// On the driver's thread, between steps.
+    Inline,
 }
 
-/// Longest wait for more proposals.
-const GATHER_AT_MOST: Duration = Duration::from_millis(1);
-/// Time that a store that is told to stop has for what was proposed before.
-const LAST_WORK: Duration = Duration::from_secs(2);
+/// The longest time to wait for more proposals to batch.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(1);
+/// The time allowed for pending requests to finish after a stop request.
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 pub(crate) struct Driver<M: Machine, D> {
     core: Core,
@@ -114,26 +114,26 @@ pub(crate) struct Driver<M: Machine, D> {
     published: Arc<Published<M::View>>,
     waiters: BTreeMap<Ticket, Waiter>,
     next_ticket: Ticket,
-    /// Blob changes of applied commands, to be written with the next write. Until then the log still has them.
+    /// Blob changes from applied commands, deferred to the next write. Until then they can be replayed from the log.
     blobs: Vec<BlobChange>,
     /// The blob changes of the write in progress.
-    in_writing: Vec<BlobChange>,
-    /// The beginning of the write in progress.
-    write_began: Now,
+    blobs_in_flight: Vec<BlobChange>,
+    /// When the write in progress started.
+    write_started: Now,
     /// The duration of the last write.
-    write_took: Duration,
-    /// The number of callers that were last answered together.
-    answered: usize,
-    /// True if the last write found no room.
+    write_duration: Duration,
+    /// The number of callers in the last batch of replies.
+    last_batch_size: usize,
+    /// Whether the last write failed because the disk was full.
     stalled: bool,
     /// The snapshot in progress.
     snapshot: Option<(u64, Receiver<Bytes>)>,
-    threads: Threads,
+    executor: Executor,
     start: Instant,
     next_tick: Now,
     /// The leader and term that were last published.
     leadership: (Option<MemberId>, u64),
-    /// The time at which the store ends, once it was told to stop.
+    /// The shutdown deadline, once a stop has been requested.
     stop: Option<Now>,
     options: Options,
 }
@@ -151,19 +151,19 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Self {
             core,
             machine,
-            disk: Worker::Here(disk),
+            disk: Worker::Inline(disk),
             transport,
             published,
             waiters: BTreeMap::new(),
             next_ticket: 0,
             blobs: Vec::new(),
-            in_writing: Vec::new(),
-            write_began: Duration::ZERO,
-            write_took: Duration::ZERO,
-            answered: 0,
+            blobs_in_flight: Vec::new(),
+            write_started: Duration::ZERO,
+            write_duration: Duration::ZERO,
+            last_batch_size: 0,
             stalled: false,
             snapshot: None,
-            threads: Threads::None,
+            executor: Executor::Inline,
             start,
             next_tick: options.tick,
             leadership: (None, 0),
@@ -172,34 +172,35 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// Applies the log that was on the disk, as far as it is known to be committed. A member that decides alone is
-    /// elected, and then all of it is.
+    /// Replays the stored log up to the known commit index. A single voter also elects itself, which commits the rest.
     pub(crate) fn recover(&mut self) -> Result<(), Ended> {
-        guard(|| {
+        catch_panic(|| {
             self.step(Input::Tick)?;
-            // What is known to be committed has to be applied before an election.
+            // Committed entries must be applied before an election, so it may take a second tick.
             if self.core.is_alone() && !self.core.status().is_leader() {
                 self.step(Input::Tick)?;
             }
-            // If the election cannot be written, the store can serve nobody.
+            // The store is unusable if the election cannot be persisted.
             if self.stalled {
-                return Err(Ended::Failed("there is no room on the disk".to_owned()));
+                return Err(Ended::Failed("no space left on the disk".to_owned()));
             }
             Ok(())
         })
     }
 
-    /// Serves until it is told to stop, has no handles left, or fails. Other threads put their results into `results`.
+    /// Runs until the store is stopped, loses its last handle or fails. Background threads report to `results`.
     pub(crate) fn run(mut self, queue: &Receiver<Work>, results: SyncSender<Work>) {
-        self.threads = Threads::Many(results);
-        let ended = guard(|| self.serve(queue)).err().unwrap_or(Ended::Shutdown);
+        self.executor = Executor::Background(results);
+        let ended = catch_panic(|| self.serve(queue))
+            .err()
+            .unwrap_or(Ended::Shutdown);
         self.end(ended);
     }
 
-    /// Tells every waiting caller that the store has ended, and why.
+    /// Stops the store and sends the reason to every waiting caller.
     pub(crate) fn end(self, ended: Ended) {
         if let Ended::Failed(reason) = &ended {
-            tracing::error!(reason, "the store ended");
+            tracing::error!(reason, "the store stopped");
         }
         let Self {
             disk,
@@ -207,81 +208,81 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             waiters,
             ..
         } = self;
-        // Close the disk first: a caller that learns of the end may open it again.
+        // Close the disk first: a caller may reopen it as soon as it is notified.
         disk.close();
         published.ended.send_replace(Some(ended.clone()));
-        published.room.close();
+        published.slots.close();
         published.inbox.close();
         for waiter in waiters.into_values() {
-            waiter.refuse(ProposeError::Stopped(ended.clone()));
+            waiter.fail(ProposeError::Stopped(ended.clone()));
         }
         // Requests that are still in the queue are dropped with it. Their callers read `ended`.
     }
 
     fn serve(&mut self, queue: &Receiver<Work>) -> Result<(), Ended> {
         loop {
-            let patience = self.until_next_tick();
-            let first = match queue.recv_timeout(patience) {
+            let timeout = self.until_next_tick();
+            let first = match queue.recv_timeout(timeout) {
                 Ok(work) => Some(work),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
-            let pause = self.until_gathered();
-            if self.turn(gathered(first, queue, pause))?.is_break() {
+            let delay = self.batch_delay();
+            if self.run_once(drain_batch(first, queue, delay))?.is_break() {
                 return Ok(());
             }
         }
     }
 
-    /// Time to wait for more proposals. Callers that were answered together propose again together, and the first of them should
-    /// not have a write of its own, for which all others wait. A lone caller waits for nobody.
-    fn until_gathered(&self) -> Duration {
-        match self.answered {
+    /// Returns how long to wait for more proposals. Callers that get replies together tend to propose again together;
+    /// without a delay, the first would get its own write and hold up the rest. A single caller is never delayed.
+    fn batch_delay(&self) -> Duration {
+        match self.last_batch_size {
             0 | 1 => Duration::ZERO,
-            _ => (self.write_took / 8).min(GATHER_AT_MOST),
+            _ => (self.write_duration / 8).min(MAX_BATCH_DELAY),
         }
     }
 
-    /// Time until the next tick.
+    /// Returns the time until the next tick.
     pub(crate) fn until_next_tick(&self) -> Duration {
         self.next_tick.saturating_sub(self.now())
     }
 
-    /// Changes the time between two ticks.
+    /// Sets the tick interval.
     pub(crate) fn set_tick(&mut self, tick: Duration) {
         self.options.tick = tick;
         self.next_tick = self.next_tick.min(self.now() + tick);
     }
 
-    /// A turn of a [`Stepper`](crate::Stepper): handles the queue, and catches panics.
-    pub(crate) fn guarded_turn(
+    /// Runs one iteration for a [`Stepper`](crate::Stepper), catching panics.
+    pub(crate) fn run_once_guarded(
         &mut self,
         queue: &Receiver<Work>,
     ) -> Result<ControlFlow<()>, Ended> {
         let mut flow = ControlFlow::Continue(());
-        guard(|| {
-            flow = self.turn(std::iter::from_fn(|| queue.try_recv().ok()))?;
+        catch_panic(|| {
+            flow = self.run_once(std::iter::from_fn(|| queue.try_recv().ok()))?;
             Ok(())
         })?;
         Ok(flow)
     }
 
-    /// Handles at most one batch of requests, and the tick if it is due. Breaks when the store was told to stop.
-    fn turn(&mut self, asked: impl Iterator<Item = Work>) -> Result<ControlFlow<()>, Ended> {
-        self.take_snapshot()?;
+    /// Handles at most one batch of requests, and the tick if it is due. Breaks when shutdown is complete.
+    fn run_once(&mut self, requests: impl Iterator<Item = Work>) -> Result<ControlFlow<()>, Ended> {
+        self.poll_snapshot()?;
         let mut proposals = Vec::new();
-        for work in asked.take(self.options.batch.max(1)) {
+        for work in requests.take(self.options.batch.max(1)) {
             match work {
                 Work::Propose {
                     request_id,
                     command,
                     blobs,
                     deadline,
-                    answer,
+                    responder,
                     permit,
                 } => {
                     drop(permit);
-                    let ticket = self.wait(Waiter::Propose(answer));
+                    let ticket = self.register(Waiter::Propose(responder));
                     proposals.push(Proposal {
                         ticket,
                         request_id,
@@ -292,11 +293,11 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 }
                 Work::Read {
                     deadline,
-                    answer,
+                    responder,
                     permit,
                 } => {
                     drop(permit);
-                    let ticket = self.wait(Waiter::Read(answer));
+                    let ticket = self.register(Waiter::Read(responder));
                     let deadline = self.since_start(deadline);
                     self.step(Input::Read { ticket, deadline })?;
                 }
@@ -304,11 +305,11 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 Work::Change {
                     changes,
                     deadline,
-                    answer,
+                    responder,
                     permit,
                 } => {
                     drop(permit);
-                    let ticket = self.wait(Waiter::Change(answer));
+                    let ticket = self.register(Waiter::Change(responder));
                     let deadline = self.since_start(deadline);
                     self.step(Input::Change(ChangeRequest {
                         ticket,
@@ -325,12 +326,12 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                     self.step(Input::Message(message))?;
                 }
                 Work::Disk(done) => {
-                    self.disk.note(&done);
-                    let input = self.done(done)?;
+                    self.disk.record_result(&done);
+                    let input = self.complete_job(done)?;
                     self.step(input)?;
                 }
                 Work::Stop => {
-                    self.stop.get_or_insert(self.now() + LAST_WORK);
+                    self.stop.get_or_insert(self.now() + SHUTDOWN_GRACE_PERIOD);
                 }
             }
         }
@@ -355,7 +356,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         time.saturating_duration_since(self.start)
     }
 
-    fn wait(&mut self, waiter: Waiter) -> Ticket {
+    fn register(&mut self, waiter: Waiter) -> Ticket {
         self.next_ticket += 1;
         self.waiters.insert(self.next_ticket, waiter);
         self.next_ticket
@@ -399,7 +400,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 Output::End(reason) => return Err(Ended::Failed(reason.to_string())),
             };
             if let Some(done) = done {
-                let input = self.done(done)?;
+                let input = self.complete_job(done)?;
                 outputs.extend(self.core.step(self.now(), input));
             }
         }
@@ -417,51 +418,51 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         }
     }
 
-    /// Writes to disk, or has its thread do it.
-    fn persist(&mut self, mut write: Box<Write>) -> Result<Option<Done>, Ended> {
+    /// Performs a write, or submits it to the disk thread.
+    fn persist(&mut self, mut write: Box<Write>) -> Result<Option<JobResult>, Ended> {
         if write.install.is_some() {
             // The blobs come with the snapshot.
             self.blobs.clear();
         }
         write.blobs = std::mem::take(&mut self.blobs);
-        self.in_writing.clone_from(&write.blobs);
-        if let Threads::Many(results) = &self.threads
+        self.blobs_in_flight.clone_from(&write.blobs);
+        if let Executor::Background(results) = &self.executor
             && !self.core.is_alone()
         {
-            self.disk.give_thread(results, self.options.queue.get())?;
+            self.disk.spawn_thread(results, self.options.queue.get())?;
         }
-        self.write_began = self.now();
+        self.write_started = self.now();
         Ok(self.disk.start(Job::Write(write)))
     }
 
-    /// The input that follows from a result of the disk.
-    fn done(&mut self, done: Done) -> Result<Input, Ended> {
+    /// Converts the result of a disk job to an input for the core.
+    fn complete_job(&mut self, done: JobResult) -> Result<Input, Ended> {
         match done {
-            Done::Written(sequence) => {
-                self.in_writing.clear();
-                self.write_took = self.now().saturating_sub(self.write_began);
+            JobResult::Written(sequence) => {
+                self.blobs_in_flight.clear();
+                self.write_duration = self.now().saturating_sub(self.write_started);
                 if std::mem::take(&mut self.stalled) {
-                    tracing::info!("the disk of the log has room again");
+                    tracing::info!("the log's disk is no longer full");
                 }
                 Ok(Input::Persisted(sequence))
             }
-            Done::NoRoom(sequence, error) => {
-                self.in_writing.append(&mut self.blobs);
-                std::mem::swap(&mut self.in_writing, &mut self.blobs);
+            JobResult::DiskFull(sequence, error) => {
+                self.blobs_in_flight.append(&mut self.blobs);
+                std::mem::swap(&mut self.blobs_in_flight, &mut self.blobs);
                 if !std::mem::replace(&mut self.stalled, true) {
-                    tracing::error!(%error, "the disk of the log is full: nothing can be promised");
+                    tracing::error!(%error, "the log's disk is full; commits are suspended");
                 }
                 Ok(Input::NoRoom(sequence))
             }
-            Done::Loaded(load, content) => Ok(Input::Loaded(load, content)),
-            Done::Failed(reason) => Err(Ended::Failed(reason)),
+            JobResult::Loaded(load, content) => Ok(Input::Loaded(load, content)),
+            JobResult::Failed(reason) => Err(Ended::Failed(reason)),
         }
     }
 
-    /// Replaces the machine's state.
+    /// Restores the state machine from a snapshot.
     fn restore(&mut self, snapshot: &Snapshot) -> Result<(), Ended> {
         restore_machine(&mut self.machine, snapshot)?;
-        // The sender has released them.
+        // The snapshot's sender has already deleted these blobs.
         self.machine.released();
         self.published.view.store(Arc::new(self.machine.view()));
         self.published.applied.send_replace(snapshot.index);
@@ -469,7 +470,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     }
 
     fn apply(&mut self, committed: Vec<Committed>) -> Result<(), Ended> {
-        let mut answers = Vec::with_capacity(committed.len());
+        let mut replies = Vec::with_capacity(committed.len());
         let mut last = 0;
         for Committed { entry, ticket } in committed {
             last = entry.index;
@@ -481,7 +482,9 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             let apply = || (machine.apply(last, &command), machine.released());
             let (outcome, released) = catch_unwind(AssertUnwindSafe(apply)).map_err(|panic| {
                 let reason = panic_text(panic.as_ref());
-                Ended::Failed(format!("the machine panicked on entry {last}: {reason}"))
+                Ended::Failed(format!(
+                    "the state machine panicked on entry {last}: {reason}"
+                ))
             })?;
             self.blobs.extend(blobs.into_iter().map(BlobChange::Put));
             self.blobs
@@ -490,26 +493,26 @@ impl<M: Machine, D: Disk> Driver<M, D> {
                 index: last,
                 outcome,
             };
-            answers.extend(ticket.map(|ticket| (ticket, applied)));
+            replies.extend(ticket.map(|ticket| (ticket, applied)));
         }
-        // Publish the view first: a caller with an answer must find its effect there.
+        // Publish the view before replying, so that callers read their own writes.
         self.published.view.store(Arc::new(self.machine.view()));
         self.published.applied.send_replace(last);
-        self.answered = answers.len();
-        for (ticket, applied) in answers {
-            if let Some(Waiter::Propose(answer)) = self.waiters.remove(&ticket) {
-                let _ = answer.send(Ok(applied));
+        self.last_batch_size = replies.len();
+        for (ticket, applied) in replies {
+            if let Some(Waiter::Propose(responder)) = self.waiters.remove(&ticket) {
+                let _ = responder.send(Ok(applied));
             }
         }
         Ok(())
     }
 
     fn blob(&mut self, request: BlobRequest) -> Result<(), Ended> {
-        let unwritten = self.in_writing.iter().chain(&self.blobs);
-        match newest(unwritten, request.id) {
-            Some(blob) => drop(request.answer.send(Ok(blob))),
+        let unwritten = self.blobs_in_flight.iter().chain(&self.blobs);
+        match latest_value(unwritten, request.id) {
+            Some(blob) => drop(request.responder.send(Ok(blob))),
             None => {
-                if let Some(Done::Failed(reason)) = self.disk.start(Job::Blob(request)) {
+                if let Some(JobResult::Failed(reason)) = self.disk.start(Job::Blob(request)) {
                     return Err(Ended::Failed(reason));
                 }
             }
@@ -521,16 +524,16 @@ impl<M: Machine, D: Disk> Driver<M, D> {
     fn begin_snapshot(&mut self, index: u64) -> Result<(), Ended> {
         let view = self.published.view.load_full();
         let (done, snapshot) = sync_channel(1);
-        let make = move || {
-            // The store may have ended meanwhile.
+        let build = move || {
+            // The store may have stopped meanwhile.
             let _ = done.send(M::snapshot(&view));
         };
-        match self.threads {
-            Threads::None => make(),
-            Threads::Many(_) => {
+        match self.executor {
+            Executor::Inline => build(),
+            Executor::Background(_) => {
                 std::thread::Builder::new()
                     .name("raft-store-snapshot".to_owned())
-                    .spawn(make)
+                    .spawn(build)
                     .map_err(|error| Ended::Failed(format!("cannot start a thread: {error}")))?;
             }
         }
@@ -538,7 +541,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         Ok(())
     }
 
-    fn take_snapshot(&mut self) -> Result<(), Ended> {
+    fn poll_snapshot(&mut self) -> Result<(), Ended> {
         let Some((index, snapshot)) = &self.snapshot else {
             return Ok(());
         };
@@ -550,7 +553,7 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             }
             Err(TryRecvError::Empty) => Ok(()),
             Err(TryRecvError::Disconnected) => Err(Ended::Failed(format!(
-                "the machine panicked when its snapshot at entry {index} was made"
+                "the state machine panicked while encoding the snapshot at entry {index}"
             ))),
         }
     }
@@ -561,10 +564,10 @@ impl<M: Machine, D: Disk> Driver<M, D> {
         };
         let error = match reply {
             Reply::Changed | Reply::Busy | Reply::Refused(_) => {
-                if let Waiter::Change(answer) = waiter {
-                    // The caller may look at the members at once.
+                if let Waiter::Change(responder) = waiter {
+                    // The caller may read the status immediately.
                     self.publish_status();
-                    let _ = answer.send(match reply {
+                    let _ = responder.send(match reply {
                         Reply::Busy => Err(ChangeError::Busy),
                         Reply::Refused(refusal) => Err(ChangeError::Refused(refusal)),
                         _ => Ok(()),
@@ -577,30 +580,30 @@ impl<M: Machine, D: Disk> Driver<M, D> {
             Reply::Unknown => ProposeError::Unknown,
             Reply::NoRoom { logged } => ProposeError::NoRoom { logged },
             Reply::ReadAt(index) => {
-                if let Waiter::Read(answer) = waiter {
-                    let _ = answer.send(Ok(index));
+                if let Waiter::Read(responder) = waiter {
+                    let _ = responder.send(Ok(index));
                 }
                 return;
             }
         };
-        waiter.refuse(error);
+        waiter.fail(error);
     }
 }
 
-/// Loads the disk and builds the core and the machine from its data.
+/// Restores the state machine and builds the core from the stored state. Also returns the snapshot's index.
 pub(crate) fn restore<M: Machine>(
     machine: &mut M,
     stored: Stored,
-    make: impl FnOnce(&Stored) -> Core,
+    build: impl FnOnce(&Stored) -> Core,
 ) -> Result<(Core, u64), Ended> {
     let mut restored = None;
-    guard(|| {
+    catch_panic(|| {
         let mut index = 0;
         if let Some(snapshot) = &stored.snapshot {
             index = snapshot.index;
             restore_machine(machine, snapshot)?;
         }
-        restored = Some((make(&stored), index));
+        restored = Some((build(&stored), index));
         Ok(())
     })?;
     restored.ok_or(Ended::Shutdown)
@@ -612,23 +615,23 @@ pub(crate) fn restore_machine<M: Machine>(
 ) -> Result<(), Ended> {
     let index = snapshot.index;
     machine.restore(&snapshot.data).map_err(|error| {
-        let text = format!("the snapshot at entry {index} cannot be understood: {error}");
+        let text = format!("the snapshot at entry {index} cannot be decoded: {error}");
         Ended::Failed(text)
     })
 }
 
-/// The requests in the queue. If there are proposals among them, pauses once and takes what has come meanwhile.
-fn gathered(
+/// Drains the queue. If it held proposals, sleeps once for `delay` and drains it again.
+fn drain_batch(
     first: Option<Work>,
     queue: &Receiver<Work>,
-    pause: Duration,
+    delay: Duration,
 ) -> impl Iterator<Item = Work> {
     let is_proposal = |work: &Work| matches!(work, Work::Propose { .. });
     let mut has_proposals = first.as_ref().is_some_and(is_proposal);
-    let mut pause = Some(pause);
+    let mut delay = Some(delay);
     let more = std::iter::from_fn(move || {
         let next = queue.try_recv().ok().or_else(|| {
-            std::thread::sleep(pause.take().filter(|_| has_proposals)?);
+            std::thread::sleep(delay.take().filter(|_| has_proposals)?);
             queue.try_recv().ok()
         });
         has_proposals |= next.as_ref().is_some_and(is_proposal);
@@ -637,8 +640,8 @@ fn gathered(
     first.into_iter().chain(more)
 }
 
-/// What these changes do to a blob in the end; `None` if nothing.
-fn newest<'a>(
+/// Returns a blob's value after these changes, or `None` if they do not affect it.
+fn latest_value<'a>(
     changes: impl DoubleEndedIterator<Item = &'a BlobChange>,
     id: BlobId,
 ) -> Option<Option<Bytes>> {
@@ -649,7 +652,7 @@ fn newest<'a>(
 }
 
 /// Runs a closure and turns a panic into an error.
-pub(crate) fn guard(run: impl FnOnce() -> Result<(), Ended>) -> Result<(), Ended> {
+pub(crate) fn catch_panic(run: impl FnOnce() -> Result<(), Ended>) -> Result<(), Ended> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         Err(Ended::Failed(format!(
             "the store panicked: {}",
@@ -666,5 +669,5 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
         .unwrap_or("no message")
 }
 
-/// Interval at which the core hears that time has passed.
+/// The default tick interval.
 pub(crate) const TICK: Duration = Duration::from_millis(30);

@@ -3,7 +3,7 @@
 //! `flock` locks belong to the open file, which all copies of a descriptor share. A child process has a copy of every
 //! descriptor between `fork` and `exec`, so closing the file does not release the lock while any thread starts a program.
 //!
-//! **Invariant**: the lock is free as soon as its guard is dropped, whoever else still has the descriptor.
+//! **Invariant**: the lock is free as soon as its guard is dropped, even if another process has the descriptor.
 
 use std::fs::{File, TryLockError};
 

@@ -1,4 +1,4 @@
-//! The parts of a log, and the form in which they are written.
+//! The log's data types and their encoding.
 
 use std::fmt;
 
@@ -7,20 +7,20 @@ use bytes::Bytes;
 use crate::machine::{Blob, BlobId};
 use crate::membership::Members;
 
-/// The permanent id of a member: random and never reused. Raft knows the member by the first eight bytes, so they
-/// must not all be zero.
+/// The permanent ID of a member: random and never reused. The first eight bytes are its Raft node ID, so they must not
+/// all be zero.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub [u8; 16]);
 
 impl MemberId {
-    /// Raft's own id for the member.
-    pub(crate) fn number(self) -> u64 {
+    /// Returns the Raft node ID.
+    pub(crate) fn raft_id(self) -> u64 {
         let first = self.0.iter().take(8);
         first.fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }
 
-/// The permanent id of the cluster that a log belongs to.
+/// The permanent ID of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -57,32 +57,32 @@ impl fmt::Debug for ClusterId {
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The member of it.
+    /// The member.
     pub member: MemberId,
 }
 
 /// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing. A new leader begins its term with such an entry.
+    /// The no-op entry with which a leader begins its term.
     Empty,
-    /// A command for the machine.
+    /// A command for the state machine.
     Command {
-        /// The id of the client's request. A repeated request carries the same id.
+        /// The ID of the client's request. Retries carry the same ID.
         request_id: [u8; 16],
         /// The command, which the store does not interpret.
         command: Bytes,
-        /// Data to keep beside the log once the command is applied.
+        /// Blobs to store once the command is applied.
         blobs: Vec<Blob>,
     },
-    /// A change of the members, in the form that raft gives it.
+    /// A membership change, as an encoded `ConfChangeV2`.
     Members(Bytes),
 }
 
 /// An entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position, from 1 and without gaps.
+    /// Its index. Indexes start at 1 and are contiguous.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
@@ -124,7 +124,7 @@ impl Payload {
 
     /// Decodes the output of [`encode`](Self::encode); `None` for anything else.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
-        // Raft appends its own entries without any bytes.
+        // Raft's no-op entries have no data.
         if bytes.is_empty() {
             return Some(Self::Empty);
         }
@@ -152,9 +152,9 @@ impl Payload {
     }
 }
 
-/// Encodes a length. `Options::command_bytes` keeps commands far below the limit.
+/// Converts a length to `u32`. `Options::command_bytes` keeps commands far below the limit.
 fn length(length: usize) -> u32 {
-    u32::try_from(length).expect("no part of an entry has 4 GiB")
+    u32::try_from(length).expect("entry fields are smaller than 4 GiB")
 }
 
 pub(crate) fn put_sized(into: &mut Vec<u8>, bytes: &[u8]) {
@@ -175,21 +175,21 @@ pub(crate) fn take_sized(bytes: &mut Bytes) -> Option<Bytes> {
     (bytes.len() >= size).then(|| bytes.split_to(size))
 }
 
-/// The state that raft must never lose, beside its log.
+/// Raft's persistent state, apart from the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct HardState {
-    /// The newest term it has seen.
+    /// The current term.
     pub term: u64,
-    /// The member that it voted for in that term, by raft's id.
+    /// The Raft node ID that this member voted for in the current term.
     pub vote: u64,
-    /// The highest index that it knows to be committed; the real one may be higher.
+    /// The highest index known to be committed. The cluster's commit index may be higher.
     pub commit: u64,
 }
 
-/// The state of the machine at one index. It replaces all entries up to there.
+/// The state machine's state at one index. It replaces all entries up to that index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The index.
+    /// The last included index.
     pub index: u64,
     /// The term of the entry at that index.
     pub term: u64,
@@ -199,21 +199,20 @@ pub struct Snapshot {
     pub data: Bytes,
 }
 
-/// A piece of a snapshot. Large snapshots are spread over several writes, so that commands need not wait for the
-/// whole.
+/// A chunk of a snapshot. Large snapshots span several writes, so that commands need not wait for all of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     /// The index that the snapshot was taken at.
     pub index: u64,
-    /// The term of the entry there.
+    /// The term of the entry at that index.
     pub term: u64,
-    /// The members there.
+    /// The membership at that index.
     pub members: Members,
-    /// The offset of this piece in the snapshot, in bytes.
+    /// The byte offset of this chunk in the snapshot.
     pub offset: u64,
-    /// The bytes of this piece.
+    /// The chunk's data.
     pub data: Bytes,
-    /// True if this piece completes the snapshot. It then replaces the previous snapshot and the entries up to
+    /// Whether this chunk completes the snapshot, which then replaces the previous one and the entries up to
     /// [`index`](Self::index).
     pub last: bool,
 }
@@ -227,22 +226,22 @@ pub enum BlobChange {
     Delete(BlobId),
 }
 
-/// Blobs that belong to a snapshot from another member. They are kept apart until the snapshot is installed.
+/// Blobs of an incoming snapshot. They are staged until the snapshot is installed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received {
-    /// True if these are the first of their snapshot. They then replace what is left of an earlier one.
+    /// Whether this is the snapshot's first batch, which discards any blobs staged earlier.
     pub first: bool,
     /// The blobs.
     pub blobs: Vec<Blob>,
 }
 
-/// Everything that a member finds on its disk, except blobs.
+/// A member's stored state, except for blobs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stored {
-    /// The owner of the disk, if the disk knows it.
+    /// The owner of the disk, if recorded.
     pub identity: Option<Identity>,
-    /// True if the member waits to be added to a cluster. Otherwise a log without a snapshot began as a cluster of
-    /// this one member.
+    /// Whether the member has yet to join a cluster. If false, a log without a snapshot began as a single-member
+    /// cluster.
     pub joining: bool,
     /// The hard state.
     pub hard: HardState,
@@ -259,17 +258,16 @@ pub struct Write {
     pub sequence: u64,
     /// The new hard state, if it changed.
     pub hard: Option<HardState>,
-    /// A snapshot from another member. Together with the [received](Self::received) blobs, it replaces everything
-    /// that is stored: log, snapshot and blobs. The member has then joined its cluster. The driver forgets the changes
-    /// to blobs that it has not written yet.
+    /// A snapshot from another member. Together with the [received](Self::received) blobs, it replaces the stored log,
+    /// snapshot and blobs, and marks the member as joined. The driver discards its unwritten blob changes.
     pub install: Option<Snapshot>,
     /// New entries. They replace all stored entries from the first new index on.
     pub entries: Vec<Entry>,
-    /// The next piece of a snapshot. The first piece of a snapshot discards an incomplete one.
+    /// The next chunk of a local snapshot. A first chunk discards any incomplete snapshot.
     pub piece: Option<Piece>,
     /// More blobs for the next snapshot to [install](Self::install).
     pub received: Option<Received>,
-    /// Changes to the blobs, in this order. The driver fills them in from applied commands, not the core.
+    /// Blob changes, in order. The core leaves this empty; the driver fills it from applied commands.
     pub blobs: Vec<BlobChange>,
 }
 
@@ -278,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_is_what_its_bytes_say_and_nothing_else_is() {
+    fn payloads_round_trip_and_malformed_ones_are_rejected() {
         let blob = |byte: u8, size| Blob {
             id: BlobId([byte; 32]),
             bytes: Bytes::from(vec![byte; size]),

@@ -4,10 +4,10 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The error when a machine cannot be restored.
+/// An error restoring a state machine from a snapshot.
 pub type RestoreError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The name of a blob, such as its hash.
+/// The ID of a blob, such as its hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobId(pub [u8; 32]);
 
@@ -17,40 +17,39 @@ impl fmt::Debug for BlobId {
     }
 }
 
-/// Data that travels with a command and is kept on disk beside the log, not in memory.
+/// Data that is replicated with a command and stored on disk rather than in the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blob {
-    /// Its name.
+    /// The blob's ID.
     pub id: BlobId,
     /// The data.
     pub bytes: Bytes,
 }
 
-/// A deterministic machine: the same commands in the same order give the same outcomes everywhere.
+/// A deterministic state machine: the same commands in the same order give the same outcomes on every replica.
 pub trait Machine: Send + 'static {
-    /// An immutable copy of the state for readers. It must be cheap to make.
+    /// An immutable copy of the state for readers. It must be cheap to create.
     type View: Send + Sync + 'static;
 
-    /// Applies the command at `index` and returns the outcome. Indices grow, with gaps, because some entries are the
-    /// store's own.
+    /// Applies the command at `index` and returns the outcome. Indexes increase, but skip the store's internal entries.
     ///
     /// # Panics
     ///
-    /// A machine that cannot continue without diverging from other replicas must panic. The store then ends and tells
-    /// every waiting caller.
+    /// A machine that cannot continue without diverging from other replicas must panic. The store then stops and
+    /// notifies every waiting caller.
     fn apply(&mut self, index: u64, command: &[u8]) -> Bytes;
 
-    /// The current state.
+    /// Returns the current state.
     fn view(&self) -> Self::View;
 
     /// Encodes a view for [`restore`](Self::restore). Called on a separate thread while the machine continues.
     fn snapshot(view: &Self::View) -> Bytes;
 
-    /// Replaces the whole state by that of a snapshot.
+    /// Replaces the whole state with a snapshot.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
-    /// The blobs that are no longer needed since the last call, including those of refused commands. The store asks
-    /// after each command and deletes them.
+    /// Returns the blobs released since the last call, including those of rejected commands. The store calls this after
+    /// each command and deletes them.
     fn released(&mut self) -> Vec<BlobId> {
         Vec::new()
     }

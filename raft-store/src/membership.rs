@@ -1,9 +1,9 @@
-//! The members of a cluster, and the changes to them.
+//! Cluster membership and membership changes.
 //!
-//! A new member is a learner: it replicates and does not vote. Once it has caught up, it can be promoted. A removed
-//! member never comes back under its id, because the others may count on votes and entries that its disk has lost.
+//! A member joins as a learner, which replicates the log but does not vote, and can be promoted once it has caught up.
+//! A removed member's ID is never reused, because the others may rely on votes and entries that it has since lost.
 //!
-//! **Invariant**: at least one member votes.
+//! **Invariant**: there is at least one voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,88 +14,88 @@ use crate::status::Status;
 
 /// Size limit of a member's context in bytes.
 pub const CONTEXT_BYTES: usize = 4096;
-/// The number of removed members that are remembered.
-const REMEMBERED: usize = 100;
-/// With more voters, each commit waits for more disks and hardly anything is safer.
-const VOTERS: usize = 5;
-/// A learner that is this many entries behind has caught up: it gets the rest while it is promoted.
-const CAUGHT_UP: u64 = 1000;
+/// The number of removed member IDs to retain.
+const MAX_TOMBSTONES: usize = 100;
+/// More voters would slow down commits and add little safety.
+const MAX_VOTERS: usize = 5;
+/// The maximum lag, in entries, at which a learner counts as caught up. It receives the rest during its promotion.
+const MAX_PROMOTION_LAG: u64 = 1000;
 
-/// The part that a member has in decisions.
+/// A member's role in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It replicates the log and does not vote.
+    /// Replicates the log without voting.
     Learner,
-    /// Commits and elections need a majority of these.
+    /// Counts towards the quorum for commits and elections.
     Voter,
 }
 
-/// A member as the log has it.
+/// A member as recorded in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its part in decisions.
+    /// The member's role.
     pub role: Role,
-    /// Data of the user, such as the member's address. The store does not interpret it.
+    /// Opaque application data, such as the member's address.
     pub context: Bytes,
 }
 
-/// A change to the members. Changes that are proposed together take effect together.
+/// A membership change. Changes proposed together are applied atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a learner, or gives an existing member another context.
+    /// Adds a learner, or updates the context of an existing member.
     Add {
-        /// A random id that was never used before.
+        /// A random ID that has never been used.
         member: MemberId,
         /// Its context, of at most [`CONTEXT_BYTES`].
         context: Bytes,
     },
-    /// Gives a learner a vote.
+    /// Promotes a learner to voter.
     Promote(MemberId),
-    /// Removes a member for ever. Its store ends once it hears of this.
+    /// Removes a member permanently. Its store stops when it is notified.
     Remove(MemberId),
 }
 
-/// The reason why a change is impossible.
+/// The reason why a membership change is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The member was removed, and ids are never used again.
-    #[error("member {0} was removed: let it join with a new id")]
+    /// The member was removed, and IDs are never reused.
+    #[error("member {0} was removed: it must rejoin with a new ID")]
     WasRemoved(MemberId),
-    /// The id cannot be told from that of another member.
-    #[error("the id {0} cannot be used: take another random one")]
+    /// The Raft node ID is zero or collides with another member's.
+    #[error("invalid member ID {0}: generate another one")]
     UnusableId(MemberId),
     /// There is no such member.
     #[error("there is no member {0}")]
     Unknown(MemberId),
-    /// The learner has no data yet, or too little.
+    /// The learner has not caught up.
     #[error("member {0} has not caught up yet")]
     Behind(MemberId),
-    /// Nobody would be left to vote.
-    #[error("the last member that votes cannot be removed")]
+    /// No voter would remain.
+    #[error("the last voter cannot be removed")]
     LastVoter,
     /// The context is too large.
     #[error("the context of member {0} is larger than {CONTEXT_BYTES} bytes")]
     ContextTooLarge(MemberId),
 }
 
-/// The members that a change sets; `None` removes one.
+/// The net effect of a change: each affected member's new value, or `None` to remove it.
 pub(crate) type Plan = BTreeMap<MemberId, Option<Member>>;
 
-/// The members at one index of the log.
+/// The membership at one log index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
     list: BTreeMap<MemberId, Member>,
-    /// Removed members, the latest last.
+    /// Removed members, oldest first.
     removed: Vec<MemberId>,
-    /// True while the old and the new voters decide together.
+    /// Whether the cluster is in joint consensus.
     joint: bool,
-    /// Members that leave once `joint` ends.
+    /// Members to remove on leaving joint consensus.
     leaving: BTreeSet<MemberId>,
 }
 
 impl Members {
-    /// A cluster of one member.
-    pub(crate) fn alone(member: MemberId) -> Self {
+    /// Creates a single-member configuration.
+    pub(crate) fn single(member: MemberId) -> Self {
         let context = Bytes::new();
         let role = Role::Voter;
         Self {
@@ -104,7 +104,7 @@ impl Members {
         }
     }
 
-    /// These members.
+    /// Creates a configuration with these members.
     #[cfg(test)]
     pub(crate) fn of(list: impl IntoIterator<Item = (MemberId, Member)>) -> Self {
         Self {
@@ -113,26 +113,28 @@ impl Members {
         }
     }
 
-    /// A cluster in which only `member` is left, as a voter. `others` count as removed.
+    /// Returns a configuration with `member` as the only voter and `others` marked as removed.
     pub(crate) fn only(
         &self,
         member: MemberId,
         others: impl IntoIterator<Item = MemberId>,
     ) -> Self {
-        let mut left = Self::alone(member);
-        if let (Some(new), Some(old)) = (left.list.get_mut(&member), self.list.get(&member)) {
+        let mut remaining = Self::single(member);
+        if let (Some(new), Some(old)) = (remaining.list.get_mut(&member), self.list.get(&member)) {
             new.context = old.context.clone();
         }
-        others.into_iter().for_each(|other| left.forget(other));
-        left
+        others
+            .into_iter()
+            .for_each(|other| remaining.mark_removed(other));
+        remaining
     }
 
-    /// Everyone who is or was a member, as far as this is remembered.
-    pub(crate) fn everyone(&self) -> impl Iterator<Item = MemberId> {
+    /// Returns the IDs of current members and of retained removed ones.
+    pub(crate) fn known_ids(&self) -> impl Iterator<Item = MemberId> {
         self.list.keys().chain(&self.removed).copied()
     }
 
-    /// The members by id.
+    /// Returns the members by ID.
     pub fn list(&self) -> &BTreeMap<MemberId, Member> {
         &self.list
     }
@@ -142,7 +144,7 @@ impl Members {
         self.removed.contains(&member)
     }
 
-    /// Returns true while a change is under way.
+    /// Returns true during joint consensus.
     pub fn is_changing(&self) -> bool {
         self.joint
     }
@@ -153,12 +155,12 @@ impl Members {
             .map(|(id, _)| *id)
     }
 
-    /// Returns true if `member` decides alone.
+    /// Returns true if `member` forms a quorum by itself.
     pub(crate) fn is_only_voter(&self, member: MemberId) -> bool {
         !self.joint && self.with_role(Role::Voter).eq([member])
     }
 
-    /// The difference that the changes make; empty if there is none.
+    /// Validates the changes and returns their net effect, which may be empty.
     pub(crate) fn plan(&self, changes: &[Change]) -> Result<Plan, Refusal> {
         let mut next = self.list.clone();
         for change in changes {
@@ -171,7 +173,8 @@ impl Members {
                         return Err(Refusal::ContextTooLarge(*member));
                     }
                     let mut others = next.keys().filter(|other| *other != member);
-                    if member.number() == 0 || others.any(|other| other.number() == member.number())
+                    if member.raft_id() == 0
+                        || others.any(|other| other.raft_id() == member.raft_id())
                     {
                         return Err(Refusal::UnusableId(*member));
                     }
@@ -198,14 +201,14 @@ impl Members {
         Ok(changed.map(|id| (id, next.get(&id).cloned())).collect())
     }
 
-    /// Applies a committed change. If `joint`, whoever leaves still votes until [`Self::leave_joint`].
+    /// Applies a committed change. If `joint`, outgoing members keep voting until [`Self::leave_joint`].
     pub(crate) fn apply(&mut self, plan: Plan, joint: bool) {
         self.joint = joint;
         for (id, member) in plan {
             match member {
                 Some(member) => drop(self.list.insert(id, member)),
                 None if joint => drop(self.leaving.insert(id)),
-                None => self.forget(id),
+                None => self.mark_removed(id),
             }
         }
     }
@@ -213,24 +216,24 @@ impl Members {
     pub(crate) fn leave_joint(&mut self) {
         self.joint = false;
         for member in std::mem::take(&mut self.leaving) {
-            self.forget(member);
+            self.mark_removed(member);
         }
     }
 
-    fn forget(&mut self, member: MemberId) {
+    fn mark_removed(&mut self, member: MemberId) {
         self.list.remove(&member);
         self.removed.push(member);
-        let forgotten = self.removed.len().saturating_sub(REMEMBERED);
-        self.removed.drain(..forgotten);
+        let excess = self.removed.len().saturating_sub(MAX_TOMBSTONES);
+        self.removed.drain(..excess);
     }
 
-    /// Encodes the members.
+    /// Encodes the membership.
     ///
     /// # Panics
     ///
-    /// If a change is under way.
+    /// During joint consensus.
     pub(crate) fn encode(&self) -> Bytes {
-        assert!(!self.joint, "members that are changing are not stored");
+        assert!(!self.joint, "a joint configuration is never stored");
         let list = self.list.iter();
         let list = list.map(|(id, member)| (*id, Some(member.clone())));
         let mut bytes = encode_plan(&list.collect());
@@ -275,10 +278,10 @@ pub(crate) fn encode_plan(plan: &Plan) -> Vec<u8> {
     bytes
 }
 
-/// Decodes the output of [`encode_plan`] and leaves what follows it.
+/// Consumes the output of [`encode_plan`] from the front of `bytes`.
 pub(crate) fn take_plan(bytes: &mut Bytes) -> Option<Plan> {
     let count = u32::from_le_bytes(take(bytes)?);
-    let one = |_| {
+    let convert = |_| {
         let id = MemberId(take(bytes)?);
         let role = match take::<1>(bytes)?[0] {
             REMOVED => None,
@@ -289,14 +292,14 @@ pub(crate) fn take_plan(bytes: &mut Bytes) -> Option<Plan> {
         let context = take_sized(bytes)?;
         Some((id, role.map(|role| Member { role, context })))
     };
-    (0..count).map(one).collect()
+    (0..count).map(convert).collect()
 }
 
-/// The learners that should get a vote now, in one [`Store::change`](crate::Store::change).
+/// Returns the learners to promote now, in one [`Store::change`](crate::Store::change).
 ///
-/// With an even number of voters, a majority survives no more losses than with one voter fewer. So the second member
-/// gets its vote only together with the third, and the fourth with the fifth. More than five voters make commits
-/// slower and hardly safer: further members stay learners.
+/// An even number of voters tolerates no more failures than one voter fewer. So the second member is promoted only
+/// together with the third, and the fourth with the fifth. Further members remain learners: they would slow down
+/// commits and add little safety.
 pub fn to_promote(status: &Status) -> Vec<MemberId> {
     if status.leader != Some(status.member) || status.changing {
         return Vec::new();
@@ -306,10 +309,13 @@ pub fn to_promote(status: &Status) -> Vec<MemberId> {
     let mut ready = status.members.iter().filter_map(|(id, peer)| {
         let caught_up = peer
             .replicated
-            .is_some_and(|index| index > 0 && index + CAUGHT_UP >= status.last);
+            .is_some_and(|index| index > 0 && index + MAX_PROMOTION_LAG >= status.last);
         (peer.role == Role::Learner && peer.heard && caught_up).then_some(*id)
     });
-    let mut chosen: Vec<_> = ready.by_ref().take(VOTERS.saturating_sub(voters)).collect();
+    let mut chosen: Vec<_> = ready
+        .by_ref()
+        .take(MAX_VOTERS.saturating_sub(voters))
+        .collect();
     if (voters + chosen.len()).is_multiple_of(2) {
         chosen.pop();
     }
@@ -325,7 +331,7 @@ mod tests {
         MemberId([byte; 16])
     }
 
-    /// Reads `v1 v2 l3 r4`: two voters, a learner, and a removed member.
+    /// Parses `v1 v2 l3 r4`: two voters, a learner and a removed member.
     fn members(text: &str) -> Members {
         let mut members = Members::default();
         for word in text.split_whitespace() {
@@ -345,12 +351,12 @@ mod tests {
         members
     }
 
-    fn say(members: &Members) -> String {
-        let one = |(id, member): (&MemberId, &Member)| {
+    fn render(members: &Members) -> String {
+        let convert = |(id, member): (&MemberId, &Member)| {
             let role = if member.role == Role::Voter { "v" } else { "l" };
             format!("{role}{}", id.0[0])
         };
-        let mut words: Vec<_> = members.list.iter().map(one).collect();
+        let mut words: Vec<_> = members.list.iter().map(convert).collect();
         words.extend(members.removed.iter().map(|id| format!("r{}", id.0[0])));
         words.join(" ")
     }
@@ -358,7 +364,7 @@ mod tests {
     /// Applies changes like `+2 ^3 -4`: add, promote, remove.
     fn check(before: &str, changes: &str, after: &str) {
         let members = members(before);
-        let one = |word: &str| {
+        let convert = |word: &str| {
             let (kind, number) = word.split_at(1);
             let member = id(number.parse().expect("a number"));
             match kind {
@@ -370,8 +376,8 @@ mod tests {
                 _ => Change::Remove(member),
             }
         };
-        let changes: Vec<_> = changes.split_whitespace().map(one).collect();
-        let said = match members.plan(&changes) {
+        let changes: Vec<_> = changes.split_whitespace().map(convert).collect();
+        let error = match members.plan(&changes) {
             Ok(plan) => {
                 for joint in [false, true] {
                     let mut members = members.clone();
@@ -383,18 +389,18 @@ mod tests {
                     let bytes = members.encode();
                     assert_eq!(Members::decode(bytes), Some(members.clone()));
                     if joint == (plan.len() > 1) {
-                        assert_eq!(say(&members), after);
+                        assert_eq!(render(&members), after);
                     }
                 }
                 return;
             }
             Err(refusal) => format!("{refusal:?}"),
         };
-        assert_eq!(said, after.replace('#', &format!("{:?}", id(9))));
+        assert_eq!(error, after.replace('#', &format!("{:?}", id(9))));
     }
 
     #[test]
-    fn a_member_learns_then_votes_then_leaves_for_ever() {
+    fn members_are_added_promoted_and_removed() {
         check("v1", "+2", "v1 l2");
         check("v1 l2 l3", "^2 ^3", "v1 v2 v3");
         check("v1 v2 v3", "-3", "v1 v2 r3");
@@ -407,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn an_existing_member_that_is_added_gets_another_context() {
+    fn adding_an_existing_member_updates_its_context() {
         let members = members("v1");
         let context = Bytes::from_static(b"10.0.0.1:2377");
         let add = Change::Add {
@@ -425,9 +431,9 @@ mod tests {
         assert_eq!(members.plan(&[add]), Err(Refusal::ContextTooLarge(id(1))));
     }
 
-    /// `last` is 5000; a learner in `behind` has too little, one in `silent` was not heard.
+    /// Checks [`to_promote`] at last index 5000, with the learner `behind` lagging and `silent` inactive.
     fn check_promotion(text: &str, behind: u8, silent: u8, expected: &[u8]) {
-        let one = |(id, member): (&MemberId, &Member)| {
+        let convert = |(id, member): (&MemberId, &Member)| {
             let replicated = if id.0[0] == behind { 3000 } else { 4500 };
             let peer = Peer {
                 role: member.role,
@@ -443,7 +449,7 @@ mod tests {
             term: 1,
             last: 5000,
             changing: false,
-            members: members(text).list.iter().map(one).collect(),
+            members: members(text).list.iter().map(convert).collect(),
         };
         let expected: Vec<_> = expected.iter().copied().map(id).collect();
         assert_eq!(to_promote(&status), expected, "{text}");

@@ -1,9 +1,9 @@
-//! The messages between members, and their form on a connection.
+//! The messages between members, and their wire format.
 //!
-//! A frame is a length of four bytes and a message. A reader takes no frame above its limit, and no more memory than
-//! has arrived. Any stream will do; whoever owns it sees to encryption and to the identity of the other end.
+//! A frame is a four-byte length followed by a message. The reader rejects frames above its limit and allocates only as
+//! data arrives. The owner of the stream is responsible for encryption and authentication.
 //!
-//! **Invariant**: malformed bytes are an error or dropped, never a panic.
+//! **Invariant**: malformed input is rejected or dropped, and never causes a panic.
 
 use std::io;
 
@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::log::{ClusterId, MemberId, put_sized, take, take_sized};
 use crate::machine::{Blob, BlobId};
 
-/// Size limit of a frame for members with the default [`Options`](crate::Options). A frame has at most one command
-/// of the maximum size beside one megabyte of others.
+/// The frame size limit for the default [`Options`](crate::Options). A frame holds at most one command of the maximum
+/// size plus 1 MiB of others.
 pub const FRAME_BYTES: usize = 10 << 20;
 
 /// A message between members.
@@ -26,7 +26,7 @@ pub struct Message {
     pub from: MemberId,
     /// The receiver.
     pub to: MemberId,
-    /// The content, which only the core understands.
+    /// The body, which is opaque to the transport.
     pub body: Bytes,
 }
 
@@ -59,10 +59,10 @@ impl Message {
         stream.read_exact(&mut length[1..]).await?;
         let length = u32::from_be_bytes(length) as usize;
         if !(HEADER_BYTES..=limit).contains(&length) {
-            let text = format!("a frame of {length} bytes: at most {limit} are taken");
+            let text = format!("invalid frame length {length}: the limit is {limit} bytes");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        // The length is only a claim. Memory is taken as the bytes arrive.
+        // The length is untrusted, so allocate as the bytes arrive.
         let mut bytes = BytesMut::with_capacity(length.min(8 << 10));
         let mut rest = stream.take(length as u64);
         while bytes.len() < length {
@@ -84,28 +84,28 @@ impl Message {
 /// The content of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// A message of raft.
+    /// A Raft message.
     Raft(Bytes),
-    /// A request for a part of the snapshot at this index.
-    Ask(u64, Place),
-    /// A part of the snapshot at this index.
-    Part(u64, Place, Content),
+    /// A request for a chunk of the snapshot at this index.
+    ChunkRequest(u64, Place),
+    /// A chunk of the snapshot at this index.
+    Chunk(u64, Place, Content),
     /// The receiver was removed from the cluster.
     Removed,
-    /// The sender has not heard from the leader for a while. Whoever was removed is told so.
-    Hello,
+    /// Sent when the leader is silent. The receiver replies with [`Body::Removed`] if the sender was removed.
+    RemovalCheck,
 }
 
-/// A place in a snapshot with its blobs: the machine's data comes first.
+/// A position in a snapshot transfer: first the state machine's data, then the blobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// From this offset in the machine's data on.
+    /// This byte offset in the state machine's data.
     Data(u64),
-    /// The blobs after this one, in the order of their ids.
+    /// The blobs after this one, ordered by ID.
     Blobs(Option<BlobId>),
 }
 
-/// A part of a snapshot, or the end of what was asked for if it is empty.
+/// A chunk of a snapshot. An empty chunk marks the end of the data or of the blobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// Bytes of the machine's data.
@@ -117,10 +117,10 @@ pub enum Content {
 }
 
 const RAFT: u8 = 0;
-const ASK: u8 = 1;
-const PART: u8 = 2;
+const CHUNK_REQUEST: u8 = 1;
+const CHUNK: u8 = 2;
 const REMOVED: u8 = 3;
-const HELLO: u8 = 4;
+const REMOVAL_CHECK: u8 = 4;
 
 const DATA: u8 = 0;
 const FIRST_BLOBS: u8 = 1;
@@ -128,7 +128,7 @@ const MORE_BLOBS: u8 = 2;
 const GONE: u8 = 3;
 
 impl Body {
-    /// Encodes a message of raft, which `write` appends.
+    /// Encodes a Raft message, whose bytes `write` appends.
     pub(crate) fn raft(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
         let mut bytes = vec![RAFT];
         write(&mut bytes);
@@ -139,15 +139,15 @@ impl Body {
         let mut bytes = Vec::new();
         match self {
             Self::Raft(message) => return Self::raft(|bytes| bytes.extend_from_slice(message)),
-            Self::Ask(index, place) => {
-                bytes.push(ASK);
+            Self::ChunkRequest(index, place) => {
+                bytes.push(CHUNK_REQUEST);
                 bytes.extend_from_slice(&index.to_le_bytes());
-                put_place(&mut bytes, *place);
+                put_position(&mut bytes, *place);
             }
-            Self::Part(index, place, content) => {
-                bytes.push(PART);
+            Self::Chunk(index, place, content) => {
+                bytes.push(CHUNK);
                 bytes.extend_from_slice(&index.to_le_bytes());
-                put_place(&mut bytes, *place);
+                put_position(&mut bytes, *place);
                 match content {
                     Content::Data(data) => {
                         bytes.push(DATA);
@@ -164,7 +164,7 @@ impl Body {
                 }
             }
             Self::Removed => bytes.push(REMOVED),
-            Self::Hello => bytes.push(HELLO),
+            Self::RemovalCheck => bytes.push(REMOVAL_CHECK),
         }
         bytes.into()
     }
@@ -173,13 +173,13 @@ impl Body {
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         Some(match take::<1>(&mut bytes)?[0] {
             RAFT => Self::Raft(bytes),
-            ASK => {
+            CHUNK_REQUEST => {
                 let index = u64::from_le_bytes(take(&mut bytes)?);
-                Self::Ask(index, take_place(&mut bytes)?)
+                Self::ChunkRequest(index, take_position(&mut bytes)?)
             }
-            PART => {
+            CHUNK => {
                 let index = u64::from_le_bytes(take(&mut bytes)?);
-                let place = take_place(&mut bytes)?;
+                let place = take_position(&mut bytes)?;
                 let content = match take::<1>(&mut bytes)?[0] {
                     DATA => Content::Data(bytes),
                     MORE_BLOBS => {
@@ -194,16 +194,16 @@ impl Body {
                     GONE => Content::Gone,
                     _ => return None,
                 };
-                Self::Part(index, place, content)
+                Self::Chunk(index, place, content)
             }
             REMOVED => Self::Removed,
-            HELLO => Self::Hello,
+            REMOVAL_CHECK => Self::RemovalCheck,
             _ => return None,
         })
     }
 }
 
-fn put_place(bytes: &mut Vec<u8>, place: Place) {
+fn put_position(bytes: &mut Vec<u8>, place: Place) {
     match place {
         Place::Data(offset) => {
             bytes.push(DATA);
@@ -217,7 +217,7 @@ fn put_place(bytes: &mut Vec<u8>, place: Place) {
     }
 }
 
-fn take_place(bytes: &mut Bytes) -> Option<Place> {
+fn take_position(bytes: &mut Bytes) -> Option<Place> {
     Some(match take::<1>(bytes)?[0] {
         DATA => Place::Data(u64::from_le_bytes(take(bytes)?)),
         FIRST_BLOBS => Place::Blobs(None),
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_follow_each_other_on_a_stream() {
+    async fn frames_round_trip_on_a_stream() {
         let mut stream = Vec::new();
         let messages = [message(b"one"), message(b""), message(b"three")];
         for message in &messages {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_length_is_not_believed() {
+    async fn invalid_frame_length_is_rejected() {
         for length in [0, 47, 101, u32::MAX] {
             let stream = length.to_be_bytes();
             let error = Message::read(&mut &stream[..], 100).await;
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_what_its_bytes_say() {
+    fn bodies_round_trip() {
         let blob = Blob {
             id: BlobId([7; 32]),
             bytes: Bytes::from_static(b"blob"),
@@ -279,13 +279,13 @@ mod tests {
         let place = Place::Blobs(Some(blob.id));
         for body in [
             Body::Raft(Bytes::from_static(b"raft")),
-            Body::Ask(5, Place::Data(9)),
-            Body::Ask(5, Place::Blobs(None)),
-            Body::Part(5, Place::Data(9), Content::Data(Bytes::from_static(b"x"))),
-            Body::Part(5, place, Content::Blobs(vec![blob.clone(), blob])),
-            Body::Part(5, place, Content::Gone),
+            Body::ChunkRequest(5, Place::Data(9)),
+            Body::ChunkRequest(5, Place::Blobs(None)),
+            Body::Chunk(5, Place::Data(9), Content::Data(Bytes::from_static(b"x"))),
+            Body::Chunk(5, place, Content::Blobs(vec![blob.clone(), blob])),
+            Body::Chunk(5, place, Content::Gone),
             Body::Removed,
-            Body::Hello,
+            Body::RemovalCheck,
         ] {
             assert_eq!(Body::decode(body.encode()), Some(body));
         }
@@ -293,7 +293,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_body_or_none(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
             if let Some(body) = Body::decode(bytes.into()) {
                 prop_assert_eq!(Body::decode(body.encode()), Some(body));
             }

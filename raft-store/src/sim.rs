@@ -1,14 +1,13 @@
-//! A simulated file that loses, tears and flips written data. The same seed gives the same faults. And the
-//! decoders of messages, for a fuzzer.
+//! Test support: a simulated file with deterministic fault injection, and a message decoder for fuzzing.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 
+use crate::backend::RandomAccessFile;
 use crate::consensus;
 use crate::message::Body;
-use crate::sealed::Bytewise;
 
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
@@ -18,13 +17,13 @@ const SECTOR: usize = 512;
 pub enum Decoded {
     /// It cannot be decoded.
     Malformed,
-    /// It is for raft.
+    /// It is a Raft message.
     Raft,
     /// It is one of the store's own messages.
     Own,
 }
 
-/// Decodes a message's body and all that is nested in it, as a member does sooner or later.
+/// Decodes a message body and everything nested in it, as a member eventually would.
 pub fn decode(body: Bytes) -> Decoded {
     match Body::decode(body) {
         Some(Body::Raft(message)) if consensus::is_well_formed(&message) => Decoded::Raft,
@@ -33,18 +32,21 @@ pub fn decode(body: Bytes) -> Decoded {
     }
 }
 
-/// A random number generator that depends only on its seed.
+/// A deterministic random number generator (SplitMix64).
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
-    /// Creates dice; the same seed gives the same numbers.
+#[doc(hidden)]
+pub use SeededRng as Dice;
+
+impl SeededRng {
+    /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
-    pub fn roll(&mut self) -> u64 {
+    /// Returns the next number.
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -52,9 +54,14 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// The next number below `end`, which is not zero.
+    #[doc(hidden)]
+    pub fn roll(&mut self) -> u64 {
+        self.next_u64()
+    }
+
+    /// Returns a number in `0..end`. `end` must not be zero.
     pub fn below(&mut self, end: u64) -> u64 {
-        self.roll() % end
+        self.next_u64() % end
     }
 }
 
@@ -66,36 +73,36 @@ enum Change {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The data that survives a loss of power.
-    platter: Vec<u8>,
+    /// The data that survives a power loss.
+    durable: Vec<u8>,
     /// The data that a reader sees.
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     /// The changes since the last sync.
     unsynced: Vec<Change>,
-    /// The number of writes that there is still room for; `None` for no limit.
-    room: Option<u64>,
+    /// The number of writes until the disk is full, or `None` for no limit.
+    writes_left: Option<u64>,
     /// The number of operations until the power fails; `None` for never.
-    power: Option<u64>,
+    operations_left: Option<u64>,
     syncs: u64,
 }
 
-/// A file in memory that can lose its power.
+/// An in-memory file that simulates power loss and a full disk.
 #[derive(Debug, Default)]
 pub struct SimulatedFile {
     state: Mutex<State>,
 }
 
 impl SimulatedFile {
-    /// An empty file.
+    /// Creates an empty file.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A file with these bytes, all of them synced.
+    /// Creates a file whose durable content is `bytes`.
     pub fn holding(bytes: Vec<u8>) -> Self {
         let state = State {
-            platter: bytes.clone(),
-            seen: bytes,
+            durable: bytes.clone(),
+            visible: bytes,
             ..State::default()
         };
         Self {
@@ -103,72 +110,76 @@ impl SimulatedFile {
         }
     }
 
-    /// The file as a restart finds it after a loss of power now. Each sector written since the last sync has either
-    /// reached the platter or not.
-    pub fn after_power_loss(&self, dice: &mut Dice) -> Self {
-        // Some losses keep almost all sectors, some almost none.
-        let kept = dice.below(101);
+    /// Returns the file as it might be after a power loss now. Each unsynced sector is either persisted or lost.
+    pub fn after_power_loss(&self, rng: &mut SeededRng) -> Self {
+        // Vary the share of surviving sectors from none to all.
+        let survival_percent = rng.below(101);
         self.with(|state| {
-            let mut platter = state.platter.clone();
+            let mut durable = state.durable.clone();
             for change in &state.unsynced {
                 match change {
                     Change::SetLen(len) => {
-                        if dice.below(100) < kept {
-                            resize(&mut platter, *len);
+                        if rng.below(100) < survival_percent {
+                            resize(&mut durable, *len);
                         }
                     }
                     Change::Write(offset, bytes) => {
                         let mut offset = *offset;
                         let mut rest = &bytes[..];
                         while !rest.is_empty() {
-                            let room = SECTOR - position(offset) % SECTOR;
-                            let (sector, behind) = rest.split_at(room.min(rest.len()));
-                            if dice.below(100) < kept {
-                                put(&mut platter, offset, sector);
+                            let remaining = SECTOR - position(offset) % SECTOR;
+                            let (sector, tail) = rest.split_at(remaining.min(rest.len()));
+                            if rng.below(100) < survival_percent {
+                                put(&mut durable, offset, sector);
                             }
                             offset += sector.len() as u64;
-                            rest = behind;
+                            rest = tail;
                         }
                     }
                 }
             }
-            Self::holding(platter)
+            Self::holding(durable)
         })
     }
 
-    /// The data that a reader sees now.
+    /// Returns the current content, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
-        self.with(|state| state.seen.clone())
+        self.with(|state| state.visible.clone())
     }
 
     /// Allows this many more writes before the disk is full. `None` removes the limit.
-    pub fn set_room(&self, writes: Option<u64>) {
-        self.with(|state| state.room = writes);
+    pub fn set_write_limit(&self, writes: Option<u64>) {
+        self.with(|state| state.writes_left = writes);
     }
 
-    /// Loses power after this many more writes, syncs and changes of length. Then every operation fails.
+    #[doc(hidden)]
+    pub fn set_room(&self, writes: Option<u64>) {
+        self.set_write_limit(writes);
+    }
+
+    /// Cuts the power after this many more writes, syncs and resizes. Later ones fail.
     pub fn cut_power(&self, operations: u64) {
-        self.with(|state| state.power = Some(operations));
+        self.with(|state| state.operations_left = Some(operations));
     }
 
     /// Returns true if the power was lost.
     pub fn is_dead(&self) -> bool {
-        self.with(|state| state.power == Some(0))
+        self.with(|state| state.operations_left == Some(0))
     }
 
-    /// The number of syncs.
+    /// Returns the number of syncs so far.
     pub fn syncs(&self) -> u64 {
         self.with(|state| state.syncs)
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
-        act(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl State {
-    fn use_power(&mut self) -> io::Result<()> {
-        match &mut self.power {
+    fn count_operation(&mut self) -> io::Result<()> {
+        match &mut self.operations_left {
             Some(0) => Err(io::Error::other("power lost")),
             Some(left) => {
                 *left -= 1;
@@ -196,15 +207,15 @@ fn put(bytes: &mut Vec<u8>, offset: u64, data: &[u8]) {
     bytes[start..end].copy_from_slice(data);
 }
 
-impl Bytewise for SimulatedFile {
+impl RandomAccessFile for SimulatedFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.with(|state| state.seen.len() as u64))
+        Ok(self.with(|state| state.visible.len() as u64))
     }
 
     fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         self.with(|state| {
             let start = position(offset);
-            let from = state.seen.get(start..start + into.len());
+            let from = state.visible.get(start..start + into.len());
             into.copy_from_slice(from.ok_or(io::ErrorKind::UnexpectedEof)?);
             Ok(())
         })
@@ -212,13 +223,13 @@ impl Bytewise for SimulatedFile {
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.with(|state| {
-            state.use_power()?;
-            match &mut state.room {
+            state.count_operation()?;
+            match &mut state.writes_left {
                 Some(0) => return Err(io::ErrorKind::StorageFull.into()),
-                Some(room) => *room -= 1,
+                Some(writes_left) => *writes_left -= 1,
                 None => {}
             }
-            put(&mut state.seen, offset, bytes);
+            put(&mut state.visible, offset, bytes);
             state.unsynced.push(Change::Write(offset, bytes.to_vec()));
             Ok(())
         })
@@ -226,8 +237,8 @@ impl Bytewise for SimulatedFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.with(|state| {
-            state.use_power()?;
-            resize(&mut state.seen, len);
+            state.count_operation()?;
+            resize(&mut state.visible, len);
             state.unsynced.push(Change::SetLen(len));
             Ok(())
         })
@@ -235,12 +246,12 @@ impl Bytewise for SimulatedFile {
 
     fn sync(&self) -> io::Result<()> {
         self.with(|state| {
-            state.use_power()?;
+            state.count_operation()?;
             state.syncs += 1;
             for change in std::mem::take(&mut state.unsynced) {
                 match change {
-                    Change::SetLen(len) => resize(&mut state.platter, len),
-                    Change::Write(offset, bytes) => put(&mut state.platter, offset, &bytes),
+                    Change::SetLen(len) => resize(&mut state.durable, len),
+                    Change::Write(offset, bytes) => put(&mut state.durable, offset, &bytes),
                 }
             }
             Ok(())

@@ -7,39 +7,39 @@ use bytes::Bytes;
 use crate::log::MemberId;
 use crate::membership::Role;
 
-/// What a member knows of its cluster.
+/// One member's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// This member.
     pub member: MemberId,
-    /// The leader, if there is one that this member has heard of.
+    /// The leader, if known.
     pub leader: Option<MemberId>,
-    /// The term of that leader, or of the election.
+    /// The current term.
     pub term: u64,
     /// The index of the last entry in this member's log.
     pub last: u64,
-    /// True while the members are changing.
+    /// Whether the cluster is in joint consensus.
     pub changing: bool,
-    /// All members. Empty while this one waits to be added.
+    /// All members. Empty until this member has joined.
     pub members: BTreeMap<MemberId, Peer>,
 }
 
 impl Status {
-    /// Returns true if this member leads.
+    /// Returns true if this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.leader == Some(self.member)
     }
 }
 
-/// A member as another one sees it.
+/// The status of a member, as observed by this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its part in decisions.
+    /// The member's role.
     pub role: Role,
     /// The context that it was added with.
     pub context: Bytes,
-    /// True if it was heard from within the last second. The leader hears all, others only the leader.
+    /// Whether it sent a message within the last second. Followers normally receive messages only from the leader.
     pub heard: bool,
-    /// The last index that it has on disk. Only the leader knows.
+    /// Its match index: the last entry that it has persisted. Known only on the leader.
     pub replicated: Option<u64>,
 }

@@ -1,7 +1,7 @@
-//! A store that its owner drives. It does the same as the thread of [`Store::open`](crate::Store::open), one turn at
-//! a time, so that a simulation can inspect or drop the store between any two steps.
+//! A manually driven store. It runs the same loop as the thread of [`Store::open`](crate::Store::open), one iteration
+//! at a time, so that a simulation can inspect or drop the store between steps.
 //!
-//! **Invariant**: nothing is done here that the thread would not do.
+//! **Invariant**: a stepper does nothing that the thread would not do.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -14,7 +14,7 @@ use crate::driver::{Driver, Published, Work};
 use crate::machine::Machine;
 use crate::store::Ended;
 
-/// Drives one store. If it is dropped before the store has ended, unwritten data is lost and no caller is told why.
+/// Drives one store. Dropping it simulates a crash: unwritten data is lost, and callers receive no reason.
 pub struct Stepper<M: Machine, D> {
     driver: Driver<M, D>,
     queue: Receiver<Work>,
@@ -42,21 +42,21 @@ impl<M: Machine, D: Disk> Stepper<M, D> {
 
     /// Waits for a request, or until the next tick is due.
     pub async fn until_due(&mut self) {
-        let patience = self.driver.until_next_tick();
-        // Returning early or late does no harm: a turn does only what is due.
-        let _ = tokio::time::timeout(patience, self.published.asked.notified()).await;
+        let timeout = self.driver.until_next_tick();
+        // Waking early or late is harmless: a step only does the work that is due.
+        let _ = tokio::time::timeout(timeout, self.published.enqueued.notified()).await;
     }
 
-    /// Changes the time between two ticks. A simulation so needs few turns for times in which nothing happens. All members
-    /// should have the same.
+    /// Sets the tick interval, so that a simulation can pass idle time in few steps. All members should use the same
+    /// one.
     pub fn set_tick(&mut self, tick: Duration) {
         self.driver.set_tick(tick);
     }
 
-    /// Handles all requests and the tick if it is due. Returns the stepper until the store has ended. By then every
-    /// waiting caller has been told why.
+    /// Handles queued requests, and the tick if it is due. Returns the stepper, or an error once the store has stopped
+    /// and notified all waiting callers.
     pub fn turn(mut self) -> Result<Self, Ended> {
-        let ended = match self.driver.guarded_turn(&self.queue) {
+        let ended = match self.driver.run_once_guarded(&self.queue) {
             Ok(ControlFlow::Continue(())) => return Ok(self),
             Ok(ControlFlow::Break(())) => Ended::Shutdown,
             Err(ended) => ended,

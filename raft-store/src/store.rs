@@ -25,35 +25,35 @@ use crate::membership::{Change, Refusal};
 use crate::message::Message;
 use crate::status::Status;
 use crate::stepper::Stepper;
-use crate::transport::{Nowhere, Transport};
-use crate::worker::{BlobRequest, RESULTS};
+use crate::transport::{NoTransport, Transport};
+use crate::worker::{BlobRequest, MAX_RESULTS};
 
-/// Messages of other members that may be in the queue.
-const INBOX: usize = 128;
-/// Time after which a leader is asked again to pass leadership on.
-const HAND_OVER: Duration = Duration::from_millis(300);
-/// Time that a leader that shuts down has for passing leadership on.
-const LAST_HAND_OVER: Duration = Duration::from_secs(1);
+/// The maximum number of queued messages from other members.
+const INBOX_CAPACITY: usize = 128;
+/// The interval at which a leadership transfer is retried.
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// The time allowed for a leadership transfer during shutdown.
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Size limit of the request queue. Further callers wait for a place.
+    /// The capacity of the request queue. Callers wait while it is full.
     pub queue: NonZeroUsize,
     /// Maximum number of proposals that share one write.
     pub batch: usize,
-    /// Interval at which the core hears that time has passed.
+    /// The interval of Raft's logical clock.
     pub tick: Duration,
     /// Size limit of one command in bytes, including its blobs.
     pub command_bytes: usize,
-    /// The limits at which a snapshot replaces the log.
+    /// The thresholds for log compaction.
     pub compaction: Compaction,
     /// The clock for deadlines.
     pub clock: fn() -> Instant,
 }
 
 impl Options {
-    /// The default settings, with this clock for deadlines.
+    /// Returns the default settings, with this clock for deadlines.
     pub fn new(clock: fn() -> Instant) -> Self {
         const QUEUE: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
         Self {
@@ -72,16 +72,16 @@ impl Options {
 pub struct Applied {
     /// Its index in the log.
     pub index: u64,
-    /// The machine's answer.
+    /// The state machine's result.
     pub outcome: Bytes,
 }
 
-/// The reason why a store has ended.
+/// The reason why a store stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// Stopped on request.
     Shutdown,
-    /// Removed from the cluster. The member can join again with an empty disk and a new id.
+    /// Removed from the cluster. The member can rejoin with an empty disk and a new ID.
     Removed,
     /// Stopped by an error.
     Failed(String),
@@ -97,72 +97,72 @@ impl fmt::Display for Ended {
     }
 }
 
-/// The error when a command has no outcome.
+/// An error proposing a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another member leads; nothing was logged.
+    /// This member is not the leader. The command has no effect.
     #[error("this manager is not the leader")]
     NotLeader {
         /// The leader, if it is known.
         hint: Option<MemberId>,
     },
-    /// The deadline passed before the command was logged. It takes no effect.
-    #[error("the store was too busy to take the command in time")]
+    /// The deadline passed before the command was appended. It has no effect.
+    #[error("the store was too busy to accept the command in time")]
     Expired,
-    /// The deadline passed before the outcome was known. The command may yet take effect.
+    /// The deadline passed before the outcome was known. The command may still commit.
     #[error("the outcome of the command is not known yet")]
     Unknown,
     /// The disk of this manager is full.
-    #[error("the disk of this manager is full: {}", if *logged { "the command may take effect once there is room" } else { "the command was not logged" })]
+    #[error("the disk of this manager is full: {}", if *logged { "the command may take effect once space is freed" } else { "the command was not logged" })]
     NoRoom {
-        /// True if the command was already logged. Then it may yet take effect.
+        /// Whether the command was appended, in which case it may still commit.
         logged: bool,
     },
-    /// The command exceeds the size limit; nothing was logged.
-    #[error("a command of {bytes} bytes is too large: at most {limit} are taken")]
+    /// The command exceeds the size limit and was not appended.
+    #[error("a command of {bytes} bytes is too large: the limit is {limit}")]
     TooLarge {
         /// Its size in bytes.
         bytes: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// The store has ended. The outcome of commands that it had accepted is unknown.
-    #[error("the store has ended: {0}")]
+    /// The store has stopped. The outcome of commands that it had accepted is unknown.
+    #[error("the store has stopped: {0}")]
     Stopped(Ended),
 }
 
-/// The error when the members cannot be changed.
+/// An error changing the membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Another change is under way.
-    #[error("another change of the members is under way: try again")]
+    /// Another change is in progress.
+    #[error("another membership change is in progress: try again")]
     Busy,
-    /// The change is impossible.
+    /// The change is invalid.
     #[error(transparent)]
     Refused(Refusal),
-    /// The change was not logged, or its outcome is not known.
+    /// The change was not appended, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
 
-/// The error when a blob cannot be read.
+/// An error reading a blob.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BlobError {
     /// The deadline passed.
     #[error("the store was too busy to read in time")]
     Late,
     /// The disk failed to read it.
-    #[error("cannot read from the disk of the log: {reason}")]
+    #[error("cannot read from the log's disk: {reason}")]
     Unreadable {
         /// The disk's error.
         reason: String,
     },
-    /// The store has ended.
-    #[error("the store has ended: {0}")]
+    /// The store has stopped.
+    #[error("the store has stopped: {0}")]
     Stopped(Ended),
 }
 
-/// The error when waiting for an index fails.
+/// An error waiting for an index to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
     /// The deadline passed.
@@ -171,13 +171,12 @@ pub enum WaitError {
         /// The index.
         index: u64,
     },
-    /// The store has ended.
-    #[error("the store has ended: {0}")]
+    /// The store has stopped.
+    #[error("the store has stopped: {0}")]
     Stopped(Ended),
 }
 
-/// A handle to the log. Clones refer to the same log. [`Store::shutdown`], or dropping the last handle, ends the
-/// thread behind it.
+/// A cloneable handle to the log. Calling [`Store::shutdown`] or dropping the last handle stops the driver thread.
 pub struct Store<M: Machine> {
     shared: Arc<Shared<M::View>>,
 }
@@ -192,7 +191,7 @@ struct Shared<V> {
 }
 
 impl<V: Send + Sync + 'static> Shared<V> {
-    /// Reads the log and applies it. The caller then drives the returned driver.
+    /// Loads and replays the log. The caller must run the returned driver.
     fn prepare<M: Machine<View = V>, D: Disk>(
         member: MemberId,
         mut machine: M,
@@ -209,18 +208,18 @@ impl<V: Send + Sync + 'static> Shared<V> {
                 "this is the log of member {owner}, not of {member}"
             )));
         }
-        let life = RandomState::new().hash_one(member);
-        let make = |stored: &_| Core::new(member, stored, options.compaction, life);
-        let (core, restored) = restore(&mut machine, stored, make)
+        let incarnation = RandomState::new().hash_one(member);
+        let build = |stored: &_| Core::new(member, stored, options.compaction, incarnation);
+        let (core, restored) = restore(&mut machine, stored, build)
             .map_err(|ended| io::Error::other(ended.to_string()))?;
         let published = Arc::new(Published {
             view: ArcSwap::from_pointee(machine.view()),
             applied: watch::Sender::new(restored),
             status: watch::Sender::new(core.status()),
             ended: watch::Sender::new(None),
-            room: Arc::new(Semaphore::new(options.queue.get())),
-            inbox: Arc::new(Semaphore::new(INBOX)),
-            asked: Notify::new(),
+            slots: Arc::new(Semaphore::new(options.queue.get())),
+            inbox: Arc::new(Semaphore::new(INBOX_CAPACITY)),
+            enqueued: Notify::new(),
         });
         let mut driver = Driver::new(
             core,
@@ -233,8 +232,8 @@ impl<V: Send + Sync + 'static> Shared<V> {
         driver
             .recover()
             .map_err(|ended| io::Error::other(ended.to_string()))?;
-        // The disk's results need no permits, and neither do the two requests to stop.
-        let (queue, work) = sync_channel(options.queue.get() + INBOX + RESULTS + 2);
+        // Disk results and the two stop requests are enqueued without permits.
+        let (queue, work) = sync_channel(options.queue.get() + INBOX_CAPACITY + MAX_RESULTS + 2);
         let shared = Self {
             queue,
             published,
@@ -246,29 +245,29 @@ impl<V: Send + Sync + 'static> Shared<V> {
         Ok((shared, driver, work))
     }
 
-    fn ask(&self, work: Work) -> Result<(), TrySendError<Work>> {
+    fn enqueue(&self, work: Work) -> Result<(), TrySendError<Work>> {
         self.queue.try_send(work)?;
-        self.published.asked.notify_one();
+        self.published.enqueued.notify_one();
         Ok(())
     }
 }
 
-/// Tells the driver that the last handle is gone.
+/// Stops the driver when the last handle is dropped.
 impl<V> Drop for Shared<V> {
     fn drop(&mut self) {
         let _ = self.queue.try_send(Work::Stop);
-        self.published.asked.notify_one();
+        self.published.enqueued.notify_one();
     }
 }
 
-/// A reserved place in the queue of a store.
+/// A reserved slot in a store's request queue.
 #[derive(Debug)]
-pub struct Place {
+pub struct QueueSlot {
     permit: OwnedSemaphorePermit,
     deadline: Instant,
 }
 
-/// A command in the queue. It is committed even if nobody waits for the outcome.
+/// A queued command. Dropping this value does not cancel it.
 pub struct Pending<M: Machine> {
     store: Store<M>,
     outcome: oneshot::Receiver<Result<Applied, ProposeError>>,
@@ -278,7 +277,7 @@ pub struct Pending<M: Machine> {
 impl<M: Machine> Pending<M> {
     /// Waits until the command is applied.
     pub async fn outcome(self) -> Result<Applied, ProposeError> {
-        self.store.answer(self.outcome, self.deadline).await
+        self.store.await_reply(self.outcome, self.deadline).await
     }
 }
 
@@ -305,19 +304,19 @@ impl<M: Machine> fmt::Debug for Store<M> {
 }
 
 impl<M: Machine> Store<M> {
-    /// Opens the log on `disk` and applies it to `machine`, which must be new. Blocks while it reads. Without a way to
-    /// other members, the cluster can only have this one.
+    /// Opens the log on `disk` and replays it into `machine`, which must be new. Blocks while it reads. There is no
+    /// transport, so the cluster can only have this member.
     pub fn open(
         member: MemberId,
         machine: M,
         disk: impl Disk,
         options: Options,
     ) -> io::Result<Self> {
-        Self::open_with(member, machine, disk, Nowhere, options)
+        Self::open_with(member, machine, disk, NoTransport, options)
     }
 
-    /// Like [`Self::open`], with a way to other members. The disk says whether this is a new cluster, a member that
-    /// waits to be added, or one that returns.
+    /// Like [`Self::open`], with a transport. The disk's state determines whether the member bootstraps a cluster,
+    /// joins one or restarts.
     pub fn open_with(
         member: MemberId,
         machine: M,
@@ -344,10 +343,10 @@ impl<M: Machine> Store<M> {
         disk: D,
         options: Options,
     ) -> io::Result<(Self, Stepper<M, D>)> {
-        Self::open_stepped_with(member, machine, disk, Nowhere, options)
+        Self::open_stepped_with(member, machine, disk, NoTransport, options)
     }
 
-    /// Like [`Self::open_stepped`], with a way to other members.
+    /// Like [`Self::open_stepped`], with a transport.
     pub fn open_stepped_with<D: Disk>(
         member: MemberId,
         machine: M,
@@ -387,18 +386,17 @@ impl<M: Machine> Store<M> {
         pending.outcome().await
     }
 
-    /// Waits for a place in the queue. With it, a caller can propose without waiting, so that commands are logged in
-    /// the order in which they were decided.
-    pub async fn place(&self, deadline: Instant) -> Result<Place, ProposeError> {
+    /// Reserves a queue slot. The caller can then propose synchronously, so that commands are appended in the order in
+    /// which they were decided.
+    pub async fn place(&self, deadline: Instant) -> Result<QueueSlot, ProposeError> {
         let permit = self.permit(deadline).await?;
-        Ok(Place { permit, deadline })
+        Ok(QueueSlot { permit, deadline })
     }
 
-    /// Like [`propose_with`](Self::propose_with), but at a reserved place. Commands are logged in the order of these
-    /// calls.
+    /// Like [`propose_with`](Self::propose_with), but uses a reserved slot. Commands are appended in call order.
     pub fn propose_at(
         &self,
-        place: Place,
+        place: QueueSlot,
         request_id: [u8; 16],
         command: Bytes,
         blobs: Vec<Blob>,
@@ -408,14 +406,14 @@ impl<M: Machine> Store<M> {
         if bytes > limit {
             return Err(ProposeError::TooLarge { bytes, limit });
         }
-        let Place { permit, deadline } = place;
-        let (answer, outcome) = oneshot::channel();
+        let QueueSlot { permit, deadline } = place;
+        let (responder, outcome) = oneshot::channel();
         self.send(Work::Propose {
             request_id,
             command,
             blobs,
             deadline,
-            answer,
+            responder,
             permit,
         })?;
         Ok(Pending {
@@ -427,13 +425,17 @@ impl<M: Machine> Store<M> {
 
     /// Reads a blob from this store's disk; `None` if it is not there.
     pub async fn blob(&self, id: BlobId, deadline: Instant) -> Result<Option<Bytes>, BlobError> {
-        let (answer, outcome) = oneshot::channel();
+        let (responder, outcome) = oneshot::channel();
         let stopped = |_| BlobError::Stopped(self.reason());
-        let room = Arc::clone(&self.shared.published.room);
-        let permit = timeout_at(deadline.into(), room.acquire_owned()).await;
+        let slots = Arc::clone(&self.shared.published.slots);
+        let permit = timeout_at(deadline.into(), slots.acquire_owned()).await;
         let permit = permit.map_err(|_| BlobError::Late)?.map_err(stopped)?;
-        let work = Work::Blob(BlobRequest { id, answer, permit });
-        let sent = self.shared.ask(work);
+        let work = Work::Blob(BlobRequest {
+            id,
+            responder,
+            permit,
+        });
+        let sent = self.shared.enqueue(work);
         sent.map_err(|_| BlobError::Stopped(self.reason()))?;
         match timeout_at(deadline.into(), outcome).await {
             Ok(Ok(blob)) => blob,
@@ -442,42 +444,41 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    /// The index from which a view shows everything that any member committed before this call. Any member can ask.
-    /// Without a leader, it waits for one.
+    /// Returns the read index: a view at this index includes everything committed before the call. Works on any member,
+    /// and waits for a leader if there is none.
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ProposeError> {
-        let (answer, outcome) = oneshot::channel();
+        let (responder, outcome) = oneshot::channel();
         let permit = self.permit(deadline).await?;
         self.send(Work::Read {
             deadline,
-            answer,
+            responder,
             permit,
         })?;
-        self.answer(outcome, deadline).await
+        self.await_reply(outcome, deadline).await
     }
 
-    /// Handles a message from another member. Waits while the store has too many of them, so that the sender slows
-    /// down.
+    /// Enqueues a message from another member. Waits while the inbox is full, to apply backpressure.
     pub async fn deliver(&self, message: Message) -> Result<(), Ended> {
         let inbox = Arc::clone(&self.shared.published.inbox);
         let permit = inbox.acquire_owned().await.map_err(|_| self.reason())?;
         let work = Work::Deliver { message, permit };
-        self.shared.ask(work).map_err(|_| self.reason())
+        self.shared.enqueue(work).map_err(|_| self.reason())
     }
 
-    /// Follows the cluster as this member sees it.
+    /// Subscribes to this member's view of the cluster.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.shared.published.status.subscribe()
     }
 
-    /// Changes the members. Only the leader can. Changes that are passed together take effect together; a change that is
-    /// repeated does no harm. When this returns, the members are as requested.
+    /// Changes the membership and waits for the change to complete. Works only on the leader. The changes are atomic
+    /// and idempotent.
     pub async fn change(&self, changes: Vec<Change>, deadline: Instant) -> Result<(), ChangeError> {
-        let (answer, outcome) = oneshot::channel();
+        let (responder, outcome) = oneshot::channel();
         let permit = self.permit(deadline).await?;
         self.send(Work::Change {
             changes,
             deadline,
-            answer,
+            responder,
             permit,
         })?;
         match timeout_at(deadline.into(), outcome).await {
@@ -487,8 +488,7 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    /// Passes leadership on if this member leads. Returns true once it does not lead any more, and false if no other
-    /// member could take over in time.
+    /// Transfers leadership if this member is the leader. Returns false if it is still the leader at the deadline.
     pub async fn hand_over(&self, deadline: Instant) -> bool {
         let mut status = self.status();
         loop {
@@ -501,33 +501,33 @@ impl<M: Machine> Store<M> {
             if self.send(Work::HandOver { permit }).is_err() {
                 return true;
             }
-            let again = deadline.min((self.shared.clock)() + HAND_OVER);
-            let follows = status.wait_for(|status| !status.is_leader());
-            if timeout_at(again.into(), follows).await.is_ok() {
+            let retry_at = deadline.min((self.shared.clock)() + TRANSFER_RETRY_INTERVAL);
+            let stepped_down = status.wait_for(|status| !status.is_leader());
+            if timeout_at(retry_at.into(), stepped_down).await.is_ok() {
                 return true;
             }
-            if again == deadline {
+            if retry_at == deadline {
                 return false;
             }
         }
     }
 
-    /// The machine's state after the last applied batch. Never blocks.
+    /// Returns the state after the last applied batch. Never blocks.
     pub fn view(&self) -> Arc<M::View> {
         self.shared.published.view.load_full()
     }
 
-    /// The index of the last entry that [`view`](Self::view) shows.
+    /// Returns the applied index, which [`view`](Self::view) reflects.
     pub fn applied(&self) -> u64 {
         *self.shared.published.applied.borrow()
     }
 
-    /// Follows the index of the last entry that [`view`](Self::view) shows.
+    /// Subscribes to the applied index.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.shared.published.applied.subscribe()
     }
 
-    /// Waits for a view that shows the entry at `index`.
+    /// Waits for a view that includes the entry at `index`.
     pub async fn at_least(&self, index: u64, deadline: Instant) -> Result<Arc<M::View>, WaitError> {
         let mut applied = self.watch();
         let ended = self.ended();
@@ -544,7 +544,7 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    /// Resolves once the store has ended, with the reason.
+    /// Waits until the store has stopped and returns the reason.
     pub fn ended(&self) -> impl Future<Output = Ended> + Send + 'static {
         let mut ended = self.shared.published.ended.subscribe();
         async move {
@@ -555,16 +555,16 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    /// Passes leadership on, finishes earlier proposals, then ends the thread and waits for it. Later requests are
-    /// refused.
+    /// Transfers leadership, finishes pending proposals, then stops and joins the thread. Later requests are rejected.
     pub async fn shutdown(&self) -> Ended {
-        let others = self.status().borrow().members.len() > 1;
-        if others && !self.shared.stopping.load(Ordering::Acquire) {
-            self.hand_over((self.shared.clock)() + LAST_HAND_OVER).await;
+        let has_peers = self.status().borrow().members.len() > 1;
+        if has_peers && !self.shared.stopping.load(Ordering::Acquire) {
+            self.hand_over((self.shared.clock)() + SHUTDOWN_TRANSFER_TIMEOUT)
+                .await;
         }
         if !self.shared.stopping.swap(true, Ordering::AcqRel) {
-            // Fails only if the thread has ended by itself.
-            let _ = self.shared.ask(Work::Stop);
+            // Fails only if the thread has already exited.
+            let _ = self.shared.enqueue(Work::Stop);
         }
         let reason = self.ended().await;
         let thread = self
@@ -574,15 +574,15 @@ impl<M: Machine> Store<M> {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let Some(thread) = thread {
-            // The thread has only its machine left to drop. A panic there is already in `reason`, or does no harm.
+            // The thread only has its state machine left to drop. A panic is either already in `reason` or harmless.
             let _ = tokio::task::spawn_blocking(move || thread.join()).await;
         }
         reason
     }
 
     async fn permit(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, ProposeError> {
-        let room = Arc::clone(&self.shared.published.room);
-        match timeout_at(deadline.into(), room.acquire_owned()).await {
+        let slots = Arc::clone(&self.shared.published.slots);
+        match timeout_at(deadline.into(), slots.acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) => Err(ProposeError::Stopped(self.reason())),
             Err(_) => Err(ProposeError::Expired),
@@ -591,11 +591,11 @@ impl<M: Machine> Store<M> {
 
     fn send(&self, work: Work) -> Result<(), ProposeError> {
         self.shared
-            .ask(work)
+            .enqueue(work)
             .map_err(|_| ProposeError::Stopped(self.reason()))
     }
 
-    async fn answer<T>(
+    async fn await_reply<T>(
         &self,
         outcome: oneshot::Receiver<Result<T, ProposeError>>,
         deadline: Instant,
@@ -607,7 +607,7 @@ impl<M: Machine> Store<M> {
         }
     }
 
-    /// The reason why the store ended. Call it only after the end.
+    /// Returns why the store stopped. Only meaningful after it has.
     fn reason(&self) -> Ended {
         self.shared
             .published

@@ -1,13 +1,13 @@
-//! Snapshots for members that are too far behind.
+//! Snapshot transfer to members that lag too far behind.
 //!
-//! Raft only offers a snapshot. The member that needs it asks for one part after the other: first the machine's
-//! data, then the blobs. It asks for the next part once the last one is on disk, so neither side holds more than one
-//! part of the blobs, and whoever sends keeps no state. Once all is there, raft installs it in one write.
+//! Raft's message only offers the snapshot. The receiver then pulls it in chunks: first the state machine's data, then
+//! the blobs. It requests more blobs only once the previous ones are on disk, so neither side buffers more than one
+//! chunk of them and the sender keeps no cursor. The complete snapshot is installed in one write.
 //!
-//! The sender's blobs may change meanwhile. That does no harm: a blob that was deleted since the snapshot is deleted
-//! by an entry that the receiver will apply too, and a newer one is put again.
+//! The sender's blobs may change during the transfer. This is safe, because the receiver later applies the entries that
+//! added or deleted them.
 //!
-//! **Invariant**: what was received takes effect all at once, or never.
+//! **Invariant**: a received snapshot is installed atomically or not at all.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use bytes::Bytes;
 use crate::core::Now;
 use crate::log::{MemberId, Received, Snapshot};
 use crate::membership::Members;
+use crate::memory_log::Position;
 use crate::message::{Content, Place};
-use crate::recent::Position;
 
-/// Time after which a part is asked for again.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Time without any progress after which either side gives up. The leader then offers a snapshot again.
-const LIMIT: Duration = Duration::from_secs(20);
+/// The time after which a chunk is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The time without progress after which either side aborts. The leader then offers a snapshot again.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A snapshot that a leader offers.
 #[derive(Debug, Clone)]
@@ -31,35 +31,35 @@ pub(crate) struct Offer {
     pub(crate) from: MemberId,
     pub(crate) position: Position,
     pub(crate) members: Members,
-    /// Raft's message, which takes effect once everything is here.
+    /// The `MsgSnapshot` to pass to Raft once the download is complete.
     pub(crate) message: Bytes,
 }
 
-/// A snapshot on its way to this member.
+/// A snapshot download in progress.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     offer: Offer,
     data: Vec<u8>,
     place: Place,
-    asked: Now,
+    requested_at: Now,
     progress: Now,
-    /// True while the last part is on its way to the disk.
+    /// Whether the latest chunk is being written to disk.
     writing: bool,
 }
 
-/// What follows from a part.
+/// The next step of a download.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Ask this member for the part at this place.
-    Ask(MemberId, Place),
+    /// Request the chunk at this position from this member.
+    Request(MemberId, Place),
     /// Write these blobs, then call [`Incoming::written`].
     Write(Received),
-    /// Everything is here and on disk.
+    /// The download is complete.
     Complete,
-    /// The part does not fit. It came late or twice.
-    Nothing,
-    /// The snapshot no longer exists.
-    Stop,
+    /// Do nothing, for example after a stale or duplicate chunk.
+    Wait,
+    /// Abort: the snapshot is gone, or the transfer timed out.
+    Abort,
 }
 
 impl Incoming {
@@ -68,7 +68,7 @@ impl Incoming {
             offer,
             data: Vec::new(),
             place: Place::Data(0),
-            asked: now,
+            requested_at: now,
             progress: now,
             writing: false,
         }
@@ -78,8 +78,8 @@ impl Incoming {
         &self.offer
     }
 
-    /// Takes up an offer of the same snapshot, which may be from a newer leader. Returns false if it is another one.
-    pub(crate) fn renew(&mut self, offer: &Offer) -> bool {
+    /// Accepts a repeated offer, which may have a newer term. Returns false if the snapshot or the sender differs.
+    pub(crate) fn refresh_offer(&mut self, offer: &Offer) -> bool {
         let same = self.offer.position == offer.position && self.offer.from == offer.from;
         if same {
             self.offer = offer.clone();
@@ -87,13 +87,13 @@ impl Incoming {
         same
     }
 
-    pub(crate) fn ask(&mut self, now: Now) -> Next {
-        self.asked = now;
-        Next::Ask(self.offer.from, self.place)
+    pub(crate) fn next_request(&mut self, now: Now) -> Next {
+        self.requested_at = now;
+        Next::Request(self.offer.from, self.place)
     }
 
-    /// Handles a part of the snapshot.
-    pub(crate) fn part(
+    /// Handles a received chunk.
+    pub(crate) fn handle_chunk(
         &mut self,
         now: Now,
         from: MemberId,
@@ -103,11 +103,11 @@ impl Incoming {
     ) -> Next {
         let expected = (self.offer.from, self.offer.position.index, self.place);
         if self.writing || (from, index, place) != expected {
-            return Next::Nothing;
+            return Next::Wait;
         }
         self.progress = now;
         match (place, content) {
-            (_, Content::Gone) => Next::Stop,
+            (_, Content::Gone) => Next::Abort,
             (Place::Data(_), Content::Data(data)) => {
                 self.data.extend_from_slice(&data);
                 self.place = if data.is_empty() {
@@ -115,7 +115,7 @@ impl Incoming {
                 } else {
                     Place::Data(self.data.len() as u64)
                 };
-                self.ask(now)
+                self.next_request(now)
             }
             (Place::Blobs(after), Content::Blobs(blobs)) => {
                 self.writing = true;
@@ -123,34 +123,32 @@ impl Incoming {
                 let first = after.is_none();
                 Next::Write(Received { first, blobs })
             }
-            (Place::Data(_), Content::Blobs(_)) | (Place::Blobs(_), Content::Data(_)) => {
-                Next::Nothing
-            }
+            (Place::Data(_), Content::Blobs(_)) | (Place::Blobs(_), Content::Data(_)) => Next::Wait,
         }
     }
 
-    /// The blobs of the last part are on disk.
+    /// Records that the blobs of the latest chunk are durable.
     pub(crate) fn written(&mut self, now: Now) -> Next {
         self.writing = false;
         self.progress = now;
         match self.place {
-            // The last part was empty.
+            // The latest chunk was empty.
             Place::Blobs(None) => Next::Complete,
-            Place::Blobs(Some(_)) | Place::Data(_) => self.ask(now),
+            Place::Blobs(Some(_)) | Place::Data(_) => self.next_request(now),
         }
     }
 
     pub(crate) fn tick(&mut self, now: Now) -> Next {
-        if self.writing || now < self.asked + PATIENCE {
-            Next::Nothing
-        } else if now >= self.progress + LIMIT {
-            Next::Stop
+        if self.writing || now < self.requested_at + RETRY_INTERVAL {
+            Next::Wait
+        } else if now >= self.progress + IDLE_TIMEOUT {
+            Next::Abort
         } else {
-            self.ask(now)
+            self.next_request(now)
         }
     }
 
-    /// The snapshot, once it is complete.
+    /// Returns the completed snapshot.
     pub(crate) fn into_snapshot(self) -> Snapshot {
         Snapshot {
             index: self.offer.position.index,
@@ -161,7 +159,7 @@ impl Incoming {
     }
 }
 
-/// The members that were offered a snapshot, and the time until which each of them may be silent.
+/// The members that were offered a snapshot, each with the deadline for its next request.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing(BTreeMap<MemberId, Now>);
 
@@ -170,28 +168,28 @@ impl Outgoing {
         self.0.is_empty()
     }
 
-    pub(crate) fn asked(&mut self, now: Now, member: MemberId) {
-        if let Some(until) = self.0.get_mut(&member) {
-            *until = now + LIMIT;
+    pub(crate) fn record_request(&mut self, now: Now, member: MemberId) {
+        if let Some(deadline) = self.0.get_mut(&member) {
+            *deadline = now + IDLE_TIMEOUT;
         }
     }
 
-    /// Forgets a member. Returns true if it was to get a snapshot.
+    /// Stops tracking a member. Returns true if it had a transfer in progress.
     pub(crate) fn stop(&mut self, member: MemberId) -> bool {
         self.0.remove(&member).is_some()
     }
 
-    /// Takes note of those that were offered a snapshot and have not installed it. Returns those that no longer ask. If
-    /// they never did, the offer was probably lost.
+    /// Tracks the members in `offered` and returns those that timed out. If a member never sent a request, the offer
+    /// was probably lost.
     pub(crate) fn tick(&mut self, now: Now, offered: &[MemberId]) -> Vec<MemberId> {
         self.0.retain(|member, _| offered.contains(member));
         for member in offered {
-            self.0.entry(*member).or_insert(now + PATIENCE);
+            self.0.entry(*member).or_insert(now + RETRY_INTERVAL);
         }
-        let silent = self.0.iter().filter(|(_, until)| now >= **until);
-        let silent: Vec<_> = silent.map(|(member, _)| *member).collect();
-        self.0.retain(|member, _| !silent.contains(member));
-        silent
+        let timed_out = self.0.iter().filter(|(_, deadline)| now >= **deadline);
+        let timed_out: Vec<_> = timed_out.map(|(member, _)| *member).collect();
+        self.0.retain(|member, _| !timed_out.contains(member));
+        timed_out
     }
 }
 
@@ -224,53 +222,53 @@ mod tests {
     }
 
     #[test]
-    fn parts_come_one_by_one_each_after_the_last_is_on_disk() {
+    fn next_chunk_is_requested_after_the_previous_is_stored() {
         let mut incoming = Incoming::new(at(0), offer(9));
         let data = |text: &'static str| Content::Data(Bytes::from_static(text.as_bytes()));
-        let next = incoming.part(at(0), LEADER, 9, Place::Data(0), data("all"));
-        assert_eq!(next, Next::Ask(LEADER, Place::Data(3)));
-        let again = incoming.part(at(0), LEADER, 9, Place::Data(0), data("all"));
-        assert_eq!(again, Next::Nothing, "it came twice");
-        let other = incoming.part(at(0), LEADER, 8, Place::Data(3), data("x"));
-        assert_eq!(other, Next::Nothing, "another snapshot");
-        let end = incoming.part(at(0), LEADER, 9, Place::Data(3), data(""));
-        assert_eq!(end, Next::Ask(LEADER, Place::Blobs(None)));
+        let next = incoming.handle_chunk(at(0), LEADER, 9, Place::Data(0), data("all"));
+        assert_eq!(next, Next::Request(LEADER, Place::Data(3)));
+        let again = incoming.handle_chunk(at(0), LEADER, 9, Place::Data(0), data("all"));
+        assert_eq!(again, Next::Wait, "a duplicate");
+        let other = incoming.handle_chunk(at(0), LEADER, 8, Place::Data(3), data("x"));
+        assert_eq!(other, Next::Wait, "another snapshot");
+        let end = incoming.handle_chunk(at(0), LEADER, 9, Place::Data(3), data(""));
+        assert_eq!(end, Next::Request(LEADER, Place::Blobs(None)));
         let two = Content::Blobs(blobs(&[1, 2]));
         let write = |first, ids| {
             let blobs = blobs(ids);
             Next::Write(Received { first, blobs })
         };
-        let next = incoming.part(at(0), LEADER, 9, Place::Blobs(None), two);
+        let next = incoming.handle_chunk(at(0), LEADER, 9, Place::Blobs(None), two);
         assert_eq!(next, write(true, &[1, 2]));
-        assert_eq!(incoming.tick(at(9)), Next::Nothing, "the disk is slow");
+        assert_eq!(incoming.tick(at(9)), Next::Wait, "the disk is slow");
         let place = Place::Blobs(Some(BlobId([2; 32])));
-        assert_eq!(incoming.written(at(9)), Next::Ask(LEADER, place));
-        let end = incoming.part(at(9), LEADER, 9, place, Content::Blobs(Vec::new()));
+        assert_eq!(incoming.written(at(9)), Next::Request(LEADER, place));
+        let end = incoming.handle_chunk(at(9), LEADER, 9, place, Content::Blobs(Vec::new()));
         assert_eq!(end, write(false, &[]));
         assert_eq!(incoming.written(at(9)), Next::Complete);
         assert_eq!(incoming.into_snapshot().data, "all");
     }
 
     #[test]
-    fn a_lost_part_is_asked_for_again_but_not_for_ever() {
+    fn lost_chunk_is_retried_until_the_timeout() {
         let mut incoming = Incoming::new(at(0), offer(9));
-        let again = Next::Ask(LEADER, Place::Data(0));
-        assert_eq!(incoming.tick(at(1)), Next::Nothing);
+        let again = Next::Request(LEADER, Place::Data(0));
+        assert_eq!(incoming.tick(at(1)), Next::Wait);
         assert_eq!(incoming.tick(at(2)), again);
-        assert_eq!(incoming.tick(at(3)), Next::Nothing);
-        assert!(incoming.renew(&offer(9)));
-        assert!(!incoming.renew(&offer(10)));
-        assert_eq!(incoming.tick(at(20)), Next::Stop);
-        let gone = incoming.part(at(20), LEADER, 9, Place::Data(0), Content::Gone);
-        assert_eq!(gone, Next::Stop);
+        assert_eq!(incoming.tick(at(3)), Next::Wait);
+        assert!(incoming.refresh_offer(&offer(9)));
+        assert!(!incoming.refresh_offer(&offer(10)));
+        assert_eq!(incoming.tick(at(20)), Next::Abort);
+        let gone = incoming.handle_chunk(at(20), LEADER, 9, Place::Data(0), Content::Gone);
+        assert_eq!(gone, Next::Abort);
     }
 
     #[test]
-    fn whoever_no_longer_asks_is_reported() {
+    fn idle_receivers_time_out() {
         let mut outgoing = Outgoing::default();
         let [a, b, c] = [1, 2, 3].map(|byte| MemberId([byte; 16]));
         assert!(outgoing.tick(at(0), &[a, b, c]).is_empty());
-        outgoing.asked(at(1), b);
+        outgoing.record_request(at(1), b);
         assert_eq!(outgoing.tick(at(2), &[a, b]), [a], "and c has it");
         assert!(outgoing.tick(at(20), &[b]).is_empty());
         assert_eq!(outgoing.tick(at(21), &[b]), [b]);

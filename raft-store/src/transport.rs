@@ -1,14 +1,14 @@
-//! The way from a store to the other members.
+//! The interface for sending messages to other members.
 
 use crate::message::Message;
 
-/// Sends messages to other members. The store calls it from its own thread.
+/// Sends messages to other members. The store calls it from the driver thread.
 ///
-/// The other end passes them to [`Store::deliver`](crate::Store::deliver). Messages may be lost, delayed, repeated and
-/// reordered; the order of sending is the fastest.
+/// The receiving end passes them to [`Store::deliver`](crate::Store::deliver). Messages may be lost, delayed,
+/// duplicated or reordered, but in-order delivery performs best.
 pub trait Transport: Send + 'static {
-    /// Sends the message without waiting. Returns false if it was dropped, because the member cannot be reached or its
-    /// queue is full. The store sends again what matters.
+    /// Sends a message without blocking. Returns false if it was dropped because the member is unreachable or its queue
+    /// is full. The store retransmits as needed.
     fn send(&mut self, message: Message) -> bool;
 }
 
@@ -18,11 +18,11 @@ impl<F: FnMut(Message) -> bool + Send + 'static> Transport for F {
     }
 }
 
-/// The transport of a member that is alone.
+/// A transport that drops all messages, for a single-member cluster.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Nowhere;
+pub struct NoTransport;
 
-impl Transport for Nowhere {
+impl Transport for NoTransport {
     fn send(&mut self, _: Message) -> bool {
         false
     }

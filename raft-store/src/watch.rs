@@ -1,7 +1,7 @@
-//! The latest value of something, with notifications of changes. Like tokio's `watch`, but waiting tasks wake in the
-//! order in which they came instead of a random one, so that a simulation can repeat it.
+//! A channel that retains only the latest value. Unlike tokio's `watch`, it wakes tasks in FIFO rather than random
+//! order, which keeps simulations deterministic.
 //!
-//! **Invariant**: a waiting task misses no change, though it may see only the last of several.
+//! **Invariant**: no wakeup is lost, although a receiver may see only the last of several values.
 
 use std::fmt;
 use std::ops::Deref;
@@ -29,12 +29,12 @@ impl<T> Shared<T> {
     }
 }
 
-/// The error when the sender was dropped.
+/// The error returned after the sender is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody sends any more")]
+#[error("the watch channel is closed")]
 pub struct Closed;
 
-/// A value at the time of the call.
+/// A snapshot of the value. It holds no lock.
 #[derive(Debug)]
 pub struct Ref<T>(Arc<T>);
 
@@ -49,7 +49,7 @@ impl<T> Deref for Ref<T> {
 /// Sends values. Dropping it wakes every waiting receiver with [`Closed`].
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Follows values.
+/// Receives values.
 #[derive(Debug)]
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
@@ -84,7 +84,7 @@ impl<T> Sender<T> {
         }))
     }
 
-    /// The current value.
+    /// Returns the current value.
     pub fn borrow(&self) -> Ref<T> {
         Ref(Arc::clone(&self.0.lock().value))
     }
@@ -138,12 +138,12 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// The current value.
+    /// Returns the current value.
     pub fn borrow(&self) -> Ref<T> {
         Ref(Arc::clone(&self.shared.lock().value))
     }
 
-    /// The current value, which then counts as seen.
+    /// Returns the current value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> Ref<T> {
         let latest = self.shared.lock();
         self.seen = latest.version;
@@ -153,9 +153,9 @@ impl<T> Receiver<T> {
     /// Waits for a value that was not seen yet, and marks it as seen.
     pub async fn changed(&mut self) -> Result<(), Closed> {
         loop {
-            // Register before looking at the value, so that no change is missed in between.
-            let mut news = pin!(self.shared.changed.notified());
-            news.as_mut().enable();
+            // Register before checking the version, to avoid a lost wakeup.
+            let mut notified = pin!(self.shared.changed.notified());
+            notified.as_mut().enable();
             {
                 let latest = self.shared.lock();
                 if latest.version != self.seen {
@@ -166,15 +166,18 @@ impl<T> Receiver<T> {
                     return Err(Closed);
                 }
             }
-            news.await;
+            notified.await;
         }
     }
 
-    /// Waits until a value matches. The current value counts too.
-    pub async fn wait_for(&mut self, mut like: impl FnMut(&T) -> bool) -> Result<Ref<T>, Closed> {
+    /// Waits until the value satisfies `predicate`, starting with the current one.
+    pub async fn wait_for(
+        &mut self,
+        mut predicate: impl FnMut(&T) -> bool,
+    ) -> Result<Ref<T>, Closed> {
         loop {
             let value = self.borrow_and_update();
-            if like(&value) {
+            if predicate(&value) {
                 return Ok(value);
             }
             self.changed().await?;
@@ -187,7 +190,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn whoever_waits_sees_the_last_value_and_the_end() {
+    async fn receiver_sees_the_latest_value_and_closure() {
         let sender = Sender::new(1);
         let mut receiver = sender.subscribe();
         let (waited, ()) = tokio::join!(receiver.wait_for(|value| *value == 3), async {
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn they_wake_in_the_order_in_which_they_came() {
+    async fn receivers_wake_in_fifo_order() {
         let (sender, order) = (Sender::new(false), Arc::new(Mutex::new(Vec::new())));
         let mut waiting = tokio::task::JoinSet::new();
         for number in 0..32 {

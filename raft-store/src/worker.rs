@@ -1,10 +1,9 @@
-//! The disk at work: on the thread of the store, or on one of its own.
+//! Runs disk jobs, either inline or on a dedicated thread.
 //!
-//! A member that is alone waits for its disk. Nobody hears from it meanwhile, and a commit takes no detour over another
-//! thread. Among several members the disk gets a thread, so that the store goes on to answer and to send heartbeats
-//! however slow the disk is.
+//! A single-member cluster blocks on its disk: no peer expects messages, and each commit saves a thread switch. With
+//! several members the disk gets its own thread, so that a slow disk does not delay responses and heartbeats.
 //!
-//! **Invariant**: jobs are done one by one, in their order.
+//! **Invariant**: jobs run one at a time, in submission order.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,12 +21,12 @@ use crate::machine::BlobId;
 use crate::message::{Content, Place};
 use crate::store::{BlobError, Ended};
 
-/// Parts of snapshots that other members wait for. Whoever is refused asks again.
-const LOADS: usize = 32;
-/// Jobs that may be queued beside the requests for blobs: loads, and one write.
-const JOBS: usize = LOADS + 1;
-/// Results that may be in the queue of the store at once.
-pub(crate) const RESULTS: usize = JOBS + 1;
+/// The maximum number of queued snapshot reads. Further ones are dropped, and the requester retries.
+const MAX_LOADS: usize = 32;
+/// The maximum number of queued jobs other than blob reads: the snapshot reads and one write.
+const MAX_JOBS: usize = MAX_LOADS + 1;
+/// The maximum number of results in the driver's queue.
+pub(crate) const MAX_RESULTS: usize = MAX_JOBS + 1;
 
 /// A job for the disk.
 pub(crate) enum Job {
@@ -36,27 +35,27 @@ pub(crate) enum Job {
     Blob(BlobRequest),
 }
 
-/// A caller that waits for a blob, with its place in the queue.
+/// A request to read a blob, with its queue permit.
 pub(crate) struct BlobRequest {
     pub(crate) id: BlobId,
-    pub(crate) answer: oneshot::Sender<Result<Option<Bytes>, BlobError>>,
+    pub(crate) responder: oneshot::Sender<Result<Option<Bytes>, BlobError>>,
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
 /// The result of a job.
-pub(crate) enum Done {
+pub(crate) enum JobResult {
     Written(u64),
-    NoRoom(u64, io::Error),
+    DiskFull(u64, io::Error),
     Loaded(Load, Content),
     Failed(String),
 }
 
-/// A disk and its place.
+/// The executor of disk jobs.
 pub(crate) enum Worker<D> {
-    Here(D),
+    Inline(D),
     Thread {
         jobs: SyncSender<Job>,
-        /// Loads that are queued.
+        /// The number of queued snapshot reads.
         loads: usize,
         thread: JoinHandle<()>,
     },
@@ -65,28 +64,27 @@ pub(crate) enum Worker<D> {
 }
 
 impl<D: Disk> Worker<D> {
-    /// Gives the disk a thread, which puts its results into `results`. `blobs` is the number of callers that may wait
-    /// for blobs.
-    pub(crate) fn give_thread(
+    /// Moves the disk to a thread that reports to `results`. `blobs` is the maximum number of pending blob reads.
+    pub(crate) fn spawn_thread(
         &mut self,
         results: &SyncSender<Work>,
         blobs: usize,
     ) -> Result<(), Ended> {
         let mut disk = match std::mem::replace(self, Self::Closed) {
-            Self::Here(disk) => disk,
+            Self::Inline(disk) => disk,
             other => {
                 *self = other;
                 return Ok(());
             }
         };
-        let (jobs, queue) = sync_channel::<Job>(JOBS + blobs);
+        let (jobs, queue) = sync_channel::<Job>(MAX_JOBS + blobs);
         let results = results.clone();
         let work = move || {
             for job in queue {
                 let done = catch_unwind(AssertUnwindSafe(|| perform(&mut disk, job)));
                 let done = done.unwrap_or_else(|panic| {
                     let text = panic_text(panic.as_ref());
-                    Some(Done::Failed(format!("the store panicked: {text}")))
+                    Some(JobResult::Failed(format!("the store panicked: {text}")))
                 });
                 if let Some(done) = done
                     && results.send(Work::Disk(done)).is_err()
@@ -107,13 +105,13 @@ impl<D: Disk> Worker<D> {
         Ok(())
     }
 
-    /// Does the job and returns its result, or leaves it to the disk's thread.
-    pub(crate) fn start(&mut self, job: Job) -> Option<Done> {
+    /// Runs a job inline and returns its result, or submits it to the disk thread.
+    pub(crate) fn start(&mut self, job: Job) -> Option<JobResult> {
         match self {
-            Self::Here(disk) => perform(disk, job),
+            Self::Inline(disk) => perform(disk, job),
             Self::Thread { jobs, loads, .. } => {
                 if matches!(job, Job::Load(_)) {
-                    if *loads == LOADS {
+                    if *loads == MAX_LOADS {
                         return None;
                     }
                     *loads += 1;
@@ -121,10 +119,10 @@ impl<D: Disk> Worker<D> {
                 match jobs.try_send(job) {
                     Ok(()) => None,
                     Err(TrySendError::Full(_)) => {
-                        unreachable!("there is a place for each job")
+                        unreachable!("the queue has capacity for every job")
                     }
                     Err(TrySendError::Disconnected(_)) => {
-                        Some(Done::Failed("the thread of the disk has ended".to_owned()))
+                        Some(JobResult::Failed("the disk thread has exited".to_owned()))
                     }
                 }
             }
@@ -132,18 +130,18 @@ impl<D: Disk> Worker<D> {
         }
     }
 
-    /// Takes note of a result from the disk's thread.
-    pub(crate) fn note(&mut self, done: &Done) {
-        if let (Self::Thread { loads, .. }, Done::Loaded(..)) = (self, done) {
+    /// Records that the disk thread has finished a job.
+    pub(crate) fn record_result(&mut self, done: &JobResult) {
+        if let (Self::Thread { loads, .. }, JobResult::Loaded(..)) = (self, done) {
             *loads -= 1;
         }
     }
 
-    /// Finishes the jobs that were started, and closes the disk.
+    /// Finishes the submitted jobs and closes the disk.
     pub(crate) fn close(self) {
         match self {
-            // A panic here changes nothing.
-            Self::Here(disk) => drop(catch_unwind(AssertUnwindSafe(|| drop(disk)))),
+            // The store is already stopping, so a panic is ignored.
+            Self::Inline(disk) => drop(catch_unwind(AssertUnwindSafe(|| drop(disk)))),
             Self::Thread { jobs, thread, .. } => {
                 drop(jobs);
                 let _ = thread.join();
@@ -153,13 +151,13 @@ impl<D: Disk> Worker<D> {
     }
 }
 
-/// Does one job. Whoever waits for a blob is answered at once.
-fn perform<D: Disk>(disk: &mut D, job: Job) -> Option<Done> {
+/// Runs one job. Blob reads reply directly to the caller.
+fn perform<D: Disk>(disk: &mut D, job: Job) -> Option<JobResult> {
     Some(match job {
         Job::Write(write) => match disk.write(&write) {
-            Ok(()) => Done::Written(write.sequence),
-            Err(error) if is_full(&error) => Done::NoRoom(write.sequence, error),
-            Err(error) => Done::Failed(format!("cannot write the log: {error}")),
+            Ok(()) => JobResult::Written(write.sequence),
+            Err(error) if is_full(&error) => JobResult::DiskFull(write.sequence, error),
+            Err(error) => JobResult::Failed(format!("cannot write the log: {error}")),
         },
         Job::Load(load) => {
             let content = match load.place {
@@ -177,13 +175,17 @@ fn perform<D: Disk>(disk: &mut D, job: Job) -> Option<Done> {
                 tracing::error!(%error, to = %load.to, "cannot read a snapshot for another member");
                 Content::Gone
             });
-            Done::Loaded(load, content)
+            JobResult::Loaded(load, content)
         }
-        Job::Blob(BlobRequest { id, answer, permit }) => {
+        Job::Blob(BlobRequest {
+            id,
+            responder,
+            permit,
+        }) => {
             let blob = disk.blob(id).map_err(|error| BlobError::Unreadable {
                 reason: error.to_string(),
             });
-            let _ = answer.send(blob);
+            let _ = responder.send(blob);
             drop(permit);
             return None;
         }

@@ -1,12 +1,12 @@
-//! Several members over a simulated network, with the real core, all in one thread. Messages are lost, late, doubled and
-//! reordered, members crash with writes under way, and others join and leave. A failing seed prints how to replay it.
+//! A single-threaded simulation of several real cores. Messages are lost, delayed, duplicated and reordered; members
+//! crash during writes, join and leave. A failing seed prints how to replay it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_store::sim::Dice;
+use raft_store::sim::SeededRng;
 use raft_store::{
     Blob, BlobChange, BlobId, Change, ChangeRequest, ClusterId, Compaction, Content, Core,
     Disk as _, End, Identity, Input, MemberId, MemoryDisk, Message, Output, Payload, Proposal,
@@ -16,8 +16,8 @@ use raft_store::{
 const CLUSTER: ClusterId = ClusterId([9; 16]);
 const STEP: Duration = Duration::from_millis(5);
 const TICK: Duration = Duration::from_millis(30);
-/// The blobs of so many of the newest commands are kept.
-const KEPT: usize = 4;
+/// The number of recent commands whose blobs are retained.
+const RETAINED: usize = 4;
 const COMPACTION: Compaction = Compaction {
     entries: 30,
     bytes: 1 << 30,
@@ -27,7 +27,7 @@ fn id(number: u8) -> MemberId {
     MemberId([number; 16])
 }
 
-/// The machine: all commands in their order.
+/// The state machine: a list of all commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Commands(Vec<u64>);
 
@@ -55,8 +55,8 @@ impl Commands {
         hasher.finish()
     }
 
-    fn kept(&self) -> BTreeSet<u64> {
-        self.0.iter().rev().take(KEPT).copied().collect()
+    fn retained(&self) -> BTreeSet<u64> {
+        self.0.iter().rev().take(RETAINED).copied().collect()
     }
 }
 
@@ -71,10 +71,10 @@ fn blob(number: u64) -> Blob {
 }
 
 /// A running member.
-struct Life {
+struct Process {
     core: Core,
     commands: Commands,
-    /// The write under way, and when it is done.
+    /// The write in flight and its completion time.
     writing: Option<(Write, Duration)>,
     blobs: Vec<BlobChange>,
     next_tick: Duration,
@@ -82,45 +82,45 @@ struct Life {
 
 struct Member {
     disk: MemoryDisk,
-    life: Option<Life>,
-    /// The time that each of its writes takes; `None` for some milliseconds.
-    slow: Option<Duration>,
+    process: Option<Process>,
+    /// The write latency, or `None` for a few milliseconds.
+    write_latency: Option<Duration>,
     has_left: bool,
 }
 
 struct World {
-    dice: Dice,
+    rng: SeededRng,
     now: Duration,
     members: BTreeMap<MemberId, Member>,
-    /// Messages under way, and when they arrive.
+    /// Messages in flight and their arrival times.
     messages: Vec<(Duration, Message)>,
-    /// Ways on which nothing passes.
-    cut: BTreeSet<(MemberId, MemberId)>,
-    /// The share of messages that are lost or doubled, in percent.
+    /// Directed links that drop all messages.
+    partitions: BTreeSet<(MemberId, MemberId)>,
+    /// The percentage of messages that are lost, and likewise duplicated or delayed.
     faults: u64,
     next: u64,
-    /// The commands that callers wait for, with the member that each of them asked.
+    /// The pending proposals and the members that received them.
     proposed: BTreeMap<u64, MemberId>,
     acknowledged: BTreeSet<u64>,
-    /// The highest index that was acknowledged, and the one when each read was asked.
+    /// The highest acknowledged index. `reads` records its value at the start of each read.
     highest: u64,
     reads: BTreeMap<u64, (MemberId, u64)>,
     read: u64,
     changes: BTreeMap<u64, Option<Reply>>,
-    /// The commands at each index, as whoever came there first had them.
+    /// The state hash at each index, from the first member that applied it.
     history: BTreeMap<u64, u64>,
     ends: Vec<(MemberId, End)>,
 }
 
 impl World {
-    /// A cluster of one member.
+    /// Creates a single-member cluster.
     fn new(seed: u64) -> Self {
         let mut world = Self {
-            dice: Dice::new(seed),
+            rng: SeededRng::new(seed),
             now: Duration::ZERO,
             members: BTreeMap::new(),
             messages: Vec::new(),
-            cut: BTreeSet::new(),
+            partitions: BTreeSet::new(),
             faults: 0,
             next: 0,
             proposed: BTreeMap::new(),
@@ -136,7 +136,7 @@ impl World {
         world
     }
 
-    /// A cluster of members 1 to `count`, all of which vote.
+    /// Creates a cluster of the voters 1 to `count`.
     fn of(seed: u64, count: u8) -> Self {
         let mut world = Self::new(seed);
         world.run(200);
@@ -157,26 +157,26 @@ impl World {
             member,
         };
         let disk = disk.owned_by(identity);
-        let member_of = Member {
+        let state = Member {
             disk,
-            life: None,
-            slow: None,
+            process: None,
+            write_latency: None,
             has_left: false,
         };
-        self.members.insert(member, member_of);
+        self.members.insert(member, state);
         self.start(member);
     }
 
     fn start(&mut self, member: MemberId) {
-        let life = self.dice.roll();
+        let incarnation = self.rng.next_u64();
         let found = self.members.get_mut(&member).expect("installed");
-        if found.life.is_some() || found.has_left {
+        if found.process.is_some() || found.has_left {
             return;
         }
         let stored = found.disk.load().expect("in memory");
         let snapshot = stored.snapshot.as_ref();
-        found.life = Some(Life {
-            core: Core::new(member, &stored, COMPACTION, life),
+        found.process = Some(Process {
+            core: Core::new(member, &stored, COMPACTION, incarnation),
             commands: snapshot.map_or_else(Commands::default, |it| Commands::decode(&it.data)),
             writing: None,
             blobs: Vec::new(),
@@ -184,19 +184,19 @@ impl World {
         });
     }
 
-    /// Forgets the callers of a member that has ended.
-    fn hang_up(&mut self, member: MemberId) {
-        self.proposed.retain(|_, asked| *asked != member);
-        self.reads.retain(|_, (asked, _)| *asked != member);
+    /// Drops the pending requests of a stopped member.
+    fn drop_requests(&mut self, member: MemberId) {
+        self.proposed.retain(|_, target| *target != member);
+        self.reads.retain(|_, (target, _)| *target != member);
     }
 
-    /// Ends a member as a loss of power does. The write under way is on its disk or not.
+    /// Simulates a power loss. The write in flight may or may not persist.
     fn crash(&mut self, member: MemberId) {
-        self.hang_up(member);
-        let reached = self.dice.below(2) == 0;
+        self.drop_requests(member);
+        let reached = self.rng.below(2) == 0;
         let found = self.members.get_mut(&member).expect("installed");
-        if let Some(life) = found.life.take()
-            && let Some((write, _)) = life.writing
+        if let Some(process) = found.process.take()
+            && let Some((write, _)) = process.writing
             && reached
         {
             found.disk.write(&write).expect("in memory");
@@ -206,12 +206,12 @@ impl World {
     fn is_up(&self, member: MemberId) -> bool {
         self.members
             .get(&member)
-            .is_some_and(|it| it.life.is_some())
+            .is_some_and(|it| it.process.is_some())
     }
 
     fn leader(&self) -> Option<MemberId> {
         let leads = |(id, member): (&MemberId, &Member)| {
-            let status = member.life.as_ref()?.core.status();
+            let status = member.process.as_ref()?.core.status();
             status.is_leader().then_some((status.term, *id))
         };
         let leader = self.members.iter().filter_map(leads).max();
@@ -220,15 +220,15 @@ impl World {
 
     fn voters(&self) -> Vec<MemberId> {
         let leader = self.leader().expect("a leader");
-        let life = self.members[&leader].life.as_ref().expect("up");
-        let members = life.core.status().members.into_iter();
+        let process = self.members[&leader].process.as_ref().expect("up");
+        let members = process.core.status().members.into_iter();
         members
             .filter(|(_, peer)| peer.role == Role::Voter)
             .map(|(id, _)| id)
             .collect()
     }
 
-    /// Lets so many milliseconds pass.
+    /// Advances the simulation by `millis`.
     fn run(&mut self, millis: u64) {
         let end = self.now + Duration::from_millis(millis);
         while self.now < end {
@@ -236,24 +236,24 @@ impl World {
             let now = self.now;
             let arrived = self.messages.extract_if(.., |(at, _)| *at <= now);
             for (_, message) in arrived.collect::<Vec<_>>() {
-                let is_cut = self.cut.contains(&(message.from, message.to));
-                if !is_cut && self.is_up(message.to) {
+                let is_partitioned = self.partitions.contains(&(message.from, message.to));
+                if !is_partitioned && self.is_up(message.to) {
                     self.step(message.to, Input::Message(message));
                 }
             }
             for member in self.members.keys().copied().collect::<Vec<_>>() {
-                let found = self.members.get_mut(&member).expect("there");
-                let Some(life) = &mut found.life else {
+                let found = self.members.get_mut(&member).expect("present");
+                let Some(process) = &mut found.process else {
                     continue;
                 };
-                if let Some((write, _)) = life.writing.take_if(|(_, done)| *done <= now) {
+                if let Some((write, _)) = process.writing.take_if(|(_, done)| *done <= now) {
                     found.disk.write(&write).expect("in memory");
                     self.step(member, Input::Persisted(write.sequence));
                 }
-                let due = |life: &&mut Life| life.next_tick <= now;
-                let found = self.members.get_mut(&member).expect("there");
-                if let Some(life) = found.life.as_mut().filter(due) {
-                    life.next_tick = now + TICK;
+                let due = |process: &&mut Process| process.next_tick <= now;
+                let found = self.members.get_mut(&member).expect("present");
+                if let Some(process) = found.process.as_mut().filter(due) {
+                    process.next_tick = now + TICK;
                     self.step(member, Input::Tick);
                 }
             }
@@ -263,28 +263,28 @@ impl World {
     fn step(&mut self, member: MemberId, input: Input) {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            let Some(life) = &mut self.members.get_mut(&member).expect("there").life else {
+            let Some(process) = &mut self.members.get_mut(&member).expect("present").process else {
                 return;
             };
-            for output in life.core.step(self.now, input) {
-                inputs.extend(self.carry_out(member, output));
+            for output in process.core.step(self.now, input) {
+                inputs.extend(self.execute(member, output));
             }
         }
     }
 
-    fn carry_out(&mut self, member: MemberId, output: Output) -> Option<Input> {
-        let found = self.members.get_mut(&member).expect("there");
-        let life = found.life.as_mut()?;
+    fn execute(&mut self, member: MemberId, output: Output) -> Option<Input> {
+        let found = self.members.get_mut(&member).expect("present");
+        let process = found.process.as_mut()?;
         match output {
             Output::Persist(mut write) => {
                 if write.install.is_some() {
-                    life.blobs.clear();
+                    process.blobs.clear();
                 }
-                write.blobs = std::mem::take(&mut life.blobs);
-                let some = Duration::from_millis(self.dice.below(15));
-                let done = self.now + found.slow.unwrap_or(some);
+                write.blobs = std::mem::take(&mut process.blobs);
+                let latency = Duration::from_millis(self.rng.below(15));
+                let done = self.now + found.write_latency.unwrap_or(latency);
                 assert!(
-                    life.writing.replace((*write, done)).is_none(),
+                    process.writing.replace((*write, done)).is_none(),
                     "one at a time"
                 );
             }
@@ -294,28 +294,28 @@ impl World {
                     let index = committed.entry.index;
                     if let Payload::Command { command, blobs, .. } = committed.entry.payload {
                         let number = u64::from_le_bytes(command[..].try_into().expect("a number"));
-                        let before = life.commands.kept();
-                        life.commands.0.push(number);
-                        let now = life.commands.kept();
-                        life.blobs.extend(blobs.into_iter().map(BlobChange::Put));
+                        let before = process.commands.retained();
+                        process.commands.0.push(number);
+                        let now = process.commands.retained();
+                        process.blobs.extend(blobs.into_iter().map(BlobChange::Put));
                         let released = before
                             .difference(&now)
                             .map(|old| BlobChange::Delete(blob(*old).id));
-                        life.blobs.extend(released);
+                        process.blobs.extend(released);
                         if let Some(ticket) = committed.ticket {
                             assert_eq!(self.proposed.remove(&ticket), Some(member));
                             self.acknowledged.insert(number);
                             self.highest = self.highest.max(index);
                         }
                     }
-                    let hash = life.commands.hash();
+                    let hash = process.commands.hash();
                     let known = *self.history.entry(index).or_insert(hash);
                     assert_eq!(known, hash, "{member} differs at entry {index}");
                 }
             }
             Output::Restore(snapshot) => {
-                life.commands = Commands::decode(&snapshot.data);
-                let hash = life.commands.hash();
+                process.commands = Commands::decode(&snapshot.data);
+                let hash = process.commands.hash();
                 assert_eq!(
                     self.history.get(&snapshot.index),
                     Some(&hash),
@@ -323,14 +323,14 @@ impl World {
                 );
             }
             Output::Snapshot(index) => {
-                let data = life.commands.encode();
+                let data = process.commands.encode();
                 return Some(Input::Snapshot { index, data });
             }
             Output::Load(load) => {
                 let disk = &mut found.disk;
-                let there = disk.snapshot(load.index, 0).expect("in memory").is_some();
+                let exists = disk.snapshot(load.index, 0).expect("in memory").is_some();
                 let content = match load.place {
-                    _ if !there => Content::Gone,
+                    _ if !exists => Content::Gone,
                     SnapshotPlace::Data(offset) => {
                         let data = disk.snapshot(load.index, offset).expect("in memory");
                         Content::Data(data.expect("it is there"))
@@ -357,25 +357,25 @@ impl World {
                 }
             }
             Output::End(end) => {
-                found.life = None;
+                found.process = None;
                 found.has_left = true;
                 self.ends.push((member, end));
-                self.hang_up(member);
+                self.drop_requests(member);
             }
         }
         None
     }
 
     fn send(&mut self, message: Message) {
-        let copies = match self.dice.below(100) {
+        let copies = match self.rng.below(100) {
             roll if roll < self.faults => 0,
             roll if roll < self.faults * 2 => 2,
             _ => 1,
         };
         for _ in 0..copies {
-            let late = self.dice.below(100) < self.faults;
+            let late = self.rng.below(100) < self.faults;
             let delay = if late { 400 } else { 10 };
-            let delay = Duration::from_millis(self.dice.below(delay));
+            let delay = Duration::from_millis(self.rng.below(delay));
             self.messages.push((self.now + delay, message.clone()));
         }
     }
@@ -423,7 +423,7 @@ impl World {
         ticket
     }
 
-    /// Has the leader change the members, and waits for that.
+    /// Changes the membership through the leader and waits for completion.
     fn change(&mut self, changes: Vec<Change>) {
         let leader = self.leader().expect("a leader");
         let ticket = self.begin_change(leader, changes);
@@ -431,12 +431,15 @@ impl World {
         assert_eq!(self.changes[&ticket], Some(Reply::Changed));
     }
 
-    /// Checks that everything works once nothing fails any more.
+    /// Heals all faults and checks that the cluster converges.
     fn settle(&mut self) {
-        self.cut.clear();
+        self.partitions.clear();
         self.faults = 0;
         for member in self.members.keys().copied().collect::<Vec<_>>() {
-            self.members.get_mut(&member).expect("there").slow = None;
+            self.members
+                .get_mut(&member)
+                .expect("present")
+                .write_latency = None;
             self.start(member);
         }
         self.run(25_000);
@@ -450,10 +453,10 @@ impl World {
         assert_eq!(self.read, read + 1, "the leader reads");
         assert!(
             self.proposed.is_empty() && self.reads.is_empty(),
-            "someone waits for ever"
+            "a request was never answered"
         );
         let expected = self.members[&leader]
-            .life
+            .process
             .as_ref()
             .expect("up")
             .commands
@@ -462,18 +465,18 @@ impl World {
         assert_eq!(list.len(), expected.0.len(), "a command took effect twice");
         assert!(self.acknowledged.is_subset(&list), "a command was lost");
         let status = self.members[&leader]
-            .life
+            .process
             .as_ref()
             .expect("up")
             .core
             .status();
         for member in status.members.keys() {
-            let found = self.members.get_mut(member).expect("there");
-            let life = found
-                .life
+            let found = self.members.get_mut(member).expect("present");
+            let process = found
+                .process
                 .as_ref()
                 .unwrap_or_else(|| panic!("{member} is not there: {:?}", self.ends));
-            assert_eq!(life.commands, expected, "{member} lags behind");
+            assert_eq!(process.commands, expected, "{member} lags behind");
             let mut blobs = BTreeSet::new();
             let mut after = None;
             loop {
@@ -482,14 +485,17 @@ impl World {
                 after = Some(last.id);
                 blobs.extend(part.into_iter().map(|blob| blob.id));
             }
-            for change in &life.blobs {
+            for change in &process.blobs {
                 match change {
                     BlobChange::Put(blob) => blobs.insert(blob.id),
                     BlobChange::Delete(id) => blobs.remove(id),
                 };
             }
-            let kept = expected.kept().into_iter().map(|number| blob(number).id);
-            assert_eq!(blobs, kept.collect(), "the blobs of {member}");
+            let retained = expected
+                .retained()
+                .into_iter()
+                .map(|number| blob(number).id);
+            assert_eq!(blobs, retained.collect(), "the blobs of {member}");
         }
         for (member, end) in &self.ends {
             assert_eq!(*end, End::Removed, "{member}");
@@ -505,38 +511,39 @@ fn add(number: u8) -> Change {
     }
 }
 
-/// Lets things fail for a while, then checks what is left.
+/// Injects random faults, then checks convergence.
 fn trial(seed: u64) {
     let mut world = World::of(seed, 3);
     let mut members = 3;
-    world.faults = world.dice.below(12);
+    world.faults = world.rng.below(12);
     for _ in 0..300 {
         let all: Vec<_> = world.members.keys().copied().collect();
         let any =
-            |dice: &mut Dice| all[usize::try_from(dice.below(all.len() as u64)).expect("few")];
-        let one = any(&mut world.dice);
-        let other = any(&mut world.dice);
+            |rng: &mut SeededRng| all[usize::try_from(rng.below(all.len() as u64)).expect("few")];
+        let one = any(&mut world.rng);
+        let other = any(&mut world.rng);
         let leader = world.leader();
-        match world.dice.below(40) {
+        match world.rng.below(40) {
             0 => world.crash(one),
             1 | 2 => world.start(one),
-            3 => drop(world.cut.insert((one, other))),
-            4 => world.cut.extend([(one, other), (other, one)]),
-            5 | 6 => world.cut.clear(),
+            3 => drop(world.partitions.insert((one, other))),
+            4 => world.partitions.extend([(one, other), (other, one)]),
+            5 | 6 => world.partitions.clear(),
             7 => {
-                let slow = Some(Duration::from_secs(2)).filter(|_| world.dice.below(2) == 0);
-                world.members.get_mut(&one).expect("there").slow = slow;
+                let write_latency =
+                    Some(Duration::from_secs(2)).filter(|_| world.rng.below(2) == 0);
+                world.members.get_mut(&one).expect("present").write_latency = write_latency;
             }
             8 if world.is_up(one) => world.step(one, Input::HandOver),
             9 if members < 7 && leader.is_some() => {
                 members += 1;
                 world.install(id(members), MemoryDisk::joining());
-                world.begin_change(leader.expect("there"), vec![add(members)]);
+                world.begin_change(leader.expect("present"), vec![add(members)]);
             }
             10 if leader.is_some() => {
-                let leader = leader.expect("there");
+                let leader = leader.expect("present");
                 let status = world.members[&leader]
-                    .life
+                    .process
                     .as_ref()
                     .expect("up")
                     .core
@@ -550,19 +557,19 @@ fn trial(seed: u64) {
                 }
             }
             11 if leader.is_some() && world.voters().len() > 2 => {
-                world.begin_change(leader.expect("there"), vec![Change::Remove(one)]);
+                world.begin_change(leader.expect("present"), vec![Change::Remove(one)]);
             }
             12..20 => world.read(one),
             _ => world.propose(leader.filter(|_| !seed.is_multiple_of(5)).unwrap_or(one)),
         }
-        let pause = world.dice.below(120);
+        let pause = world.rng.below(120);
         world.run(pause);
     }
     world.settle();
 }
 
 #[test]
-fn whatever_fails_members_agree_and_nothing_is_lost() {
+fn random_faults_preserve_agreement_and_durability() {
     let number = |name: &str, default| {
         let text = std::env::var(name).ok();
         text.map_or(default, |text| text.parse().expect("a number"))
@@ -572,7 +579,7 @@ fn whatever_fails_members_agree_and_nothing_is_lost() {
         let outcome = std::panic::catch_unwind(|| trial(seed));
         if let Err(panic) = outcome {
             println!(
-                "seed {seed}: FIRST={seed} SEEDS=1 cargo test --workspace --test members whatever"
+                "seed {seed}: FIRST={seed} SEEDS=1 cargo test --workspace --test members random_faults"
             );
             std::panic::resume_unwind(panic);
         }
@@ -580,12 +587,12 @@ fn whatever_fails_members_agree_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_slow_disk_costs_no_leader() {
+fn slow_disks_do_not_trigger_an_election() {
     let mut world = World::of(1, 3);
     let leader = world.leader().expect("a leader");
     let term = |world: &World| {
         world.members[&leader]
-            .life
+            .process
             .as_ref()
             .expect("up")
             .core
@@ -594,7 +601,7 @@ fn a_slow_disk_costs_no_leader() {
     };
     let before = term(&world);
     for member in world.members.values_mut() {
-        member.slow = Some(Duration::from_secs(2));
+        member.write_latency = Some(Duration::from_secs(2));
     }
     for _ in 0..10 {
         world.propose(leader);
@@ -607,22 +614,22 @@ fn a_slow_disk_costs_no_leader() {
 }
 
 #[test]
-fn a_command_of_a_leader_that_is_cut_off_is_not_promised() {
+fn partitioned_leader_does_not_commit() {
     let mut world = World::of(2, 3);
     let leader = world.leader().expect("a leader");
     for other in world.voters() {
-        world.cut.extend([(leader, other), (other, leader)]);
+        world.partitions.extend([(leader, other), (other, leader)]);
     }
     world.propose(leader);
     world.run(4000);
-    assert!(world.proposed.is_empty(), "the caller was told");
+    assert!(world.proposed.is_empty(), "the caller got a reply");
     assert_eq!(world.acknowledged.len(), 0);
     assert_ne!(world.leader(), Some(leader));
     world.settle();
 }
 
 #[test]
-fn a_member_whose_disk_was_emptied_ends_and_says_so() {
+fn member_with_a_wiped_disk_stops_with_an_error() {
     let mut world = World::of(3, 3);
     let follower = world
         .voters()
@@ -642,7 +649,7 @@ fn a_member_whose_disk_was_emptied_ends_and_says_so() {
 }
 
 #[test]
-fn one_change_of_the_members_at_a_time_each_with_its_effect() {
+fn concurrent_membership_change_is_rejected() {
     let mut world = World::of(4, 1);
     let tickets = [2, 3].map(|number| {
         world.install(id(number), MemoryDisk::joining());
@@ -660,7 +667,7 @@ fn one_change_of_the_members_at_a_time_each_with_its_effect() {
 }
 
 #[test]
-fn a_new_member_gets_all_that_was_before_it() {
+fn new_member_catches_up() {
     let mut world = World::new(5);
     world.run(100);
     for _ in 0..100 {
@@ -669,7 +676,7 @@ fn a_new_member_gets_all_that_was_before_it() {
     }
     world.install(id(2), MemoryDisk::joining());
     world.change(vec![add(2)]);
-    let life = world.members[&id(2)].life.as_ref().expect("up");
-    assert_eq!(life.commands.0.len(), 100);
+    let process = world.members[&id(2)].process.as_ref().expect("up");
+    assert_eq!(process.commands.0.len(), 100);
     world.settle();
 }

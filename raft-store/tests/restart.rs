@@ -1,4 +1,4 @@
-//! A log in a directory, over restarts in order and by SIGKILL.
+//! Tests of an on-disk log across clean restarts and SIGKILL.
 
 mod journal;
 
@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raft_store::sim::{Dice, SimulatedFile};
+use raft_store::sim::{SeededRng, SimulatedFile};
 use raft_store::{
-    Bytewise as _, Change, ClusterId, Compaction, DurableDisk, Ended, Identity, MemberId,
-    OpenError, Options, ProposeError, Store,
+    Change, ClusterId, Compaction, DurableDisk, Ended, Identity, MemberId, OpenError, Options,
+    ProposeError, RandomAccessFile as _, Store,
 };
 
-use journal::{Journal, KEPT, blob, command};
+use journal::{Journal, RETAINED, blob, command};
 
 const IDENTITY: Identity = Identity {
     cluster: ClusterId([5; 16]),
@@ -65,21 +65,21 @@ async fn check_blobs(store: &Store<Journal>) {
         for number in 0..*count {
             let expected = blob(*writer, number);
             let found = store.blob(expected.id, soon()).await.expect("reads");
-            let kept = number + KEPT >= *count;
-            assert_eq!(found, kept.then_some(expected.bytes));
+            let retained = number + RETAINED >= *count;
+            assert_eq!(found, retained.then_some(expected.bytes));
         }
     }
 }
 
 #[tokio::test]
-async fn a_restart_goes_on_where_the_last_run_ended() {
+async fn restart_resumes_the_log() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut last = 0;
     for run in 0..5u64 {
         let store = open(directory.path());
         assert_eq!(store.view().get(&0).copied(), (run > 0).then_some(run * 50));
         assert!(store.applied() >= last);
-        // A change of the members is no reason to know less at the next start.
+        // A membership change must not keep the next start from replaying the whole log.
         let context = Bytes::from(run.to_string());
         let member = IDENTITY.member;
         let changed = store.change(vec![Change::Add { member, context }], soon());
@@ -89,7 +89,7 @@ async fn a_restart_goes_on_where_the_last_run_ended() {
         }
         check_blobs(&store).await;
         last = store.applied();
-        // Each end is orderly, or the handle is just dropped.
+        // Alternate between a clean shutdown and dropping the handle.
         if run % 2 == 0 {
             assert_eq!(store.shutdown().await, Ended::Shutdown);
         } else {
@@ -101,7 +101,7 @@ async fn a_restart_goes_on_where_the_last_run_ended() {
 }
 
 #[tokio::test]
-async fn a_log_is_open_once_founded_once_and_belongs_to_its_member() {
+async fn log_rejects_a_second_open_a_second_create_and_another_member() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path();
     let missing = DurableDisk::open(path).expect_err("nothing there");
@@ -112,7 +112,7 @@ async fn a_log_is_open_once_founded_once_and_belongs_to_its_member() {
     let again = DurableDisk::create(path, IDENTITY).expect_err("exists");
     assert!(matches!(again, OpenError::Exists { .. }), "{again}");
     let other = Store::open(MemberId([9; 16]), Journal::default(), disk, options());
-    let error = other.expect_err("another's").to_string();
+    let error = other.expect_err("wrong owner").to_string();
     assert!(error.contains("the log of member 0606"), "{error}");
     let disk = DurableDisk::open(path).expect("free again");
     assert_eq!(disk.identity(), IDENTITY);
@@ -121,7 +121,7 @@ async fn a_log_is_open_once_founded_once_and_belongs_to_its_member() {
 const CHILD: &str = "RAFT_STORE_TEST_DIRECTORY";
 const WRITERS: u64 = 8;
 
-/// Runs in a process of its own, until it is killed: appends, and says what was acknowledged.
+/// Runs in a child process until it is killed, appending commands and printing each acknowledgement.
 #[tokio::test]
 async fn child_appends_until_it_is_killed() {
     let Ok(directory) = std::env::var(CHILD) else {
@@ -135,8 +135,8 @@ async fn child_appends_until_it_is_killed() {
             loop {
                 propose(&store, writer, number).await;
                 let mut out = std::io::stdout().lock();
-                writeln!(out, "\nack {writer} {number}").expect("somebody reads");
-                out.flush().expect("somebody reads");
+                writeln!(out, "\nack {writer} {number}").expect("the parent reads");
+                out.flush().expect("the parent reads");
                 number += 1;
             }
         }
@@ -147,7 +147,7 @@ async fn child_appends_until_it_is_killed() {
     futures(writers).await;
 }
 
-/// Drives them all in this task.
+/// Polls all futures in the current task, for ever.
 async fn futures<F: Future<Output = ()> + Unpin>(mut futures: Vec<F>) {
     std::future::poll_fn(|context| {
         for future in &mut futures {
@@ -158,16 +158,16 @@ async fn futures<F: Future<Output = ()> + Unpin>(mut futures: Vec<F>) {
     .await;
 }
 
-/// Fifty times, or as often as `KILLS` says.
+/// Kills the child `KILLS` times, 50 by default.
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_kill() {
+async fn acknowledged_commands_survive_sigkill() {
     let setting = |name| {
         std::env::var(name)
             .ok()
             .and_then(|text| text.parse::<u64>().ok())
     };
     let seed = setting("SEED").unwrap_or(1);
-    let mut dice = Dice::new(seed);
+    let mut rng = SeededRng::new(seed);
     let directory = tempfile::tempdir().expect("a directory");
     let acknowledged = Arc::new(Mutex::new(BTreeMap::<u64, u64>::new()));
     let program = std::env::current_exe().expect("this program");
@@ -180,7 +180,7 @@ async fn what_was_acknowledged_survives_a_kill() {
             .spawn()
             .expect("starts");
         let output = BufReader::new(child.stdout.take().expect("piped"));
-        let noted = Arc::clone(&acknowledged);
+        let recorded = Arc::clone(&acknowledged);
         let reader = std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 let mut words = line.split(' ');
@@ -188,23 +188,23 @@ async fn what_was_acknowledged_survives_a_kill() {
                     continue;
                 }
                 let mut number = || words.next().and_then(|word| word.parse::<u64>().ok());
-                // The last line may be cut off.
+                // The last line may be truncated.
                 if let (Some(writer), Some(number)) = (number(), number()) {
-                    let mut noted = noted.lock().expect("not poisoned");
-                    let count = noted.entry(writer).or_default();
+                    let mut recorded = recorded.lock().expect("not poisoned");
+                    let count = recorded.entry(writer).or_default();
                     *count = (*count).max(number + 1);
                 }
             }
         });
-        std::thread::sleep(Duration::from_millis(dice.below(120)));
+        std::thread::sleep(Duration::from_millis(rng.below(120)));
         child.kill().expect("SIGKILL");
         child.wait().expect("reaped");
         reader.join().expect("read all");
 
-        // The machine itself panics on what is lost, repeated or out of order.
+        // The state machine panics on lost, duplicated or reordered commands.
         let store = open(directory.path());
-        let noted = acknowledged.lock().expect("not poisoned").clone();
-        for (writer, count) in noted {
+        let recorded = acknowledged.lock().expect("not poisoned").clone();
+        for (writer, count) in recorded {
             let found = store.view().get(&writer).copied().unwrap_or_default();
             assert!(
                 found >= count,
@@ -220,9 +220,9 @@ async fn what_was_acknowledged_survives_a_kill() {
     println!("{total} commands were acknowledged and all are there");
 }
 
-/// On a disk of a few megabytes that `SMALL_DISK` names: what simulated files claim is so.
+/// Checks that a real full disk behaves like the simulated one. `SMALL_DISK` names a file system of a few megabytes.
 #[tokio::test]
-async fn a_real_disk_that_is_full_refuses_and_loses_nothing() {
+async fn real_full_disk_rejects_writes_without_data_loss() {
     let Ok(small) = std::env::var("SMALL_DISK") else {
         return;
     };
@@ -234,7 +234,7 @@ async fn a_real_disk_that_is_full_refuses_and_loses_nothing() {
         number += 1;
     }
     let filler = directory.path().join("filler");
-    let mut file = std::fs::File::create(&filler).expect("room");
+    let mut file = std::fs::File::create(&filler).expect("free space");
     while file.write_all(&[1; 4096]).is_ok() {}
     let error = loop {
         let blobs = vec![blob(0, number)];
@@ -252,9 +252,12 @@ async fn a_real_disk_that_is_full_refuses_and_loses_nothing() {
     assert_eq!(refused, Err(ProposeError::NoRoom { logged: false }));
     drop(file);
     std::fs::remove_file(filler).expect("removed");
-    // The refused command is in the log, and takes effect now.
+    // The first failed command was appended, and commits now.
     let index = store.applied() + 1;
-    store.at_least(index, soon()).await.expect("room again");
+    store
+        .at_least(index, soon())
+        .await
+        .expect("space was freed");
     number += 1;
     for _ in 0..100 {
         propose(&store, 0, number).await;
@@ -266,8 +269,7 @@ async fn a_real_disk_that_is_full_refuses_and_loses_nothing() {
     check_blobs(&store).await;
 }
 
-/// Two syncs are what one two-phase commit takes; whoever waits for a promise waits for no more, but for the moment in
-/// which the file grows.
+/// A proposal waits for the two syncs of one two-phase commit, and for a third only when the file grows.
 #[tokio::test]
 async fn a_proposal_waits_for_two_syncs() {
     let file = Arc::new(SimulatedFile::new());

@@ -1,5 +1,5 @@
-//! Power losses, full disks and damaged files, on a simulated file under the real disk, with the
-//! real core, all in one thread. A failing seed prints how to replay it.
+//! A single-threaded simulation of power loss, full disks and corruption, with the real core and `DurableDisk` on a
+//! simulated file. A failing seed prints how to replay it.
 
 mod journal;
 
@@ -8,13 +8,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_store::sim::{Dice, SimulatedFile};
+use raft_store::sim::{SeededRng, SimulatedFile};
 use raft_store::{
-    BlobChange, Bytewise, ClusterId, Compaction, Core, Disk, DurableDisk, Identity, Input, Machine,
-    MemberId, OpenError, Output, Payload, Proposal, Reply, Stored,
+    BlobChange, ClusterId, Compaction, Core, Disk, DurableDisk, Identity, Input, Machine, MemberId,
+    OpenError, Output, Payload, Proposal, RandomAccessFile, Reply, Stored,
 };
 
-use journal::{Counts, Journal, KEPT, blob, command};
+use journal::{Counts, Journal, RETAINED, blob, command};
 
 const IDENTITY: Identity = Identity {
     cluster: ClusterId([5; 16]),
@@ -23,8 +23,8 @@ const IDENTITY: Identity = Identity {
 
 type File = DurableDisk<SimulatedFile>;
 
-/// A core, a machine and a disk, driven by hand.
-struct Rig {
+/// A manually driven core, state machine and disk.
+struct Harness {
     core: Core,
     journal: Journal,
     disk: File,
@@ -32,10 +32,10 @@ struct Rig {
     now: Duration,
     blobs: Vec<BlobChange>,
     next_ticket: u64,
-    /// Who waits for which command.
+    /// The pending tickets and their commands.
     open: Vec<(u64, (u64, u64))>,
     acknowledged: BTreeSet<(u64, u64)>,
-    refused: u64,
+    rejected: u64,
 }
 
 fn create() -> Arc<SimulatedFile> {
@@ -54,7 +54,7 @@ fn open(file: &Arc<SimulatedFile>) -> Result<(File, Stored), String> {
     Ok((disk, stored))
 }
 
-impl Rig {
+impl Harness {
     fn open(file: Arc<SimulatedFile>) -> Self {
         let (disk, stored) = open(&file).expect("opens");
         Self::new(file, disk, &stored)
@@ -79,11 +79,11 @@ impl Rig {
             next_ticket: 0,
             open: Vec::new(),
             acknowledged: BTreeSet::new(),
-            refused: 0,
+            rejected: 0,
         }
     }
 
-    /// Steps the core and does what it says; an error is the end of the store.
+    /// Steps the core and executes its outputs. An error is fatal to the store.
     fn step(&mut self, input: Input) -> io::Result<()> {
         let mut outputs: std::collections::VecDeque<_> = self.core.step(self.now, input).into();
         while let Some(output) = outputs.pop_front() {
@@ -110,15 +110,15 @@ impl Rig {
                         let released = self.journal.released().into_iter();
                         self.blobs.extend(released.map(BlobChange::Delete));
                         if let Some(ticket) = committed.ticket {
-                            let command = self.answered(ticket);
+                            let command = self.complete(ticket);
                             self.acknowledged.insert(command);
                         }
                     }
                     continue;
                 }
                 Output::Reply(ticket, Reply::NoRoom { .. }) => {
-                    self.answered(ticket);
-                    self.refused += 1;
+                    self.complete(ticket);
+                    self.rejected += 1;
                     continue;
                 }
                 Output::Snapshot(index) => Input::Snapshot {
@@ -132,9 +132,9 @@ impl Rig {
         Ok(())
     }
 
-    fn answered(&mut self, ticket: u64) -> (u64, u64) {
-        let place = self.open.iter().position(|(open, _)| *open == ticket);
-        self.open.swap_remove(place.expect("answered once")).1
+    fn complete(&mut self, ticket: u64) -> (u64, u64) {
+        let position = self.open.iter().position(|(open, _)| *open == ticket);
+        self.open.swap_remove(position.expect("answered once")).1
     }
 
     fn tick(&mut self) -> io::Result<()> {
@@ -142,7 +142,7 @@ impl Rig {
         self.step(Input::Tick)
     }
 
-    /// Has the core elect itself after a start. What is known to be committed is applied first, by a tick of its own.
+    /// Elects the core after a start. Applying the committed entries may take a tick first.
     fn elect(&mut self) -> io::Result<()> {
         self.tick()?;
         if !self.core.status().is_leader() {
@@ -152,10 +152,10 @@ impl Rig {
     }
 
     /// Proposes the next commands of some writers at once.
-    fn propose(&mut self, next: &mut Counts, dice: &mut Dice) -> io::Result<()> {
-        let count = 1 + dice.below(5);
+    fn propose(&mut self, next: &mut Counts, rng: &mut SeededRng) -> io::Result<()> {
+        let count = 1 + rng.below(5);
         let proposals = (0..count).map(|_| {
-            let writer = dice.below(3);
+            let writer = rng.below(3);
             let number = next.entry(writer).or_default();
             self.next_ticket += 1;
             self.open.push((self.next_ticket, (writer, *number)));
@@ -172,7 +172,7 @@ impl Rig {
         self.step(Input::Propose(proposals))
     }
 
-    /// All that was acknowledged was applied, and the newest blobs are there, the older gone.
+    /// Checks that all acknowledged commands were applied and that only the latest blobs remain.
     fn check(&mut self, acknowledged: &BTreeSet<(u64, u64)>) -> io::Result<()> {
         let counts = self.journal.view();
         for (writer, number) in acknowledged {
@@ -196,10 +196,10 @@ impl Rig {
                     Some(found) => found,
                     None => self.disk.blob(expected.id)?,
                 };
-                let kept = number + KEPT >= count;
+                let retained = number + RETAINED >= count;
                 assert_eq!(
                     found,
-                    kept.then_some(expected.bytes),
+                    retained.then_some(expected.bytes),
                     "blob of {writer}:{number}"
                 );
             }
@@ -208,16 +208,16 @@ impl Rig {
     }
 }
 
-/// Runs each seed, or the one that is asked for.
+/// Runs all seeds, or only the one in `SEED`.
 fn seeds(test: &str, count: u64, run: impl Fn(u64)) {
-    let asked = std::env::var("SEED")
+    let requested = std::env::var("SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());
     let count = std::env::var("SEEDS")
         .ok()
         .and_then(|count| count.parse().ok())
         .unwrap_or(count);
-    for seed in asked.map_or(0..count, |seed| seed..seed + 1) {
+    for seed in requested.map_or(0..count, |seed| seed..seed + 1) {
         let run = std::panic::AssertUnwindSafe(|| run(seed));
         if let Err(panic) = std::panic::catch_unwind(run) {
             eprintln!("replay: SEED={seed} cargo test -p raft-store --test simulation {test}");
@@ -227,134 +227,136 @@ fn seeds(test: &str, count: u64, run: impl Fn(u64)) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_loss_of_power() {
-    seeds("what_was_acknowledged_survives", 60, |seed| {
-        let mut dice = Dice::new(seed);
+fn acknowledged_commands_survive_power_loss() {
+    seeds("acknowledged_commands_survive", 60, |seed| {
+        let mut rng = SeededRng::new(seed);
         let mut file = create();
         let mut acknowledged = BTreeSet::new();
         for _ in 0..6 {
-            if dice.below(10) > 0 {
-                file.cut_power(dice.below(200));
+            if rng.below(10) > 0 {
+                file.cut_power(rng.below(200));
             }
             let (disk, stored) = match open(&file) {
                 Ok(opened) => opened,
                 Err(error) => {
                     assert!(file.is_dead(), "{error}");
-                    file = Arc::new(file.after_power_loss(&mut dice));
+                    file = Arc::new(file.after_power_loss(&mut rng));
                     continue;
                 }
             };
-            let mut rig = Rig::new(Arc::clone(&file), disk, &stored);
-            let mut live = || -> io::Result<()> {
-                rig.elect()?;
-                rig.check(&acknowledged)?;
-                let mut next = rig.journal.view();
-                for _ in 0..dice.below(60) {
-                    if dice.below(4) == 0 {
-                        rig.tick()?;
+            let mut harness = Harness::new(Arc::clone(&file), disk, &stored);
+            let mut run = || -> io::Result<()> {
+                harness.elect()?;
+                harness.check(&acknowledged)?;
+                let mut next = harness.journal.view();
+                for _ in 0..rng.below(60) {
+                    if rng.below(4) == 0 {
+                        harness.tick()?;
                     } else {
-                        rig.propose(&mut next, &mut dice)?;
+                        harness.propose(&mut next, &mut rng)?;
                     }
                 }
                 Ok(())
             };
-            if let Err(error) = live() {
+            if let Err(error) = run() {
                 assert!(file.is_dead(), "{error}");
             }
-            acknowledged.append(&mut rig.acknowledged);
-            // Power is lost at some time, or when nothing happens, or when it is closed, or never.
-            let idle = file.after_power_loss(&mut dice);
-            drop(rig);
-            let closed = file.after_power_loss(&mut dice);
-            file = Arc::new(match dice.below(3) {
+            acknowledged.append(&mut harness.acknowledged);
+            // Power is lost mid-operation, while idle, after closing, or not at all.
+            let idle = file.after_power_loss(&mut rng);
+            drop(harness);
+            let closed = file.after_power_loss(&mut rng);
+            file = Arc::new(match rng.below(3) {
                 0 => idle,
                 1 => closed,
                 _ if file.is_dead() => closed,
                 _ => SimulatedFile::holding(file.bytes()),
             });
         }
-        let mut rig = Rig::open(file);
-        rig.elect().expect("elected");
-        rig.check(&acknowledged).expect("reads");
+        let mut harness = Harness::open(file);
+        harness.elect().expect("elected");
+        harness.check(&acknowledged).expect("reads");
     });
 }
 
 #[test]
-fn a_full_disk_refuses_and_goes_on_when_there_is_room() {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
     seeds("a_full_disk", 60, |seed| {
-        let mut dice = Dice::new(seed);
+        let mut rng = SeededRng::new(seed);
         let file = create();
-        let mut rig = Rig::open(Arc::clone(&file));
-        rig.elect().expect("elected");
+        let mut harness = Harness::open(Arc::clone(&file));
+        harness.elect().expect("elected");
         for _ in 0..3 {
-            let mut next = rig.journal.view();
-            for _ in 0..dice.below(30) {
-                rig.propose(&mut next, &mut dice).expect("room");
+            let mut next = harness.journal.view();
+            for _ in 0..rng.below(30) {
+                harness.propose(&mut next, &mut rng).expect("free space");
             }
-            rig.file.set_room(Some(dice.below(30)));
-            let refused = rig.refused;
-            while rig.refused == refused {
-                rig.propose(&mut next, &mut dice).expect("goes on");
+            harness.file.set_write_limit(Some(rng.below(30)));
+            let rejected = harness.rejected;
+            while harness.rejected == rejected {
+                harness.propose(&mut next, &mut rng).expect("still running");
             }
-            let before = rig.acknowledged.len();
+            let before = harness.acknowledged.len();
             for _ in 0..6 {
-                rig.propose(&mut Counts::new(), &mut dice).expect("goes on");
-                rig.tick().expect("goes on");
+                harness
+                    .propose(&mut Counts::new(), &mut rng)
+                    .expect("still running");
+                harness.tick().expect("still running");
             }
-            assert_eq!(rig.acknowledged.len(), before, "there is no room");
+            assert_eq!(harness.acknowledged.len(), before, "the disk is full");
             // A crash now loses nothing that was acknowledged.
-            let after = Arc::new(file.after_power_loss(&mut dice));
-            let mut crashed = Rig::open(after);
+            let after = Arc::new(file.after_power_loss(&mut rng));
+            let mut crashed = Harness::open(after);
             crashed.elect().expect("elected");
-            crashed.check(&rig.acknowledged).expect("reads");
-            rig.file.set_room(None);
+            crashed.check(&harness.acknowledged).expect("reads");
+            harness.file.set_write_limit(None);
             for _ in 0..5 {
-                rig.tick().expect("room");
+                harness.tick().expect("free space");
             }
-            let mut next = rig.journal.view();
-            rig.propose(&mut next, &mut dice).expect("room");
-            assert!(rig.acknowledged.len() > before, "there is room again");
-            assert!(rig.open.is_empty());
+            let mut next = harness.journal.view();
+            harness.propose(&mut next, &mut rng).expect("free space");
+            assert!(harness.acknowledged.len() > before, "space was freed");
+            assert!(harness.open.is_empty());
         }
-        let acknowledged = std::mem::take(&mut rig.acknowledged);
-        rig.check(&acknowledged).expect("reads");
-        drop(rig);
-        let mut rig = Rig::open(file);
-        rig.elect().expect("elected");
-        rig.check(&acknowledged).expect("reads");
+        let acknowledged = std::mem::take(&mut harness.acknowledged);
+        harness.check(&acknowledged).expect("reads");
+        drop(harness);
+        let mut harness = Harness::open(file);
+        harness.elect().expect("elected");
+        harness.check(&acknowledged).expect("reads");
     });
 }
 
-/// A file with a snapshot, a log behind it and blobs.
+/// A file with a snapshot, later entries and blobs.
 struct Sample {
     name: &'static str,
     bytes: Vec<u8>,
     stored: Stored,
-    /// Where the newest write made a difference.
+    /// The offsets that the last write changed.
     newest: Vec<usize>,
 }
 
-/// One closed in order, and one as a crash leaves it.
+/// Returns a cleanly closed file and a crashed one.
 fn samples() -> [Sample; 2] {
-    let mut dice = Dice::new(1);
+    let mut rng = SeededRng::new(1);
     let file = create();
-    let mut rig = Rig::open(Arc::clone(&file));
-    rig.elect().expect("elected");
+    let mut harness = Harness::open(Arc::clone(&file));
+    harness.elect().expect("elected");
     let mut next = Counts::new();
-    while rig.acknowledged.len() < 130 {
-        rig.propose(&mut next, &mut dice).expect("works");
-        rig.tick().expect("works");
+    while harness.acknowledged.len() < 130 {
+        harness.propose(&mut next, &mut rng).expect("works");
+        harness.tick().expect("works");
     }
     let before = file.bytes();
-    rig.propose(&mut next, &mut dice).expect("works");
+    harness.propose(&mut next, &mut rng).expect("works");
     let crashed = file.bytes();
-    drop(rig);
+    drop(harness);
     let closed = file.bytes();
     let sample = |name, before: &[u8], bytes: Vec<u8>| {
         let file = Arc::new(SimulatedFile::holding(bytes.clone()));
         let stored = open(&file).expect("opens").1;
         assert!(stored.snapshot.is_some() && !stored.entries.is_empty());
-        let differs = |place: &usize| before.get(*place) != bytes.get(*place);
+        let differs = |position: &usize| before.get(*position) != bytes.get(*position);
         let newest = (512..bytes.len()).filter(differs).collect();
         Sample {
             name,
@@ -367,23 +369,23 @@ fn samples() -> [Sample; 2] {
     [closed, sample("crashed", &before, crashed)]
 }
 
-/// Opens what became of a file: whether it was refused, having lost nothing silently.
-fn is_refused(bytes: Vec<u8>, expected: &Stored, what: &str) -> bool {
+/// Returns true if a corrupted file is rejected. Panics on silent data loss.
+fn is_rejected(bytes: Vec<u8>, expected: &Stored, case: &str) -> bool {
     let file = Arc::new(SimulatedFile::holding(bytes.clone()));
     match open(&file) {
         Err(error) => {
             let clear = ["damaged", "newer"].iter().any(|word| error.contains(word));
-            assert!(clear, "{what}: {error}");
-            assert!(file.bytes() == bytes, "{what}: it was not left as it is");
+            assert!(clear, "{case}: {error}");
+            assert!(file.bytes() == bytes, "{case}: the file was modified");
             true
         }
         Ok((mut disk, stored)) => {
-            assert!(stored == *expected, "{what}: silent loss");
+            assert!(stored == *expected, "{case}: silent loss");
             for writer in 0..3 {
                 for number in 0..200 {
                     let expected = blob(writer, number);
                     if let Some(bytes) = disk.blob(expected.id).expect("reads") {
-                        assert_eq!(bytes, expected.bytes, "{what}");
+                        assert_eq!(bytes, expected.bytes, "{case}");
                     }
                 }
             }
@@ -393,7 +395,7 @@ fn is_refused(bytes: Vec<u8>, expected: &Stored, what: &str) -> bool {
 }
 
 #[test]
-fn a_flipped_bit_is_refused_or_harms_nothing() {
+fn bit_flip_is_detected_or_harmless() {
     for sample in samples() {
         let Sample {
             name,
@@ -401,18 +403,18 @@ fn a_flipped_bit_is_refused_or_harms_nothing() {
             stored: expected,
             newest,
         } = sample;
-        let mut dice = Dice::new(2);
+        let mut rng = SeededRng::new(2);
         let used: Vec<_> = (512..bytes.len())
-            .filter(|place| bytes[*place] != 0)
+            .filter(|position| bytes[*position] != 0)
             .collect();
-        // All of the database's header, then whatever is not empty, then anything.
+        // Flip bits in the header, in the last write, in non-zero bytes, and anywhere.
         let header = (0..320u64 * 8).step_by(3).map(|bit| (bit / 8, bit % 8));
         let header = header.chain((9 * 8..10 * 8).map(|bit| (bit / 8, bit % 8)));
-        let mut among = |places: &[usize], count| -> Vec<_> {
+        let mut among = |positions: &[usize], count| -> Vec<_> {
             let one = |_| {
-                let place = dice.below(places.len() as u64);
-                let place = places[usize::try_from(place).expect("fits")];
-                (place as u64, dice.below(8))
+                let position = rng.below(positions.len() as u64);
+                let position = positions[usize::try_from(position).expect("fits")];
+                (position as u64, rng.below(8))
             };
             (0..count).map(one).collect()
         };
@@ -427,24 +429,27 @@ fn a_flipped_bit_is_refused_or_harms_nothing() {
             ("any", any),
         ] {
             let count = flips.len();
-            let mut refused = 0;
-            for (place, bit) in flips {
+            let mut rejected = 0;
+            for (position, bit) in flips {
                 let mut bytes = bytes.clone();
-                bytes[usize::try_from(place).expect("fits")] ^= 1 << bit;
-                let what = format!("{name}, bit {bit} of byte {place}");
-                refused += usize::from(is_refused(bytes, &expected, &what));
+                bytes[usize::try_from(position).expect("fits")] ^= 1 << bit;
+                let case = format!("{name}, bit {bit} of byte {position}");
+                rejected += usize::from(is_rejected(bytes, &expected, &case));
             }
-            println!("{name} file, {part}: {refused} of {count} flips refused, the rest harmless");
-            assert!(part != "header" || refused == count, "the header is sealed");
+            println!("{name} file, {part}: {rejected} of {count} flips refused, the rest harmless");
+            assert!(
+                part != "header" || rejected == count,
+                "the header has a checksum"
+            );
         }
     }
 }
 
 #[test]
-fn a_file_of_another_length_is_refused_or_lost_nothing() {
+fn resized_file_is_rejected_or_complete() {
     for sample in samples() {
         let (name, bytes, expected) = (sample.name, sample.bytes, sample.stored);
-        let mut dice = Dice::new(3);
+        let mut rng = SeededRng::new(3);
         let len = bytes.len() as u64;
         let fixed = [
             0,
@@ -461,49 +466,49 @@ fn a_file_of_another_length_is_refused_or_lost_nothing() {
             8192,
             len - 1,
         ];
-        let random = (0..60).map(|_| dice.below(len));
-        let pages = (0..40).map(|_| Dice::new(len).below(len / 4096) * 4096);
-        let mut refused = 0;
+        let random = (0..60).map(|_| rng.below(len));
+        let pages = (0..40).map(|_| SeededRng::new(len).below(len / 4096) * 4096);
+        let mut rejected = 0;
         let lengths: Vec<_> = fixed.into_iter().chain(random.chain(pages)).collect();
         for length in &lengths {
             let mut bytes = bytes.clone();
             bytes.truncate(usize::try_from(*length).expect("fits"));
-            let what = format!("{name}, cut to {length}");
-            refused += usize::from(is_refused(bytes, &expected, &what));
+            let case = format!("{name}, cut to {length}");
+            rejected += usize::from(is_rejected(bytes, &expected, &case));
         }
         let count = lengths.len();
-        println!("{name} file: {refused} of {count} cuts refused, the rest lost nothing");
+        println!("{name} file: {rejected} of {count} cuts refused, the rest lost nothing");
         for more in [1, 4096, 1 << 20] {
             let mut bytes = bytes.clone();
             bytes.resize(bytes.len() + more, 0);
-            is_refused(bytes, &expected, &format!("{name}, {more} longer"));
+            is_rejected(bytes, &expected, &format!("{name}, {more} longer"));
         }
     }
 }
 
 #[test]
-fn half_of_a_log_is_refused_or_lost_nothing() {
+fn half_of_a_log_is_rejected_or_complete() {
     seeds("half_of_a_log", 40, |seed| {
-        let mut dice = Dice::new(seed);
+        let mut rng = SeededRng::new(seed);
         let file = create();
-        let mut rig = Rig::open(Arc::clone(&file));
-        rig.elect().expect("elected");
+        let mut harness = Harness::open(Arc::clone(&file));
+        harness.elect().expect("elected");
         // Killed at any of its writes.
-        file.cut_power(dice.below(600));
-        let mut next = rig.journal.view();
-        while rig.propose(&mut next, &mut dice).is_ok() && rig.tick().is_ok() {}
+        file.cut_power(rng.below(600));
+        let mut next = harness.journal.view();
+        while harness.propose(&mut next, &mut rng).is_ok() && harness.tick().is_ok() {}
         let bytes = file.bytes();
         let whole = Arc::new(SimulatedFile::holding(bytes.clone()));
         let expected = open(&whole).expect("opens").1;
         for end in [bytes.len() / 2, bytes.len() / 8192 * 4096] {
-            let what = format!("cut to {end} of {}", bytes.len());
-            is_refused(bytes[..end].to_vec(), &expected, &what);
+            let case = format!("cut to {end} of {}", bytes.len());
+            is_rejected(bytes[..end].to_vec(), &expected, &case);
         }
     });
 }
 
 #[test]
-fn what_is_no_log_is_refused() {
+fn foreign_file_is_rejected() {
     let opened = |bytes: &[u8]| {
         let file = Arc::new(SimulatedFile::holding(bytes.to_vec()));
         open(&file).expect_err("refused")

@@ -1,4 +1,4 @@
-//! The store as its users see it: order, batches, deadlines, the end.
+//! Tests of the public API: ordering, batching, deadlines and shutdown.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -22,7 +22,7 @@ fn soon() -> Instant {
     now() + Duration::from_secs(20)
 }
 
-/// Remembers every command; panics on `panic`.
+/// Records every command, and panics on the command `panic`.
 #[derive(Default)]
 struct Journal(Vec<String>);
 
@@ -31,7 +31,7 @@ impl Machine for Journal {
 
     fn apply(&mut self, index: u64, command: &[u8]) -> Bytes {
         let text = String::from_utf8_lossy(command).into_owned();
-        assert_ne!(text, "panic", "told to");
+        assert_ne!(text, "panic", "injected panic");
         self.0.push(text);
         Bytes::from(format!("{index}"))
     }
@@ -41,7 +41,7 @@ impl Machine for Journal {
     }
 
     fn snapshot(view: &Vec<String>) -> Bytes {
-        assert!(!view.contains(&"no snapshot".to_owned()), "told to");
+        assert!(!view.contains(&"no snapshot".to_owned()), "injected panic");
         Bytes::from(view.join("\n"))
     }
 
@@ -54,10 +54,10 @@ impl Machine for Journal {
     }
 }
 
-/// Counts its writes, and waits before each with entries until it is let go.
+/// A disk that counts the writes with commands, and blocks each until it is released.
 struct Gate {
     writes: Arc<AtomicUsize>,
-    go: Arc<Mutex<Receiver<io::Result<()>>>>,
+    released: Arc<Mutex<Receiver<io::Result<()>>>>,
 }
 
 impl Disk for Gate {
@@ -71,7 +71,7 @@ impl Disk for Gate {
             return Ok(());
         }
         self.writes.fetch_add(1, Ordering::SeqCst);
-        self.go
+        self.released
             .lock()
             .expect("not poisoned")
             .recv()
@@ -92,16 +92,16 @@ impl Disk for Gate {
 }
 
 fn gate() -> (Gate, Arc<AtomicUsize>, SyncSender<io::Result<()>>) {
-    let (let_go, go) = sync_channel(1024);
+    let (release, released) = sync_channel(1024);
     let writes = Arc::new(AtomicUsize::new(0));
-    let go = Arc::new(Mutex::new(go));
+    let released = Arc::new(Mutex::new(released));
     (
         Gate {
             writes: Arc::clone(&writes),
-            go,
+            released,
         },
         writes,
-        let_go,
+        release,
     )
 }
 
@@ -124,19 +124,19 @@ fn propose(store: &Store<Journal>, text: &str, deadline: Instant) -> Proposed {
 async fn until(condition: impl Fn() -> bool) {
     let deadline = soon();
     while !condition() {
-        assert!(now() < deadline, "never came true");
+        assert!(now() < deadline, "condition timed out");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
 
 #[tokio::test]
-async fn commands_are_applied_in_order_and_shown_before_the_answer() {
+async fn commands_are_applied_in_order_and_visible_before_the_reply() {
     let store = open(Volatile);
     for number in 1..=100u64 {
         let applied = store
             .propose([0; 16], number.to_string().into(), soon())
             .await;
-        // The first entry is the leader's own.
+        // The first entry is the leader's no-op.
         let index = number + 1;
         let outcome = Bytes::from(index.to_string());
         assert_eq!(applied, Ok(Applied { index, outcome }));
@@ -148,7 +148,7 @@ async fn commands_are_applied_in_order_and_shown_before_the_answer() {
 
 #[tokio::test]
 async fn proposals_that_wait_together_share_a_write() {
-    let (disk, writes, let_go) = gate();
+    let (disk, writes, release) = gate();
     let store = open(disk);
     let first = propose(&store, "first", soon());
     until(|| writes.load(Ordering::SeqCst) == 1).await;
@@ -159,8 +159,8 @@ async fn proposals_that_wait_together_share_a_write() {
     for _ in 0..60 {
         tokio::task::yield_now().await;
     }
-    let_go.send(Ok(())).expect("alive");
-    let_go.send(Ok(())).expect("alive");
+    release.send(Ok(())).expect("alive");
+    release.send(Ok(())).expect("alive");
     assert_eq!(first.await.expect("joins").expect("applied").index, 2);
     for proposed in rest {
         proposed.await.expect("joins").expect("applied");
@@ -170,7 +170,7 @@ async fn proposals_that_wait_together_share_a_write() {
 
 #[tokio::test]
 async fn a_full_queue_makes_callers_wait_no_longer_than_their_deadline() {
-    let (disk, writes, let_go) = gate();
+    let (disk, writes, release) = gate();
     let options = Options {
         queue: NonZeroUsize::MIN,
         ..Options::new(now)
@@ -185,7 +185,7 @@ async fn a_full_queue_makes_callers_wait_no_longer_than_their_deadline() {
         propose(&store, "3", brief).await.expect("joins"),
         Err(ProposeError::Expired)
     );
-    drop(let_go);
+    drop(release);
     first.await.expect("joins").expect("applied");
     second.await.expect("joins").expect("applied");
     assert_eq!(*store.view(), ["1", "2"]);
@@ -193,7 +193,7 @@ async fn a_full_queue_makes_callers_wait_no_longer_than_their_deadline() {
 
 #[tokio::test]
 async fn a_deadline_during_the_write_leaves_the_outcome_unknown() {
-    let (disk, writes, let_go) = gate();
+    let (disk, writes, release) = gate();
     // The store's clock lags, so it accepts the command however late its thread runs.
     let options = Options::new(|| now() - Duration::from_secs(20));
     let store = Store::open(MemberId([7; 16]), Journal::default(), disk, options).expect("opens");
@@ -203,12 +203,12 @@ async fn a_deadline_during_the_write_leaves_the_outcome_unknown() {
     until(|| writes.load(Ordering::SeqCst) == 1).await;
     let late = store.at_least(2, now() + Duration::from_millis(5)).await;
     assert_eq!(late.expect_err("late"), WaitError::Late { index: 2 });
-    let_go.send(Ok(())).expect("alive");
+    release.send(Ok(())).expect("alive");
     assert_eq!(*store.at_least(2, soon()).await.expect("applied"), ["slow"]);
 }
 
 #[tokio::test]
-async fn a_panic_of_the_machine_is_told_to_all() {
+async fn state_machine_panic_is_reported_to_all_callers() {
     let store = open(Volatile);
     let waiting = store.clone();
     let at_least = async move { waiting.at_least(9, soon()).await };
@@ -219,7 +219,7 @@ async fn a_panic_of_the_machine_is_told_to_all() {
     let ended = store.ended().await;
     let text = ended.to_string();
     assert!(
-        text.contains("panicked on entry 2") && text.contains("told to"),
+        text.contains("panicked on entry 2") && text.contains("injected panic"),
         "{text}"
     );
     assert_eq!(proposed, Err(ProposeError::Stopped(ended.clone())));
@@ -233,17 +233,17 @@ async fn a_panic_of_the_machine_is_told_to_all() {
 }
 
 #[tokio::test]
-async fn a_failing_disk_ends_the_store() {
-    let (disk, _, let_go) = gate();
+async fn disk_error_stops_the_store() {
+    let (disk, _, release) = gate();
     let store = open(disk);
-    let_go
+    release
         .send(Err(io::Error::other("no space left")))
         .expect("alive");
     let proposed = store.propose([0; 16], Bytes::from("x"), soon()).await;
     let error = proposed.expect_err("not written").to_string();
     assert_eq!(
         error,
-        "the store has ended: cannot write the log: no space left"
+        "the store has stopped: cannot write the log: no space left"
     );
     assert!(
         store.view().is_empty(),
@@ -252,14 +252,14 @@ async fn a_failing_disk_ends_the_store() {
 }
 
 #[tokio::test]
-async fn a_shutdown_finishes_what_was_proposed_and_refuses_the_rest() {
-    let (disk, writes, let_go) = gate();
+async fn shutdown_finishes_pending_proposals_and_rejects_new_ones() {
+    let (disk, writes, release) = gate();
     let store = open(disk);
     let before = propose(&store, "before", soon());
     until(|| writes.load(Ordering::SeqCst) == 1).await;
     let also = propose(&store, "also before", soon());
     tokio::task::yield_now().await;
-    drop(let_go);
+    drop(release);
     assert_eq!(store.shutdown().await, Ended::Shutdown);
     before.await.expect("joins").expect("applied");
     also.await.expect("joins").expect("applied");
@@ -269,7 +269,7 @@ async fn a_shutdown_finishes_what_was_proposed_and_refuses_the_rest() {
 }
 
 #[tokio::test]
-async fn a_store_goes_on_where_the_last_one_ended() {
+async fn reopened_store_resumes_the_log() {
     let disk = MemoryDisk::new();
     let store = open(disk.clone());
     for text in ["a", "b"] {
@@ -281,7 +281,7 @@ async fn a_store_goes_on_where_the_last_one_ended() {
     store.shutdown().await;
     let store = open(disk);
     assert_eq!(*store.view(), ["a", "b"]);
-    // Two commands, and an entry of the leader's own each time.
+    // Two commands, and one no-op per start.
     assert_eq!(store.applied(), 4);
     let applied = store
         .propose([0; 16], Bytes::from("c"), soon())
@@ -315,7 +315,7 @@ fn short_log() -> Options {
 }
 
 #[tokio::test]
-async fn a_snapshot_stands_for_the_log_before_it() {
+async fn snapshot_replaces_earlier_entries() {
     let mut disk = MemoryDisk::new();
     let open = |disk: &MemoryDisk| {
         let journal = Journal::default();
@@ -323,7 +323,7 @@ async fn a_snapshot_stands_for_the_log_before_it() {
     };
     let store = open(&disk);
     let mut texts = Vec::new();
-    // Snapshots are made meanwhile, and written as time passes.
+    // Snapshots are encoded and written in the background.
     until_async(async || {
         let text = texts.len().to_string();
         store
@@ -346,12 +346,12 @@ async fn a_snapshot_stands_for_the_log_before_it() {
 async fn until_async(mut condition: impl AsyncFnMut() -> bool) {
     let deadline = soon();
     while !condition().await {
-        assert!(now() < deadline, "never came true");
+        assert!(now() < deadline, "condition timed out");
     }
 }
 
 #[tokio::test]
-async fn a_panic_while_a_snapshot_is_made_is_told_to_all() {
+async fn snapshot_panic_stops_the_store() {
     let journal = Journal::default();
     let store = Store::open(MemberId([7; 16]), journal, Volatile, short_log()).expect("opens");
     for _ in 0..4 {
@@ -360,7 +360,7 @@ async fn a_panic_while_a_snapshot_is_made_is_told_to_all() {
     }
     let ended = store.ended().await.to_string();
     assert!(
-        ended.contains("panicked when its snapshot at entry"),
+        ended.contains("panicked while encoding the snapshot at entry"),
         "{ended}"
     );
 }
@@ -373,12 +373,12 @@ async fn a_command_that_is_too_large_is_refused() {
     let error = refused.expect_err("too large").to_string();
     assert_eq!(
         error,
-        "a command of 8388609 bytes is too large: at most 8388608 are taken"
+        "a command of 8388609 bytes is too large: the limit is 8388608"
     );
     assert!(store.view().is_empty());
 }
 
-/// A disk that panics: on its second write, or by what it says is stored.
+/// A disk that loads the given state and panics on its second write.
 struct Broken(Option<Stored>);
 
 impl Disk for Broken {
@@ -405,7 +405,7 @@ impl Disk for Broken {
 }
 
 #[tokio::test]
-async fn a_panic_of_the_store_itself_is_told_to_all() {
+async fn driver_panic_is_reported_to_all_callers() {
     let store = open(Broken(None));
     let waiting = store.clone();
     let (proposed, waited) = tokio::join!(
@@ -422,7 +422,7 @@ async fn a_panic_of_the_store_itself_is_told_to_all() {
 }
 
 #[test]
-fn a_log_that_contradicts_itself_is_not_opened() {
+fn inconsistent_log_is_rejected() {
     let entry = Entry {
         index: 5,
         term: 1,
@@ -439,7 +439,7 @@ fn a_log_that_contradicts_itself_is_not_opened() {
     assert!(error.contains("a gap in the log"), "{error}");
 }
 
-/// Drives the stepper to its end.
+/// Drives the stepper until the store stops.
 async fn drive<D: Disk>(mut stepper: Stepper<Journal, D>) -> Ended {
     loop {
         stepper.until_due().await;
@@ -451,7 +451,7 @@ async fn drive<D: Disk>(mut stepper: Stepper<Journal, D>) -> Ended {
 }
 
 #[tokio::test]
-async fn a_store_that_is_stepped_does_nothing_between_two_steps() {
+async fn stepped_store_is_idle_between_steps() {
     let disk = MemoryDisk::new();
     let member = MemberId([7; 16]);
     let mut options = Options::new(now);
@@ -463,7 +463,7 @@ async fn a_store_that_is_stepped_does_nothing_between_two_steps() {
     stepper.until_due().await;
     tokio::task::yield_now().await;
     assert!(store.view().is_empty());
-    stepper = stepper.turn().expect("goes on");
+    stepper = stepper.turn().expect("still running");
     assert_eq!(*store.view(), ["first"]);
     first.await.expect("joined").expect("committed");
     let second = propose(&store, "second", soon());
@@ -472,7 +472,7 @@ async fn a_store_that_is_stepped_does_nothing_between_two_steps() {
     let second = second.await.expect("joined");
     assert!(matches!(second, Err(ProposeError::Stopped(_))));
 
-    // What was not written when the stepper was dropped never was; snapshots come on the way.
+    // The unwritten command was lost with the stepper. The next commands trigger snapshots.
     let (store, stepper) = open();
     assert_eq!(*store.view(), ["first"]);
     let (ended, ()) = tokio::join!(drive(stepper), async {
@@ -487,7 +487,7 @@ async fn a_store_that_is_stepped_does_nothing_between_two_steps() {
     assert!(disk.clone().load().expect("loads").snapshot.is_some());
     let (store, stepper) = open();
     assert_eq!(store.view().len(), 9);
-    // Without handles there is nobody to serve.
+    // Dropping the last handle stops the store.
     let (ended, ()) = tokio::join!(drive(stepper), async { drop(store) });
     assert_eq!(ended, Ended::Shutdown);
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::log::Identity;
-use crate::recent::Recent;
+use crate::memory_log::MemoryLog;
 use proptest::prelude::*;
 use protobuf::Message as _;
 use raft::eraftpb::{self, MessageType};
@@ -35,7 +35,7 @@ fn new(stored: &Stored) -> Core {
     Core::new(MEMBER, stored, compaction, 7)
 }
 
-/// A leader whose first entry is committed.
+/// Returns a leader whose first entry is committed.
 fn leader() -> Core {
     let mut core = new(&Stored::default());
     core.step(at(0), Input::Tick);
@@ -44,17 +44,17 @@ fn leader() -> Core {
 }
 
 fn entries(entries: &[Entry]) -> String {
-    let one = |entry: &Entry| match &entry.payload {
+    let describe = |entry: &Entry| match &entry.payload {
         Payload::Empty | Payload::Members(_) => format!(" ({})", entry.index),
         Payload::Command { .. } => format!(" {}", entry.index),
     };
-    entries.iter().map(one).collect()
+    entries.iter().map(describe).collect()
 }
 
 /// Formats outputs as short text: `persist 2: 2 3`, `apply (1) 2=7`, `reply 7 Unknown`. Brackets mark an entry
 /// that the leader added itself.
-fn say(outputs: Vec<Output>) -> Vec<String> {
-    let one = |output| match output {
+fn render(outputs: Vec<Output>) -> Vec<String> {
+    let describe = |output| match output {
         Output::Persist(write) => {
             let piece = write.piece.map_or_else(String::new, |piece| {
                 let last = if piece.last { ", last" } else { "" };
@@ -67,13 +67,13 @@ fn say(outputs: Vec<Output>) -> Vec<String> {
             )
         }
         Output::Apply(committed) => {
-            let one = |committed: Committed| {
+            let describe = |committed: Committed| {
                 let ticket = committed.ticket.map(|ticket| format!("={ticket}"));
                 entries(&[committed.entry]) + &ticket.unwrap_or_default()
             };
             format!(
                 "apply{}",
-                committed.into_iter().map(one).collect::<String>()
+                committed.into_iter().map(describe).collect::<String>()
             )
         }
         Output::Reply(ticket, reply) => format!("reply {ticket} {reply:?}"),
@@ -81,50 +81,50 @@ fn say(outputs: Vec<Output>) -> Vec<String> {
         Output::Snapshot(index) => format!("snapshot {index}"),
         Output::Restore(_) | Output::Load(_) | Output::End(_) => format!("{output:?}"),
     };
-    outputs.into_iter().map(one).collect()
+    outputs.into_iter().map(describe).collect()
 }
 
 fn propose(core: &mut Core, ticket: Ticket) -> Vec<String> {
-    say(core.step(at(1), Input::Propose(vec![proposal(ticket, 9_999)])))
+    render(core.step(at(1), Input::Propose(vec![proposal(ticket, 9_999)])))
 }
 
 #[test]
-fn nobody_is_served_before_the_election_is_on_disk() {
+fn requests_wait_until_the_election_is_durable() {
     let mut core = new(&Stored::default());
     let not_leader = "reply 7 NotLeader { hint: None }";
     assert_eq!(propose(&mut core, 7), [not_leader]);
     // A read waits for a leader.
     assert!(core.step(at(0), read(7)).is_empty());
-    assert_eq!(say(core.step(at(0), Input::Tick)), ["persist 1: (1)"]);
+    assert_eq!(render(core.step(at(0), Input::Tick)), ["persist 1: (1)"]);
     assert!(propose(&mut core, 8).is_empty());
     let outputs = core.step(at(0), Input::Persisted(1));
     let read = "reply 7 ReadAt(1)";
-    assert_eq!(say(outputs), ["apply (1)", read, "persist 2: 2"]);
+    assert_eq!(render(outputs), ["apply (1)", read, "persist 2: 2"]);
     let outputs = core.step(at(0), Input::Persisted(2));
-    assert_eq!(say(outputs), ["apply 2=8"]);
+    assert_eq!(render(outputs), ["apply 2=8"]);
 }
 
 #[test]
-fn what_comes_during_a_write_shares_the_next() {
+fn proposals_during_a_write_are_batched() {
     let mut core = leader();
     assert_eq!(propose(&mut core, 5), ["persist 2: 2"]);
     assert!(propose(&mut core, 6).is_empty());
     assert!(propose(&mut core, 7).is_empty());
     let outputs = core.step(at(2), Input::Persisted(2));
-    assert_eq!(say(outputs), ["apply 2=5", "persist 3: 3 4"]);
+    assert_eq!(render(outputs), ["apply 2=5", "persist 3: 3 4"]);
     let outputs = core.step(at(3), Input::Persisted(3));
-    assert_eq!(say(outputs), ["apply 3=6 4=7"]);
-    assert_eq!(say(core.step(at(3), read(8))), ["reply 8 ReadAt(4)"]);
+    assert_eq!(render(outputs), ["apply 3=6 4=7"]);
+    assert_eq!(render(core.step(at(3), read(8))), ["reply 8 ReadAt(4)"]);
 }
 
 #[test]
-fn a_deadline_before_the_log_is_certain_and_after_it_is_not() {
+fn timeout_is_definite_only_before_the_append() {
     let mut core = leader();
     let proposals = vec![proposal(5, 10), proposal(6, 20)];
     let outputs = core.step(at(10), Input::Propose(proposals));
-    assert_eq!(say(outputs), ["reply 5 Expired", "persist 2: 2"]);
-    assert_eq!(say(core.step(at(20), Input::Tick)), ["reply 6 Unknown"]);
-    assert_eq!(say(core.step(at(21), Input::Persisted(2))), ["apply 2"]);
+    assert_eq!(render(outputs), ["reply 5 Expired", "persist 2: 2"]);
+    assert_eq!(render(core.step(at(20), Input::Tick)), ["reply 6 Unknown"]);
+    assert_eq!(render(core.step(at(21), Input::Persisted(2))), ["apply 2"]);
 }
 
 fn stored() -> Stored {
@@ -152,41 +152,41 @@ fn stored() -> Stored {
 fn a_log_found_on_disk_is_applied_after_the_election() {
     let mut core = new(&stored());
     let outputs = core.step(at(0), Input::Tick);
-    assert_eq!(say(outputs.clone()), ["persist 1: (3)"]);
+    assert_eq!(render(outputs.clone()), ["persist 1: (3)"]);
     let Some(Output::Persist(write)) = outputs.first() else {
         panic!("nothing to persist");
     };
     let hard = write.hard.expect("the vote is persisted with the entry");
     assert_eq!((hard.term, hard.vote), (5, u64::from_be_bytes([1; 8])));
     let outputs = core.step(at(0), Input::Persisted(1));
-    assert_eq!(say(outputs), ["apply (1) (2) (3)"]);
+    assert_eq!(render(outputs), ["apply (1) (2) (3)"]);
     assert_eq!(propose(&mut core, 1), ["persist 2: 4"]);
 }
 
 #[test]
-fn a_write_without_room_is_tried_again_and_nothing_else_is_taken() {
+fn full_disk_retries_the_write_and_rejects_proposals() {
     let mut core = leader();
     assert_eq!(propose(&mut core, 5), ["persist 2: 2"]);
     assert!(propose(&mut core, 6).is_empty());
-    let told = "NoRoom { logged: true }";
+    let reply = "NoRoom { logged: true }";
     assert_eq!(
-        say(core.step(at(3), Input::NoRoom(2))),
-        [format!("reply 5 {told}"), format!("reply 6 {told}")]
+        render(core.step(at(3), Input::NoRoom(2))),
+        [format!("reply 5 {reply}"), format!("reply 6 {reply}")]
     );
     assert_eq!(propose(&mut core, 7), ["reply 7 NoRoom { logged: false }"]);
     assert!(core.step(at(500), Input::Tick).is_empty(), "too early");
-    assert_eq!(say(core.step(at(1003), Input::Tick)), ["persist 2: 2"]);
+    assert_eq!(render(core.step(at(1003), Input::Tick)), ["persist 2: 2"]);
     assert!(core.step(at(1004), Input::NoRoom(2)).is_empty());
-    assert_eq!(say(core.step(at(2004), Input::Tick)), ["persist 2: 2"]);
+    assert_eq!(render(core.step(at(2004), Input::Tick)), ["persist 2: 2"]);
     let outputs = core.step(at(2005), Input::Persisted(2));
-    assert_eq!(say(outputs), ["apply 2", "persist 3: 3"]);
+    assert_eq!(render(outputs), ["apply 2", "persist 3: 3"]);
     assert!(propose(&mut core, 8).is_empty());
     let outputs = core.step(at(2006), Input::Persisted(3));
-    assert_eq!(say(outputs), ["apply 3", "persist 4: 4"]);
+    assert_eq!(render(outputs), ["apply 3", "persist 4: 4"]);
 }
 
 #[test]
-fn a_long_log_gives_way_to_a_snapshot_piece_by_piece() {
+fn compaction_writes_the_snapshot_in_chunks() {
     let mut core = leader();
     for ticket in 2..=4 {
         assert_eq!(
@@ -194,26 +194,26 @@ fn a_long_log_gives_way_to_a_snapshot_piece_by_piece() {
             [format!("persist {ticket}: {ticket}")]
         );
         let outputs = core.step(at(1), Input::Persisted(ticket));
-        assert_eq!(say(outputs), [format!("apply {ticket}={ticket}")]);
+        assert_eq!(render(outputs), [format!("apply {ticket}={ticket}")]);
     }
     assert_eq!(propose(&mut core, 5), ["persist 5: 5", "snapshot 4"]);
     let outputs = core.step(at(1), Input::Persisted(5));
-    assert_eq!(say(outputs), ["apply 5=5"]);
+    assert_eq!(render(outputs), ["apply 5=5"]);
     assert_eq!(propose(&mut core, 6), ["persist 6: 6"]);
-    let data = Bytes::from(vec![0; PIECE_BYTES * 2 + 1]);
+    let data = Bytes::from(vec![0; WRITE_CHUNK_BYTES * 2 + 1]);
     assert!(
         core.step(at(2), Input::Snapshot { index: 4, data })
             .is_empty()
     );
-    // Pieces join other writes if there are any, else they are written at ticks.
-    assert_eq!(say(core.step(at(2), Input::Persisted(6))), ["apply 6=6"]);
+    // Chunks piggyback on other writes, or else are written on ticks.
+    assert_eq!(render(core.step(at(2), Input::Persisted(6))), ["apply 6=6"]);
     assert_eq!(propose(&mut core, 7), ["persist 7: 7 snapshot@4+0"]);
-    assert_eq!(say(core.step(at(2), Input::Persisted(7))), ["apply 7=7"]);
+    assert_eq!(render(core.step(at(2), Input::Persisted(7))), ["apply 7=7"]);
     let outputs = core.step(at(3), Input::Tick);
-    assert_eq!(say(outputs), ["persist 8: snapshot@4+1048576"]);
+    assert_eq!(render(outputs), ["persist 8: snapshot@4+1048576"]);
     assert!(core.step(at(3), Input::Persisted(8)).is_empty());
     let outputs = core.step(at(4), Input::Tick);
-    assert_eq!(say(outputs), ["persist 9: snapshot@4+2097152, last"]);
+    assert_eq!(render(outputs), ["persist 9: snapshot@4+2097152, last"]);
     assert_eq!(core.consensus.log().size().0, 7);
     assert!(core.step(at(4), Input::Persisted(9)).is_empty());
     assert_eq!(core.consensus.log().size().0, 3, "5 to 7 are left");
@@ -227,19 +227,19 @@ fn the_only_member_stays_the_leader() {
         assert!(core.step(at(tick * 30), Input::Tick).is_empty());
     }
     let outputs = core.step(at(15_000), read(1));
-    assert_eq!(say(outputs), ["reply 1 ReadAt(1)"]);
+    assert_eq!(render(outputs), ["reply 1 ReadAt(1)"]);
 }
 
 #[test]
-fn strangers_are_not_heard() {
+fn misaddressed_and_malformed_messages_are_dropped() {
     let mut core = new(&stored());
     core.step(at(0), Input::Tick);
     core.step(at(0), Input::Persisted(1));
-    let stranger = MemberId([3; 16]);
+    let non_member = MemberId([3; 16]);
     for (cluster, from, to) in [
-        (ClusterId([9; 16]), stranger, MEMBER),
-        (CLUSTER, stranger, MemberId([4; 16])),
-        (CLUSTER, stranger, MEMBER),
+        (ClusterId([9; 16]), non_member, MEMBER),
+        (CLUSTER, non_member, MemberId([4; 16])),
+        (CLUSTER, non_member, MEMBER),
         (CLUSTER, MEMBER, MEMBER),
     ] {
         for body in [&b"\xff\xff"[..], b""] {
@@ -277,11 +277,11 @@ fn deliver(core: &mut Core, body: &Body) -> Vec<Output> {
     others
 }
 
-/// A heartbeat from the leader, or its offer of the snapshot at index 9.
+/// Returns a heartbeat from the leader, or its offer of the snapshot at index 9.
 fn from_leader(kind: MessageType, term: u64) -> Body {
     let mut message = eraftpb::Message::new();
     message.set_msg_type(kind);
-    (message.from, message.to, message.term) = (LEADER.number(), MEMBER.number(), term);
+    (message.from, message.to, message.term) = (LEADER.raft_id(), MEMBER.raft_id(), term);
     if kind == MessageType::MsgSnapshot {
         let roles = [(LEADER, Role::Voter), (MEMBER, Role::Learner)];
         let members = Members::of(roles.map(|(id, role)| {
@@ -289,8 +289,8 @@ fn from_leader(kind: MessageType, term: u64) -> Body {
             (id, Member { role, context })
         }));
         let position = Position { index: 9, term: 1 };
-        let log = Recent::new(Default::default(), position, members, Default::default());
-        let snapshot = raft::Storage::snapshot(&log, 0, MEMBER.number());
+        let log = MemoryLog::new(Default::default(), position, members, Default::default());
+        let snapshot = raft::Storage::snapshot(&log, 0, MEMBER.raft_id());
         message.set_snapshot(snapshot.expect("a snapshot with this member"));
     }
     Body::Raft(message.write_to_bytes().expect("in memory").into())
@@ -304,8 +304,8 @@ fn a_snapshot_offered_in_an_earlier_term_is_not_requested_again() {
         ..Stored::default()
     });
     let is_installed = |core: &mut Core| {
-        let data = Body::Part(9, Place::Data(0), Content::Data(Bytes::new()));
-        let blobs = Body::Part(9, Place::Blobs(None), Content::Blobs(Vec::new()));
+        let data = Body::Chunk(9, Place::Data(0), Content::Data(Bytes::new()));
+        let blobs = Body::Chunk(9, Place::Blobs(None), Content::Blobs(Vec::new()));
         deliver(core, &data);
         let outputs = deliver(core, &blobs);
         outputs.iter().any(|it| matches!(it, Output::Restore(_)))
@@ -333,7 +333,7 @@ proptest! {
         let (mut now, mut ticket, mut on_disk, mut applied) = (0, 0, 1, 1);
         let mut writes = Vec::new();
         let mut snapshots = Vec::new();
-        let mut open = std::collections::BTreeSet::new();
+        let mut pending = std::collections::BTreeSet::new();
         let finish = [(2, 0), (0, 9_999)].repeat(8);
         for (kind, amount) in steps.into_iter().chain(finish) {
             now += amount;
@@ -342,7 +342,7 @@ proptest! {
                 1 => {
                     let proposals = (0..amount % 4).map(|_| {
                         ticket += 1;
-                        open.insert(ticket);
+                        pending.insert(ticket);
                         proposal(ticket, now + amount)
                     });
                     Input::Propose(proposals.collect())
@@ -366,7 +366,7 @@ proptest! {
                 }
                 _ => {
                     ticket += 1;
-                    open.insert(ticket);
+                    pending.insert(ticket);
                     read(ticket)
                 }
             };
@@ -381,10 +381,10 @@ proptest! {
                         prop_assert_eq!(entry.index, applied);
                         prop_assert!(applied <= on_disk);
                         if let Some(ticket) = ticket {
-                            prop_assert!(open.remove(&ticket));
+                            prop_assert!(pending.remove(&ticket));
                         }
                     },
-                    Output::Reply(ticket, _) => prop_assert!(open.remove(&ticket)),
+                    Output::Reply(ticket, _) => prop_assert!(pending.remove(&ticket)),
                     Output::Send(_) | Output::Load(_) | Output::Restore(_) | Output::End(_) => {
                         prop_assert!(false, "there are no others");
                     }
@@ -395,6 +395,6 @@ proptest! {
                 }
             }
         }
-        prop_assert!(open.is_empty(), "{:?} wait for ever", open);
+        prop_assert!(pending.is_empty(), "{:?} wait for ever", pending);
     }
 }

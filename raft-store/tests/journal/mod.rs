@@ -1,5 +1,5 @@
-//! A machine that remembers the commands `writer:number`, and keeps the blobs of the newest three
-//! of each writer. Whether all that was acknowledged is there, once and in order, is easily seen.
+//! A test state machine for commands of the form `writer:number`. It panics if one is lost, duplicated or reordered,
+//! and retains the blobs of each writer's last three commands.
 
 #![allow(
     dead_code,
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raft_store::{Blob, BlobId, Machine, RestoreError};
 
-/// How many blobs of each writer are kept.
-pub(crate) const KEPT: u64 = 3;
+/// The number of blobs retained per writer.
+pub(crate) const RETAINED: u64 = 3;
 
-/// By writer, how many commands were applied; they carry the numbers from 0 on.
+/// The number of applied commands per writer. Commands are numbered from 0.
 pub(crate) type Counts = BTreeMap<u64, u64>;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(crate) fn command(writer: u64, number: u64) -> Bytes {
     Bytes::from(format!("{writer}:{number}"))
 }
 
-/// The blob that goes with a command; some are large.
+/// Returns the blob of a command. Some are large.
 pub(crate) fn blob(writer: u64, number: u64) -> Blob {
     let mut id = [0; 32];
     id[..8].copy_from_slice(&writer.to_le_bytes());
@@ -44,7 +44,7 @@ impl Machine for Journal {
     type View = Counts;
 
     fn apply(&mut self, _: u64, command: &[u8]) -> Bytes {
-        let text = str::from_utf8(command).expect("a text");
+        let text = str::from_utf8(command).expect("UTF-8");
         let (writer, number) = text.split_once(':').expect("two numbers");
         let writer = writer.parse().expect("a number");
         let number: u64 = number.parse().expect("a number");
@@ -54,7 +54,7 @@ impl Machine for Journal {
             "commands of {writer}: lost, repeated or out of order"
         );
         *count += 1;
-        if let Some(old) = number.checked_sub(KEPT) {
+        if let Some(old) = number.checked_sub(RETAINED) {
             self.released.push(blob(writer, old).id);
         }
         Bytes::from(number.to_string())

@@ -1,9 +1,9 @@
-//! The durable disk: log, hard state, snapshots and blobs in one database file.
+//! The production disk: log, hard state, snapshots and blobs in one redb file.
 //!
-//! Every write is one two-phase commit, so a damaged newest commit never rolls back acknowledged data. Opening reads
-//! and checks everything: the pages, the header and the entries have checksums, and the log must have no gaps.
+//! Every write is a two-phase commit, so corruption of the latest commit never rolls back acknowledged data. Opening
+//! verifies the checksums of all pages, the header and the entries, and that the log has no gaps.
 //!
-//! **Invariant**: a file that is not exactly what was written is refused and left as it is.
+//! **Invariant**: a corrupt file is rejected and left unmodified.
 
 mod format1;
 #[cfg(test)]
@@ -20,7 +20,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use crate::disk::{Disk, PART_BYTES};
+use crate::backend::{Backend, RandomAccessFile};
+use crate::disk::{Disk, TRANSFER_CHUNK_BYTES};
 use crate::file_lock::FileLock;
 use crate::log::{
     BlobChange, ClusterId, Entry, HardState, Identity, MemberId, Payload, Piece, Snapshot, Stored,
@@ -28,7 +29,6 @@ use crate::log::{
 };
 use crate::machine::{Blob, BlobId};
 use crate::membership::Members;
-use crate::sealed::{Bytewise, Sealed};
 
 pub use format1::Format1Log;
 
@@ -40,30 +40,30 @@ const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOT: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("snapshot");
 /// Key: id. Value: checksum, bytes.
 const BLOBS: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("blobs");
-/// Blobs of a snapshot from another member, in the same form. They become the blobs once it is installed.
+/// Staged blobs of an incoming snapshot. This table replaces [`BLOBS`] when the snapshot is installed.
 const RECEIVED: TableDefinition<'_, &[u8; 32], &[u8]> = TableDefinition::new("received");
 
 /// The file format that this version writes.
 const FORMAT: u32 = 3;
-/// The oldest format that it opens without a migration. It differs in the meta row, which ends before [`Meta::joining`].
-const OLDEST: u32 = 2;
+/// The oldest format that needs no migration. Its meta row ends before [`Meta::joining`].
+const MIN_FORMAT: u32 = 2;
 /// Size limit of a row. With the database's overhead, it fills a page whose size is a power of two.
 const ROW_BYTES: usize = (64 << 10) - 512;
-/// Page cache size. A small one is enough, because the log is read once and blobs seldom.
+/// The page cache size. It can be small, because the log is read once and blobs rarely.
 const CACHE_BYTES: usize = 16 << 20;
 const FILE: &str = "log.redb";
 
-/// The error when a log cannot be opened.
+/// An error opening or creating a log.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// There is no log.
+    /// The log does not exist.
     #[error("there is no log at `{file}`")]
     Missing {
         /// Path of the log.
         file: String,
     },
-    /// There is a log already.
-    #[error("there is a log at `{file}` already: it is never overwritten")]
+    /// The log already exists.
+    #[error("the log `{file}` already exists; refusing to overwrite it")]
     Exists {
         /// Path of the log.
         file: String,
@@ -74,8 +74,8 @@ pub enum OpenError {
         /// Path of the log.
         file: String,
     },
-    /// The file is damaged. It was left as it is.
-    #[error("the log `{file}` is damaged ({what}) and was left as it is")]
+    /// The file is corrupt. It was not modified.
+    #[error("the log `{file}` is damaged ({what}) and was not modified")]
     Damaged {
         /// Path of the log.
         file: String,
@@ -84,7 +84,7 @@ pub enum OpenError {
     },
     /// A newer version wrote it.
     #[error(
-        "the log `{file}` has format {format} and this version knows format {FORMAT}: \
+        "the log `{file}` has format {format} and this version supports format {FORMAT}: \
          run the version that wrote it, or a newer one"
     )]
     Newer {
@@ -114,7 +114,7 @@ pub enum OpenError {
         /// The cluster that it should belong to.
         expected: ClusterId,
     },
-    /// An error of the operating system.
+    /// An I/O error.
     #[error("cannot open the log `{file}`")]
     Io {
         /// Path of the log.
@@ -129,14 +129,14 @@ pub enum OpenError {
 struct Meta {
     identity: Identity,
     hard: HardState,
-    /// The last entry of the log, or that of the snapshot if the log is empty.
+    /// The last log index, or the snapshot's index if the log is empty.
     last: u64,
     /// Index, term, size and checksum of the snapshot; zeros if there is none.
     snapshot: (u64, u64, u64, u32),
     blobs: u64,
-    /// True if the member waits to be added to a cluster.
+    /// Whether the member has yet to join a cluster.
     joining: bool,
-    /// The encoded members at the snapshot; empty if it is from a time when each cluster had one member.
+    /// The encoded membership at the snapshot. Empty for snapshots in the single-member formats.
     members: Bytes,
 }
 
@@ -175,12 +175,12 @@ impl Meta {
             .for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
         bytes.push(u8::from(self.joining));
         bytes.extend_from_slice(&self.members);
-        sealed(&bytes)
+        with_checksum(&bytes)
     }
 
     /// Decodes a meta row. The error is a format that is not in `formats`, or `None` if the row is damaged.
     fn decode(row: &[u8], formats: &RangeInclusive<u32>) -> Result<Self, Option<u32>> {
-        let mut bytes = Bytes::copy_from_slice(unsealed(row).ok_or(None)?);
+        let mut bytes = Bytes::copy_from_slice(verify_checksum(row).ok_or(None)?);
         let format = u32::from_le_bytes(take(&mut bytes).ok_or(None)?);
         if !formats.contains(&format) {
             return Err(Some(format));
@@ -207,7 +207,7 @@ impl Meta {
             ),
             ..Self::new(identity, false)
         };
-        if format > OLDEST {
+        if format > MIN_FORMAT {
             meta.joining = take::<1>(&mut bytes).ok_or(None)?[0] != 0;
             meta.members = bytes;
         }
@@ -216,19 +216,19 @@ impl Meta {
 }
 
 /// Puts a checksum in front of `bytes`.
-fn sealed(bytes: &[u8]) -> Vec<u8> {
+fn with_checksum(bytes: &[u8]) -> Vec<u8> {
     [&crc32fast::hash(bytes).to_le_bytes(), bytes].concat()
 }
 
-/// Checks and removes the checksum of [`sealed`]; `None` if the data has changed.
-fn unsealed(row: &[u8]) -> Option<&[u8]> {
+/// Verifies and strips the checksum added by [`with_checksum`]. Returns `None` on a mismatch.
+fn verify_checksum(row: &[u8]) -> Option<&[u8]> {
     let (checksum, bytes) = row.split_first_chunk::<4>()?;
     (u32::from_le_bytes(*checksum) == crc32fast::hash(bytes)).then_some(bytes)
 }
 
-/// The parts of an incomplete snapshot that are on disk.
+/// The progress of a partially written snapshot.
 #[derive(Debug, Clone)]
-struct Partial {
+struct PartialSnapshot {
     index: u64,
     size: u64,
     checksum: crc32fast::Hasher,
@@ -237,44 +237,43 @@ struct Partial {
 /// A log in a file, which it locks exclusively.
 #[derive(Debug)]
 pub struct DurableDisk<F = File> {
-    file: Sealed<F>,
+    file: Backend<F>,
     /// The file's name in errors.
     name: String,
     /// Closed between a failed write and the next one.
     database: Option<Database>,
     meta: Meta,
-    partial: Option<Partial>,
+    partial: Option<PartialSnapshot>,
     /// The last field, so that it is dropped last: the database writes to the file while it closes.
     lock: Option<FileLock>,
 }
 
 impl DurableDisk {
-    /// Creates the log of a new cluster in `directory`, which must exist. This member is its first. Creates all of it
-    /// or nothing.
+    /// Atomically creates the log of a new single-member cluster in `directory`, which must exist.
     pub fn create(directory: &Path, identity: Identity) -> Result<Self, OpenError> {
         Self::create_in(directory, identity, false)
     }
 
-    /// Like [`Self::create`], but for a member that waits until an existing cluster adds it. Its id must be new.
+    /// Like [`Self::create`], but for a member that will join an existing cluster. Its ID must be new.
     pub fn create_joining(directory: &Path, identity: Identity) -> Result<Self, OpenError> {
         Self::create_in(directory, identity, true)
     }
 
-    /// Like [`Self::create_joining`], but has `fill` write to the log before it exists under its name. If that fails, there
-    /// is none.
+    /// Like [`Self::create_joining`], but calls `fill` before renaming the log into place. If that fails, no log is
+    /// created.
     pub fn create_filled(
         directory: &Path,
         identity: Identity,
         fill: impl FnOnce(&mut Self) -> io::Result<()>,
     ) -> Result<Self, OpenError> {
-        Self::create_by(directory, identity, true, fill)
+        Self::create_with(directory, identity, true, fill)
     }
 
     fn create_in(directory: &Path, identity: Identity, joining: bool) -> Result<Self, OpenError> {
-        Self::create_by(directory, identity, joining, |_| Ok(()))
+        Self::create_with(directory, identity, joining, |_| Ok(()))
     }
 
-    fn create_by(
+    fn create_with(
         directory: &Path,
         identity: Identity,
         joining: bool,
@@ -285,29 +284,29 @@ impl DurableDisk {
         if path.exists() {
             return Err(OpenError::Exists { file: name });
         }
-        let named = |source| OpenError::Io {
+        let with_name = |source| OpenError::Io {
             file: name.clone(),
             source,
         };
-        let draft = directory.join(format!("{FILE}.new"));
-        let file = create_private(&draft).map_err(named)?;
+        let temporary = directory.join(format!("{FILE}.new"));
+        let file = create_private(&temporary).map_err(with_name)?;
         let lock = lock(&file, &name)?;
-        file.set_len(0).map_err(named)?;
+        file.set_len(0).map_err(with_name)?;
         let mut disk = Self::create_as(Arc::new(file), name.clone(), identity, joining)?;
         disk.lock = Some(lock);
         if let Err(error) = fill(&mut disk) {
-            // What is left of the draft does no harm: the next one replaces it.
-            let _ = std::fs::remove_file(&draft);
-            return Err(named(error));
+            // A leftover temporary file is harmless: the next attempt overwrites it.
+            let _ = std::fs::remove_file(&temporary);
+            return Err(with_name(error));
         }
-        std::fs::rename(&draft, &path).map_err(named)?;
-        sync_directory(directory).map_err(named)?;
+        std::fs::rename(&temporary, &path).map_err(with_name)?;
+        sync_directory(directory).map_err(with_name)?;
         Ok(disk)
     }
 
-    /// Opens the log in `directory` and checks all of it.
+    /// Opens and verifies the log in `directory`.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
-        Self::open_locked(directory, &(OLDEST..=FORMAT))
+        Self::open_locked(directory, &(MIN_FORMAT..=FORMAT))
     }
 
     /// Locks and opens the log in `directory`, which must be in one of `formats`.
@@ -332,13 +331,13 @@ impl DurableDisk {
         directory.join(FILE).exists()
     }
 
-    /// The path of the log in `directory`.
+    /// Returns the path of the log in `directory`.
     pub fn path(directory: &Path) -> PathBuf {
         directory.join(FILE)
     }
 }
 
-/// Opens a file, or creates it for this user only: commands may have secrets in them.
+/// Opens a file, or creates it with mode 0600 because commands may contain secrets.
 fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false);
@@ -359,13 +358,13 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-impl<F: Bytewise> DurableDisk<F> {
+impl<F: RandomAccessFile> DurableDisk<F> {
     /// Creates the log of a new cluster in an empty file. Errors use `name` for the file.
     pub fn create_on(file: Arc<F>, name: String, identity: Identity) -> Result<Self, OpenError> {
         Self::create_as(file, name, identity, false)
     }
 
-    /// Like [`Self::create_on`], but for a member that waits until an existing cluster adds it.
+    /// Like [`Self::create_on`], but for a member that will join an existing cluster.
     pub fn create_joining_on(
         file: Arc<F>,
         name: String,
@@ -384,12 +383,12 @@ impl<F: Bytewise> DurableDisk<F> {
             database: None,
             meta: Meta::new(identity, joining),
             partial: None,
-            file: Sealed::new(file),
+            file: Backend::new(file),
             name,
             lock: None,
         };
         let created = builder(false).create_with_backend(disk.file.clone());
-        disk.database = Some(created.map_err(|error| disk.refusal(error))?);
+        disk.database = Some(created.map_err(|error| disk.open_error(error))?);
         disk.write(&Write::default())
             .map_err(|source| OpenError::Io {
                 file: disk.name.clone(),
@@ -398,9 +397,9 @@ impl<F: Bytewise> DurableDisk<F> {
         Ok(disk)
     }
 
-    /// Opens the log in this file and checks all of it. Errors use `name` for the file.
+    /// Opens and verifies the log in this file. Errors use `name` for the file.
     pub fn open_on(file: Arc<F>, name: String) -> Result<Self, OpenError> {
-        Self::open_in_format(file, name, &(OLDEST..=FORMAT))
+        Self::open_in_format(file, name, &(MIN_FORMAT..=FORMAT))
     }
 
     fn open_in_format(
@@ -412,24 +411,24 @@ impl<F: Bytewise> DurableDisk<F> {
             file: name.clone(),
             what: what.to_owned(),
         };
-        let file = Sealed::new(file);
+        let file = Backend::new(file);
         let intact = file.is_intact().map_err(|source| OpenError::Io {
             file: name.clone(),
             source,
         })?;
         if !intact {
-            return Err(damaged("its header is not what was written"));
+            return Err(damaged("header checksum mismatch"));
         }
-        // Hold back writes until everything is read and checked.
-        file.hold();
-        let nobody = Identity {
+        // Buffer writes until the whole file is verified.
+        file.start_buffering();
+        let placeholder = Identity {
             cluster: ClusterId([0; 16]),
             member: MemberId([0; 16]),
         };
         let mut disk = Self {
             file,
             database: None,
-            meta: Meta::new(nobody, false),
+            meta: Meta::new(placeholder, false),
             partial: None,
             name: name.clone(),
             lock: None,
@@ -437,9 +436,9 @@ impl<F: Bytewise> DurableDisk<F> {
         let backend = disk.file.clone();
         let opened = AssertUnwindSafe(|| builder(true).create_with_backend(backend));
         let opened = catch_unwind(opened).map_err(|_| damaged("it cannot be read"))?;
-        disk.database = Some(opened.map_err(|error| disk.refusal(error))?);
-        let row = disk.meta_row().map_err(|error| disk.refusal(error))?;
-        let row = row.ok_or_else(|| damaged("it does not say whose it is"))?;
+        disk.database = Some(opened.map_err(|error| disk.open_error(error))?);
+        let row = disk.meta_row().map_err(|error| disk.open_error(error))?;
+        let row = row.ok_or_else(|| damaged("metadata is missing"))?;
         disk.meta = Meta::decode(&row, formats).map_err(|format| match format {
             Some(format) if format < *formats.start() => OpenError::Older {
                 file: name.clone(),
@@ -449,12 +448,12 @@ impl<F: Bytewise> DurableDisk<F> {
                 file: name.clone(),
                 format,
             },
-            None => damaged("what it says of itself has changed"),
+            None => damaged("metadata is corrupt"),
         })?;
         Ok(disk)
     }
 
-    /// The cluster and member that the log belongs to.
+    /// Returns the cluster and member that the log belongs to.
     pub fn identity(&self) -> Identity {
         self.meta.identity
     }
@@ -472,7 +471,7 @@ impl<F: Bytewise> DurableDisk<F> {
         })
     }
 
-    fn refusal(&self, error: impl Into<redb::Error>) -> OpenError {
+    fn open_error(&self, error: impl Into<redb::Error>) -> OpenError {
         let file = self.name.clone();
         match error.into() {
             redb::Error::DatabaseAlreadyOpen => OpenError::InUse { file },
@@ -500,7 +499,7 @@ impl<F: Bytewise> DurableDisk<F> {
         Ok(table.get(0)?.map(|row| row.value().to_vec()))
     }
 
-    /// Reads everything that is stored. `Ok(Err)` describes damage.
+    /// Reads the stored state. The inner error describes corruption.
     fn read_all(&self) -> Result<Result<Stored, String>, redb::Error> {
         let Some(database) = &self.database else {
             return Ok(Err("it is closed".to_owned()));
@@ -514,20 +513,20 @@ impl<F: Bytewise> DurableDisk<F> {
             for row in table.range((index, 0)..=(index, u64::MAX))? {
                 let (key, bytes) = row?;
                 if key.value().1 != data.len() as u64 {
-                    return Ok(Err(format!("the snapshot at entry {index} has a hole")));
+                    return Ok(Err(format!("the snapshot at entry {index} has a gap")));
                 }
                 data.extend_from_slice(bytes.value());
             }
             if data.len() as u64 != size || crc32fast::hash(&data) != checksum {
-                return Ok(Err(format!("the snapshot at entry {index} has changed")));
+                return Ok(Err(format!("the snapshot at entry {index} is corrupt")));
             }
             let members = if self.meta.members.is_empty() {
-                Some(Members::alone(self.meta.identity.member))
+                Some(Members::single(self.meta.identity.member))
             } else {
                 Members::decode(self.meta.members.clone())
             };
             let Some(members) = members else {
-                return Ok(Err("its members cannot be understood".to_owned()));
+                return Ok(Err("its members cannot be decoded".to_owned()));
             };
             snapshot = Some(Snapshot {
                 index,
@@ -544,7 +543,7 @@ impl<F: Bytewise> DurableDisk<F> {
                 return Ok(Err(format!("entry {expected} is missing")));
             }
             let Some(entry) = decode_entry(expected, bytes.value()) else {
-                return Ok(Err(format!("entry {expected} has changed")));
+                return Ok(Err(format!("entry {expected} is corrupt")));
             };
             entries.push(entry);
         }
@@ -556,7 +555,7 @@ impl<F: Bytewise> DurableDisk<F> {
         let blobs = transaction.open_table(BLOBS)?.len()?;
         if blobs != self.meta.blobs {
             return Ok(Err(format!(
-                "{} blobs are kept, not {blobs}",
+                "expected {} blobs, found {blobs}",
                 self.meta.blobs
             )));
         }
@@ -570,7 +569,7 @@ impl<F: Bytewise> DurableDisk<F> {
     }
 
     /// Writes to the database. Returns the new meta row and partial snapshot.
-    fn commit(&self, write: &Write) -> Result<(Meta, Option<Partial>), redb::Error> {
+    fn commit(&self, write: &Write) -> Result<(Meta, Option<PartialSnapshot>), redb::Error> {
         let Some(database) = &self.database else {
             return Err(redb::Error::DatabaseClosed);
         };
@@ -588,7 +587,7 @@ impl<F: Bytewise> DurableDisk<F> {
             }
             let mut table = transaction.open_table(RECEIVED)?;
             for blob in &received.blobs {
-                table.insert(&blob.id.0, sealed(&blob.bytes).as_slice())?;
+                table.insert(&blob.id.0, with_checksum(&blob.bytes).as_slice())?;
             }
         }
         {
@@ -605,8 +604,8 @@ impl<F: Bytewise> DurableDisk<F> {
             let mut snapshots = transaction.open_table(SNAPSHOT)?;
             if let Some(piece) = &write.piece {
                 if piece.offset == 0 {
-                    let kept = meta.snapshot.0;
-                    snapshots.retain(|(index, _), _| index == kept)?;
+                    let current = meta.snapshot.0;
+                    snapshots.retain(|(index, _), _| index == current)?;
                     partial = None;
                 }
                 partial = Some(put_piece(&mut snapshots, partial, piece)?);
@@ -624,7 +623,7 @@ impl<F: Bytewise> DurableDisk<F> {
             for change in &write.blobs {
                 match change {
                     BlobChange::Put(blob) => {
-                        blobs.insert(&blob.id.0, sealed(&blob.bytes).as_slice())?;
+                        blobs.insert(&blob.id.0, with_checksum(&blob.bytes).as_slice())?;
                     }
                     BlobChange::Delete(id) => {
                         blobs.remove(&id.0)?;
@@ -640,7 +639,7 @@ impl<F: Bytewise> DurableDisk<F> {
         Ok((meta, partial))
     }
 
-    /// Opens the file again after a failed write. Earlier data is intact.
+    /// Reopens the database after a failed write. Earlier data is intact.
     fn reopen(&mut self) -> io::Result<()> {
         if self.database.is_none() {
             let opened = builder(false).create_with_backend(self.file.clone());
@@ -657,7 +656,7 @@ fn builder(check: bool) -> redb::Builder {
     builder
 }
 
-/// Replaces everything that is stored by a snapshot from another member and its blobs.
+/// Replaces the stored state with a received snapshot and its blobs.
 fn install(
     transaction: &redb::WriteTransaction,
     meta: &mut Meta,
@@ -685,10 +684,10 @@ fn install(
 
 fn put_piece(
     snapshots: &mut redb::Table<'_, (u64, u64), &'static [u8]>,
-    partial: Option<Partial>,
+    partial: Option<PartialSnapshot>,
     piece: &Piece,
-) -> Result<Partial, redb::Error> {
-    let mut partial = partial.unwrap_or_else(|| Partial {
+) -> Result<PartialSnapshot, redb::Error> {
+    let mut partial = partial.unwrap_or_else(|| PartialSnapshot {
         index: piece.index,
         size: 0,
         checksum: crc32fast::Hasher::new(),
@@ -696,7 +695,7 @@ fn put_piece(
     assert_eq!(
         (partial.index, partial.size),
         (piece.index, piece.offset),
-        "a snapshot with a hole"
+        "snapshot chunks must be contiguous"
     );
     for row in piece.data.chunks(ROW_BYTES) {
         snapshots.insert((piece.index, partial.size), row)?;
@@ -741,7 +740,7 @@ fn io_error(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
-impl<F: Bytewise> Disk for DurableDisk<F> {
+impl<F: RandomAccessFile> Disk for DurableDisk<F> {
     fn load(&mut self) -> io::Result<Stored> {
         let damaged = |what| {
             io::Error::other(OpenError::Damaged {
@@ -751,11 +750,11 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
         };
         match self.read_all() {
             Ok(Ok(stored)) => {
-                self.file.release()?;
+                self.file.stop_buffering()?;
                 Ok(stored)
             }
             Ok(Err(what)) => Err(damaged(what)),
-            Err(error) => Err(io::Error::other(self.refusal(error))),
+            Err(error) => Err(io::Error::other(self.open_error(error))),
         }
     }
 
@@ -764,8 +763,8 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
     /// If called before [`load`](Self::load), which completes the checks.
     fn write(&mut self, write: &Write) -> io::Result<()> {
         assert!(
-            !self.file.is_held(),
-            "a log that is written before it was read"
+            !self.file.is_buffering(),
+            "the log must be loaded before it is written"
         );
         self.reopen()?;
         match self.commit(write) {
@@ -775,7 +774,7 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
                 Ok(())
             }
             Err(error) => {
-                // After a failure the database refuses writes until it is opened again.
+                // After a failure the database rejects writes until it is reopened.
                 self.database = None;
                 Err(io_error(error))
             }
@@ -794,8 +793,8 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
         let Some(row) = read(database).map_err(io_error)? else {
             return Ok(None);
         };
-        let bytes = unsealed(&row).map(Bytes::copy_from_slice);
-        bytes.map(Some).ok_or_else(|| changed(id))
+        let bytes = verify_checksum(&row).map(Bytes::copy_from_slice);
+        bytes.map(Some).ok_or_else(|| corrupt_blob(id))
     }
 
     fn snapshot(&mut self, index: u64, offset: u64) -> io::Result<Option<Bytes>> {
@@ -805,7 +804,7 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
             let mut data = Vec::new();
             for row in table.range((index, offset)..=(index, u64::MAX))? {
                 data.extend_from_slice(row?.1.value());
-                if data.len() >= PART_BYTES {
+                if data.len() >= TRANSFER_CHUNK_BYTES {
                     break;
                 }
             }
@@ -835,22 +834,22 @@ impl<F: Bytewise> Disk for DurableDisk<F> {
                 let (id, bytes) = row?;
                 size += bytes.value().len();
                 rows.push((BlobId(*id.value()), bytes.value().to_vec()));
-                if size >= PART_BYTES {
+                if size >= TRANSFER_CHUNK_BYTES {
                     break;
                 }
             }
             Ok(rows)
         };
         let intact = |(id, row): (BlobId, Vec<u8>)| {
-            let bytes = unsealed(&row).map(Bytes::copy_from_slice);
-            let bytes = bytes.ok_or_else(|| changed(id))?;
+            let bytes = verify_checksum(&row).map(Bytes::copy_from_slice);
+            let bytes = bytes.ok_or_else(|| corrupt_blob(id))?;
             Ok(Blob { id, bytes })
         };
         read().map_err(io_error)?.into_iter().map(intact).collect()
     }
 }
 
-fn changed(id: BlobId) -> io::Error {
-    let text = format!("blob {id:?} has changed");
+fn corrupt_blob(id: BlobId) -> io::Error {
+    let text = format!("blob {id:?} is corrupt");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }

@@ -1,13 +1,13 @@
-//! Migrates a log in format 1. Its rows are laid out as today's, but its commands and its snapshot are not, so the caller replays
-//! them and supplies the resulting state.
+//! Migrates a log from format 1. Its rows have the current layout, but its commands and snapshot do not, so the caller
+//! replays them and supplies the resulting state.
 //!
-//! | step | after a kill |
+//! | step | after a crash |
 //! | --- | --- |
-//! | copy the old log to a draft, and rename that to the backup's name | the old log is migrated again; an equal backup is reused |
-//! | write the new log as a draft | the same; the draft is overwritten |
-//! | rename the draft to the log's name | the migration is complete |
+//! | copy the old log to a temporary file and rename it to the backup | the migration reruns; an identical backup is reused |
+//! | write the new log to a temporary file | the same; the temporary file is overwritten |
+//! | rename it over the old log | the migration is complete |
 //!
-//! **Invariant**: the old log is never written to, and is replaced only after its backup and the new log are on disk.
+//! **Invariant**: the old log is never modified, and is replaced only after its backup and the new log are durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{DurableDisk, FILE, OpenError, create_private, sync_directory};
-use crate::disk::{Disk as _, PART_BYTES};
+use crate::disk::{Disk as _, TRANSFER_CHUNK_BYTES};
 use crate::log::{HardState, Identity, Payload, Received, Snapshot, Stored, Write};
 use crate::machine::{Blob, BlobId};
 use crate::membership::Members;
@@ -26,7 +26,7 @@ use crate::membership::Members;
 /// A log in format 1, locked and open for reading. It has one member.
 #[derive(Debug)]
 pub struct Format1Log {
-    /// Its writes are held back for good.
+    /// Its writes are buffered and never flushed.
     disk: DurableDisk,
     stored: Stored,
     directory: PathBuf,
@@ -36,11 +36,11 @@ impl Format1Log {
     /// The format, as [`OpenError::Older`] reports it.
     pub const FORMAT: u32 = 1;
 
-    /// Opens the log in `directory` and checks all of it.
+    /// Opens and verifies the log in `directory`.
     pub fn open(directory: &Path) -> Result<Self, OpenError> {
         let formats = Self::FORMAT..=Self::FORMAT;
         let disk = DurableDisk::open_locked(directory, &formats)?;
-        let stored = disk.read_all().map_err(|error| disk.refusal(error))?;
+        let stored = disk.read_all().map_err(|error| disk.open_error(error))?;
         let stored = stored.map_err(|what| OpenError::Damaged {
             file: disk.name.clone(),
             what,
@@ -52,17 +52,18 @@ impl Format1Log {
         })
     }
 
-    /// The cluster and member that the log belongs to.
+    /// Returns the cluster and member that the log belongs to.
     pub fn identity(&self) -> Identity {
         self.disk.identity()
     }
 
-    /// The machine's state before the first of [`Self::commands`], unless that is the first of all.
+    /// Returns the snapshot that precedes [`Self::commands`], if any.
     pub fn snapshot(&self) -> Option<&[u8]> {
         Some(&self.stored.snapshot.as_ref()?.data)
     }
 
-    /// The commands after the snapshot, with their indexes. All count as committed, since the only member has them on disk.
+    /// Returns the commands after the snapshot, with their indexes. All are committed, since the only member persisted
+    /// them.
     pub fn commands(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let entries = self.stored.entries.iter();
         entries.filter_map(|entry| match &entry.payload {
@@ -71,23 +72,23 @@ impl Format1Log {
         })
     }
 
-    /// Replaces the log by one in today's format that has `state` as its snapshot, and those of the old blobs that are in `blobs`.
-    /// Returns the path of the old log's backup.
+    /// Replaces the log with one in the current format, with `state` as its snapshot and only the blobs listed in
+    /// `blobs`. Returns the path of the old log's backup.
     pub fn migrate(mut self, state: Bytes, blobs: &BTreeSet<BlobId>) -> Result<PathBuf, OpenError> {
         let name = self.disk.name.clone();
-        let named = |source| OpenError::Io {
+        let with_name = |source| OpenError::Io {
             file: name.clone(),
             source,
         };
-        let backup = self.back_up().map_err(named)?;
-        let draft = self.directory.join(format!("{FILE}.new"));
-        let file = Arc::new(open_draft(&draft).map_err(named)?);
+        let backup = self.back_up().map_err(with_name)?;
+        let temporary = self.directory.join(format!("{FILE}.new"));
+        let file = Arc::new(open_temporary(&temporary).map_err(with_name)?);
         let mut new = DurableDisk::create_joining_on(file, name.clone(), self.identity())?;
-        self.copy_blobs(&mut new, blobs).map_err(named)?;
-        new.write(&self.install(state)).map_err(named)?;
+        self.copy_blobs(&mut new, blobs).map_err(with_name)?;
+        new.write(&self.install(state)).map_err(with_name)?;
         drop(new);
-        fs::rename(&draft, self.directory.join(FILE)).map_err(named)?;
-        sync_directory(&self.directory).map_err(named)?;
+        fs::rename(&temporary, self.directory.join(FILE)).map_err(with_name)?;
+        sync_directory(&self.directory).map_err(with_name)?;
         Ok(backup)
     }
 
@@ -102,11 +103,11 @@ impl Format1Log {
             backup.set_file_name(format!("{FILE}.format1.{number}"));
         }
         if !backup.try_exists()? {
-            let draft = self.directory.join(format!("{FILE}.new"));
-            let mut file = open_draft(&draft)?;
+            let temporary = self.directory.join(format!("{FILE}.new"));
+            let mut file = open_temporary(&temporary)?;
             file.write_all(&content)?;
             file.sync_all()?;
-            fs::rename(&draft, &backup)?;
+            fs::rename(&temporary, &backup)?;
         }
         sync_directory(&self.directory)?;
         Ok(backup)
@@ -123,7 +124,7 @@ impl Format1Log {
         let mut ids = ids.iter().copied().peekable();
         while ids.peek().is_some() {
             let (mut blobs, mut size) = (Vec::new(), 0);
-            while size < PART_BYTES
+            while size < TRANSFER_CHUNK_BYTES
                 && let Some(id) = ids.next()
             {
                 let bytes = match logged.get(&id) {
@@ -144,7 +145,7 @@ impl Format1Log {
         Ok(())
     }
 
-    /// The write that makes `state` the snapshot. It comes after the last entry, so that its index is not 0 for an empty log.
+    /// Returns the write that installs `state` as the snapshot. Its index follows the last entry, so it is never 0.
     fn install(&self, state: Bytes) -> Write {
         let (index, term) = (self.disk.meta.last + 1, self.stored.hard.term + 1);
         Write {
@@ -156,7 +157,7 @@ impl Format1Log {
             install: Some(Snapshot {
                 index,
                 term,
-                members: Members::alone(self.identity().member),
+                members: Members::single(self.identity().member),
                 data: state,
             }),
             ..Write::default()
@@ -164,8 +165,8 @@ impl Format1Log {
     }
 }
 
-/// Opens an empty draft. What a killed migration left in it is discarded.
-fn open_draft(path: &Path) -> io::Result<File> {
+/// Opens and truncates a temporary file, which an interrupted migration may have left behind.
+fn open_temporary(path: &Path) -> io::Result<File> {
     let file = create_private(path)?;
     file.set_len(0)?;
     Ok(file)

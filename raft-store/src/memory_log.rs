@@ -1,9 +1,9 @@
-//! The newest part of the log, in memory, as raft reads it.
+//! The in-memory tail of the log, which implements Raft's `Storage`.
 //!
-//! It holds the entries after the last snapshot. Among several members, it also keeps some entries from before, so
-//! that a member that is a little behind needs no snapshot.
+//! It holds the entries after the last snapshot. With several members it also retains some earlier entries, so that a
+//! slightly lagging follower does not need a snapshot.
 //!
-//! **Invariant**: the entries have no gap.
+//! **Invariant**: the entries are contiguous.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -14,9 +14,9 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use crate::log::MemberId;
 use crate::membership::{Members, Role};
 
-/// Limits for what is kept from before the last snapshot.
-const KEPT_ENTRIES: u64 = 5_000;
-const KEPT_BYTES: u64 = 4 << 20;
+/// Limits on the entries retained from before the last snapshot.
+const RETAINED_ENTRIES: u64 = 5_000;
+const RETAINED_BYTES: u64 = 4 << 20;
 
 /// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -25,8 +25,8 @@ pub(crate) struct Position {
     pub(crate) term: u64,
 }
 
-pub(crate) struct Recent {
-    /// The hard state at the start.
+pub(crate) struct MemoryLog {
+    /// The hard state at startup.
     hard: eraftpb::HardState,
     /// The position of the last snapshot; zeros if there is none.
     snapshot: Position,
@@ -38,16 +38,16 @@ pub(crate) struct Recent {
     /// Total size of the entries after the snapshot in bytes.
     bytes: u64,
     /// Total size of the entries from before the snapshot in bytes.
-    kept_bytes: u64,
-    /// True if raft asked for a snapshot that does not exist yet.
-    wanted: Cell<bool>,
+    retained_bytes: u64,
+    /// Whether Raft requested a snapshot that does not exist yet.
+    snapshot_requested: Cell<bool>,
 }
 
 fn size(entry: &eraftpb::Entry) -> u64 {
     entry.data.len() as u64
 }
 
-impl Recent {
+impl MemoryLog {
     pub(crate) fn new(
         hard: eraftpb::HardState,
         snapshot: Position,
@@ -61,8 +61,8 @@ impl Recent {
             start: snapshot,
             bytes: entries.iter().map(size).sum(),
             entries,
-            kept_bytes: 0,
-            wanted: Cell::new(false),
+            retained_bytes: 0,
+            snapshot_requested: Cell::new(false),
         }
     }
 
@@ -70,19 +70,19 @@ impl Recent {
         self.start.index + self.entries.len() as u64
     }
 
-    /// The position of the last snapshot.
+    /// Returns the position of the last snapshot.
     pub(crate) fn snapshot(&self) -> Position {
         self.snapshot
     }
 
-    /// The size of the log after the last snapshot, in entries and bytes.
+    /// Returns the number and total size of the entries after the last snapshot.
     pub(crate) fn size(&self) -> (u64, u64) {
         (self.last() - self.snapshot.index, self.bytes)
     }
 
     /// Returns true if a member needs a newer snapshot than the last.
     pub(crate) fn wants_snapshot(&self) -> bool {
-        self.wanted.get()
+        self.snapshot_requested.get()
     }
 
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
@@ -96,31 +96,31 @@ impl Recent {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Replaces everything by a snapshot from another member.
+    /// Resets the log to a snapshot from another member.
     pub(crate) fn restore(&mut self, snapshot: Position, members: Members) {
         let hard = std::mem::take(&mut self.hard);
         *self = Self::new(hard, snapshot, members, VecDeque::new());
     }
 
-    /// Makes the last snapshot begin at `snapshot`. Earlier entries are kept only for `others`, and only some.
-    pub(crate) fn compact(&mut self, snapshot: Position, members: Members, others: bool) {
+    /// Compacts the log up to `snapshot`. Retains some earlier entries if `has_peers`.
+    pub(crate) fn compact(&mut self, snapshot: Position, members: Members, has_peers: bool) {
         if snapshot.index <= self.snapshot.index {
             return;
         }
         let between = self.offset(self.snapshot.index + 1)..self.offset(snapshot.index + 1);
         let between = self.entries.range(between).map(size).sum::<u64>();
         self.bytes -= between;
-        self.kept_bytes += between;
+        self.retained_bytes += between;
         (self.snapshot, self.members) = (snapshot, members);
-        self.wanted.set(false);
+        self.snapshot_requested.set(false);
         while self.start.index < snapshot.index {
-            let fits =
-                snapshot.index - self.start.index <= KEPT_ENTRIES && self.kept_bytes <= KEPT_BYTES;
-            if others && fits {
+            let fits = snapshot.index - self.start.index <= RETAINED_ENTRIES
+                && self.retained_bytes <= RETAINED_BYTES;
+            if has_peers && fits {
                 break;
             }
             let dropped = self.entries.pop_front().expect("a snapshot of the log");
-            self.kept_bytes -= size(&dropped);
+            self.retained_bytes -= size(&dropped);
             self.start = Position {
                 index: dropped.index,
                 term: dropped.term,
@@ -133,11 +133,11 @@ impl Recent {
     }
 }
 
-/// The members in raft's words.
+/// Converts the membership to Raft's representation.
 fn conf_state(members: &Members) -> eraftpb::ConfState {
     let numbers = |role| {
         let members = members.with_role(role);
-        members.map(MemberId::number).collect::<Vec<_>>()
+        members.map(MemberId::raft_id).collect::<Vec<_>>()
     };
     eraftpb::ConfState {
         voters: numbers(Role::Voter),
@@ -146,7 +146,7 @@ fn conf_state(members: &Members) -> eraftpb::ConfState {
     }
 }
 
-impl Storage for Recent {
+impl Storage for MemoryLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState::new(self.hard.clone(), conf_state(&self.members)))
     }
@@ -162,12 +162,12 @@ impl Storage for Recent {
             return Err(StorageError::Compacted.into());
         }
         assert!(high <= self.last() + 1, "raft reads beyond its log");
-        let mut room = max_size.into().unwrap_or(u64::MAX);
+        let mut budget = max_size.into().unwrap_or(u64::MAX);
         let mut first = true;
         let fits = |entry: &&eraftpb::Entry| {
-            let fits = first || size(entry) <= room;
+            let fits = first || size(entry) <= budget;
             first = false;
-            room = room.saturating_sub(size(entry));
+            budget = budget.saturating_sub(size(entry));
             fits
         };
         let range = self.entries.range(self.offset(low)..self.offset(high));
@@ -176,8 +176,8 @@ impl Storage for Recent {
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.start.index {
-            // A new member must begin with a snapshot, because the log does not say who founded the cluster. So a
-            // log that could be sent from its first entry on looks as if it were shorter.
+            // A new member must start from a snapshot, because the log does not record the initial membership. So
+            // report the start of the log as compacted.
             if index == 0 && !self.entries.is_empty() {
                 return Err(StorageError::Compacted.into());
             }
@@ -200,11 +200,12 @@ impl Storage for Recent {
         Ok(self.last())
     }
 
-    /// The last snapshot, without its data: the member asks for that. A member only accepts a snapshot that it is in.
+    /// Returns the last snapshot without its data, which the receiver fetches separately. A member only accepts a
+    /// snapshot whose membership includes it.
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let mut members = self.members.list().keys();
-        if self.snapshot.index == 0 || members.all(|member| member.number() != to) {
-            self.wanted.set(true);
+        if self.snapshot.index == 0 || members.all(|member| member.raft_id() != to) {
+            self.snapshot_requested.set(true);
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         let mut snapshot = eraftpb::Snapshot::new();
@@ -231,55 +232,59 @@ mod tests {
         }
     }
 
-    fn recent(last: u64) -> Recent {
-        let members = Members::alone(MemberId([1; 16]));
+    fn log(last: u64) -> MemoryLog {
+        let members = Members::single(MemberId([1; 16]));
         let hard = eraftpb::HardState::default();
-        let mut recent = Recent::new(hard, Position::default(), members, VecDeque::new());
-        recent.append(&(1..=last).map(|index| entry(index, 1)).collect::<Vec<_>>());
-        recent
+        let mut log = MemoryLog::new(hard, Position::default(), members, VecDeque::new());
+        log.append(&(1..=last).map(|index| entry(index, 1)).collect::<Vec<_>>());
+        log
     }
 
-    fn compact(recent: &mut Recent, index: u64, others: bool) {
-        let members = recent.members.clone();
-        recent.compact(Position { index, term: 1 }, members, others);
-    }
-
-    #[test]
-    fn a_snapshot_leaves_a_little_for_those_who_are_a_little_behind() {
-        let mut alone = recent(10);
-        compact(&mut alone, 8, false);
-        assert_eq!(alone.size(), (2, 2000));
-        assert_eq!(alone.first_index(), Ok(9));
-
-        let mut recent = recent(9_000);
-        compact(&mut recent, 8, true);
-        assert_eq!(recent.size(), (8_992, 8_992_000));
-        assert_eq!(recent.first_index(), Ok(1));
-        compact(&mut recent, 8_990, true);
-        assert_eq!(recent.size(), (10, 10_000));
-        let first = recent.first_index().expect("known");
-        assert_eq!(8_991 - first, KEPT_BYTES / 1000, "4 MB are reached first");
-        compact(&mut recent, 5, true);
-        assert_eq!(recent.size(), (10, 10_000), "an older snapshot");
-        recent.append(&[entry(8_995, 2)]);
-        assert_eq!(recent.size(), (5, 5_000));
-        assert_eq!(recent.term(8_995), Ok(2));
+    fn compact(log: &mut MemoryLog, index: u64, has_peers: bool) {
+        let members = log.members.clone();
+        log.compact(Position { index, term: 1 }, members, has_peers);
     }
 
     #[test]
-    fn a_new_member_begins_with_a_snapshot_that_it_is_in() {
+    fn compaction_retains_entries_for_lagging_followers() {
+        let mut single = log(10);
+        compact(&mut single, 8, false);
+        assert_eq!(single.size(), (2, 2000));
+        assert_eq!(single.first_index(), Ok(9));
+
+        let mut log = log(9_000);
+        compact(&mut log, 8, true);
+        assert_eq!(log.size(), (8_992, 8_992_000));
+        assert_eq!(log.first_index(), Ok(1));
+        compact(&mut log, 8_990, true);
+        assert_eq!(log.size(), (10, 10_000));
+        let first = log.first_index().expect("known");
+        assert_eq!(
+            8_991 - first,
+            RETAINED_BYTES / 1000,
+            "4 MB are reached first"
+        );
+        compact(&mut log, 5, true);
+        assert_eq!(log.size(), (10, 10_000), "an older snapshot");
+        log.append(&[entry(8_995, 2)]);
+        assert_eq!(log.size(), (5, 5_000));
+        assert_eq!(log.term(8_995), Ok(2));
+    }
+
+    #[test]
+    fn new_member_needs_a_snapshot_that_includes_it() {
         let (new, unavailable) = (7, StorageError::SnapshotTemporarilyUnavailable);
-        let mut recent = recent(9);
-        assert_eq!(recent.term(0), Err(StorageError::Compacted.into()));
-        assert_eq!(Storage::snapshot(&recent, 0, new), Err(unavailable.into()));
-        assert!(recent.wants_snapshot());
-        compact(&mut recent, 9, true);
-        assert!(!recent.wants_snapshot());
+        let mut log = log(9);
+        assert_eq!(log.term(0), Err(StorageError::Compacted.into()));
+        assert_eq!(Storage::snapshot(&log, 0, new), Err(unavailable.into()));
+        assert!(log.wants_snapshot());
+        compact(&mut log, 9, true);
+        assert!(!log.wants_snapshot());
         let unavailable = StorageError::SnapshotTemporarilyUnavailable;
-        assert_eq!(Storage::snapshot(&recent, 0, new), Err(unavailable.into()));
-        let known = MemberId([1; 16]).number();
-        let snapshot = Storage::snapshot(&recent, 0, known).expect("there is one");
+        assert_eq!(Storage::snapshot(&log, 0, new), Err(unavailable.into()));
+        let known = MemberId([1; 16]).raft_id();
+        let snapshot = Storage::snapshot(&log, 0, known).expect("there is one");
         assert_eq!(snapshot.get_metadata().index, 9);
-        assert_eq!(Members::decode(snapshot.data), Some(recent.members));
+        assert_eq!(Members::decode(snapshot.data), Some(log.members));
     }
 }

@@ -1,25 +1,24 @@
-//! Logs that begin with what another one held: a new cluster from a backup, and a cluster whose other members are lost.
+//! Disaster recovery: seeding a new cluster from a backup, and forcing a new cluster after the loss of quorum.
 //!
-//! In both cases one member decides alone from then on. Whoever was a member before counts as removed, so its messages
-//! have no effect, and it ends once it hears so.
+//! Both leave a single voter. Former members count as removed: their messages are ignored, and they stop when notified.
 //!
-//! **Invariant**: a disk has either all of the old log or all of the new one.
+//! **Invariant**: the new log replaces the old one atomically.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
 
-use crate::consensus::follow_members;
+use crate::consensus::replay_conf_change;
 use crate::disk::Disk;
-use crate::driver::{guard, restore_machine};
+use crate::driver::{catch_panic, restore_machine};
 use crate::log::{
     BlobChange, Entry, HardState, MemberId, Payload, Piece, Received, Snapshot, Write,
 };
 use crate::machine::{Blob, Machine};
 use crate::membership::{Member, Members};
 
-/// Puts a state on the disk of a new member that waits for one. Once [`Self::finish`] returns, it is a cluster of its own.
+/// Writes an initial state to the disk of a joining member. After [`Self::finish`], it forms a single-member cluster.
 #[derive(Debug)]
 pub struct Seeding<'a, D> {
     disk: &'a mut D,
@@ -28,7 +27,7 @@ pub struct Seeding<'a, D> {
 }
 
 impl<'a, D: Disk> Seeding<'a, D> {
-    /// Begins with the disk of `member`, which must be empty.
+    /// Starts seeding the disk of `member`, which must be empty.
     pub fn new(disk: &'a mut D, member: MemberId) -> Self {
         Self {
             disk,
@@ -61,7 +60,7 @@ impl<'a, D: Disk> Seeding<'a, D> {
             install: Some(Snapshot {
                 index: first.commit,
                 term: first.term,
-                members: Members::alone(self.member),
+                members: Members::single(self.member),
                 data: state,
             }),
             ..Write::default()
@@ -69,8 +68,8 @@ impl<'a, D: Disk> Seeding<'a, D> {
     }
 }
 
-/// What the disk of a stopped member has, with every entry applied. Some of them may never have been committed, but the
-/// others that could tell are lost.
+/// The state of a stopped member with its whole log applied. This may include uncommitted entries, which cannot be
+/// identified without a quorum.
 #[derive(Debug)]
 pub struct Survivor<M> {
     /// The member.
@@ -80,14 +79,15 @@ pub struct Survivor<M> {
     /// The index of the last entry.
     pub last: u64,
     members: Members,
-    /// Everyone who was ever a member.
+    /// All current and former members.
     known: BTreeSet<MemberId>,
     term: u64,
     blobs: Vec<BlobChange>,
 }
 
 impl<M: Machine> Survivor<M> {
-    /// Reads the disk of `member` and applies its log to `machine`, which must be new. `None` if it has no state yet.
+    /// Replays the log of `member` into `machine`, which must be new. Returns `None` if the member never joined a
+    /// cluster.
     pub fn read(disk: &mut impl Disk, member: MemberId, machine: M) -> io::Result<Option<Self>> {
         let stored = disk.load()?;
         if stored.joining {
@@ -95,18 +95,18 @@ impl<M: Machine> Survivor<M> {
         }
         let members = match &stored.snapshot {
             Some(snapshot) => snapshot.members.clone(),
-            None => Members::alone(member),
+            None => Members::single(member),
         };
         let mut survivor = Self {
             member,
             machine,
             last: stored.snapshot.as_ref().map_or(0, |it| it.index),
-            known: members.everyone().collect(),
+            known: members.known_ids().collect(),
             members,
             term: stored.hard.term,
             blobs: Vec::new(),
         };
-        guard(|| {
+        catch_panic(|| {
             if let Some(snapshot) = &stored.snapshot {
                 restore_machine(&mut survivor.machine, snapshot)?;
             }
@@ -125,9 +125,9 @@ impl<M: Machine> Survivor<M> {
         match entry.payload {
             Payload::Empty => {}
             Payload::Members(change) => {
-                let followed = follow_members(&mut self.members, &change);
-                followed.expect("a change of the members that cannot be understood");
-                self.known.extend(self.members.everyone());
+                let replayed = replay_conf_change(&mut self.members, &change);
+                replayed.expect("malformed membership change");
+                self.known.extend(self.members.known_ids());
             }
             Payload::Command { command, blobs, .. } => {
                 drop(self.machine.apply(entry.index, &command));
@@ -138,16 +138,17 @@ impl<M: Machine> Survivor<M> {
         }
     }
 
-    /// The other members, which are given up if this one goes on alone.
+    /// Returns the other members, which [`Self::force_new_cluster`] removes.
     pub fn others(&self) -> impl Iterator<Item = (MemberId, &Member)> {
         let all = self.members.list().iter();
         all.filter(|(id, _)| **id != self.member)
             .map(|(id, member)| (*id, member))
     }
 
-    /// Makes this the only member, from the machine's present state on. The disk must be the one that was read.
-    pub fn go_on_alone(mut self, disk: &mut impl Disk) -> io::Result<()> {
-        // An entry of its own sets this log apart from those of the others.
+    /// Makes this member a single-member cluster with the machine's current state. `disk` must be the one that was
+    /// read.
+    pub fn force_new_cluster(mut self, disk: &mut impl Disk) -> io::Result<()> {
+        // An entry in a new term distinguishes this log from those of the former members.
         let (index, term) = (self.last + 1, self.term + 1);
         self.known.remove(&self.member);
         let members = self.members.only(self.member, self.known);
@@ -175,6 +176,11 @@ impl<M: Machine> Survivor<M> {
             ..Write::default()
         })
     }
+
+    #[doc(hidden)]
+    pub fn go_on_alone(self, disk: &mut impl Disk) -> io::Result<()> {
+        self.force_new_cluster(disk)
+    }
 }
 
 #[cfg(test)]
@@ -187,7 +193,7 @@ mod tests {
     use crate::membership::Role;
     use crate::message::Message;
 
-    /// Remembers all commands.
+    /// Concatenates all commands.
     #[derive(Debug, Default, Clone, PartialEq)]
     struct Notes(String);
 
@@ -233,7 +239,7 @@ mod tests {
         })
     }
 
-    /// The disk of a member of a cluster with three, with two commands of which one is in the snapshot.
+    /// Returns the disk of one of three members, with one command in the snapshot and one in the log.
     fn disk_of_three(byte: u8) -> MemoryDisk {
         let mut disk = disk_of(byte);
         let member = |byte| {
@@ -276,20 +282,20 @@ mod tests {
     }
 
     #[test]
-    fn a_survivor_goes_on_alone_with_all_that_it_has() {
+    fn forced_cluster_keeps_the_whole_log() {
         let mut disk = disk_of_three(1);
         let read = Survivor::read(&mut disk, id(1), Notes::default());
         let survivor = read.expect("readable").expect("has a state");
         assert_eq!((survivor.last, survivor.machine.0.as_str()), (6, "ab"));
         let others: Vec<_> = survivor.others().map(|(id, _)| id).collect();
         assert_eq!(others, [id(2), id(3)]);
-        survivor.go_on_alone(&mut disk).expect("written");
+        survivor.force_new_cluster(&mut disk).expect("written");
         assert_eq!(
             disk.blob(blob(7).id).expect("readable"),
             Some(blob(7).bytes)
         );
         let (mut core, stored) = core_on(&mut disk, 1);
-        assert_eq!(stored.snapshot.expect("there").data, "ab");
+        assert_eq!(stored.snapshot.expect("present").data, "ab");
         assert!(stored.entries.is_empty() && stored.hard.term > 4);
         assert!(core.is_alone());
         core.step(std::time::Duration::from_secs(1), Input::Tick);
@@ -297,17 +303,17 @@ mod tests {
     }
 
     #[test]
-    fn whoever_was_given_up_does_no_harm_and_ends() {
+    fn former_members_are_ignored_and_stop() {
         let mut disk = disk_of_three(1);
         let read = Survivor::read(&mut disk, id(1), Notes::default());
         let survivor = read.expect("readable").expect("has a state");
-        survivor.go_on_alone(&mut disk).expect("written");
-        let (mut alone, _) = core_on(&mut disk, 1);
+        survivor.force_new_cluster(&mut disk).expect("written");
+        let (mut single, _) = core_on(&mut disk, 1);
         let (mut lost, _) = core_on(&mut disk_of_three(2), 2);
         let mut sent: Vec<Message> = Vec::new();
         for second in 1..60 {
             let now = std::time::Duration::from_secs(second);
-            alone.step(now, Input::Tick);
+            single.step(now, Input::Tick);
             let outputs = lost.step(now, Input::Tick).into_iter();
             sent.extend(outputs.filter_map(|output| match output {
                 Output::Send(message) if message.to == id(1) => Some(message),
@@ -316,21 +322,21 @@ mod tests {
         }
         assert!(!sent.is_empty());
         let now = std::time::Duration::from_secs(60);
-        let before = alone.status();
+        let before = single.status();
         for message in sent {
-            for answer in alone.step(now, Input::Message(message)) {
-                let Output::Send(answer) = answer else {
-                    panic!("{answer:?}")
+            for response in single.step(now, Input::Message(message)) {
+                let Output::Send(response) = response else {
+                    panic!("{response:?}")
                 };
-                let ended = lost.step(now, Input::Message(answer));
+                let ended = lost.step(now, Input::Message(response));
                 assert!(ended.contains(&Output::End(End::Removed)), "{ended:?}");
             }
         }
-        assert_eq!(alone.status(), before);
+        assert_eq!(single.status(), before);
     }
 
     #[test]
-    fn a_new_cluster_has_the_state_and_the_blobs_that_it_was_given() {
+    fn seeded_cluster_has_its_state_and_blobs() {
         let mut disk = disk_of(4);
         let unread = Survivor::read(&mut disk, id(4), Notes::default());
         assert!(unread.expect("readable").is_none(), "it has no state yet");
@@ -341,7 +347,7 @@ mod tests {
         finished.expect("written");
         assert_eq!(disk.blobs(None).expect("readable"), [blob(1), blob(2)]);
         let (mut core, stored) = core_on(&mut disk, 4);
-        assert_eq!(stored.snapshot.expect("there").data, "ab");
+        assert_eq!(stored.snapshot.expect("present").data, "ab");
         core.step(std::time::Duration::from_secs(1), Input::Tick);
         assert!(core.status().is_leader() && core.is_alone());
     }

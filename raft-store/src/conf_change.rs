@@ -1,35 +1,35 @@
-//! A change of the members that a caller waits for.
+//! Tracks a membership change from request to reply.
 //!
-//! Raft takes one change at a time. If another one is under way, it logs an empty entry and says nothing. So a change
-//! is proposed only when raft will take it, and answered only when the applied members show it.
+//! Raft allows one configuration change at a time, and silently turns a second one into an empty entry. So a change is
+//! proposed only when Raft will accept it, and acknowledged only once it has been applied.
 //!
-//! **Invariant**: there is one at a time.
+//! **Invariant**: at most one change is pending.
 
 use crate::core::{Now, Reply, Ticket};
 use crate::log::{Entry, Payload};
 use crate::membership::{Change, Members};
 
-/// A request to change the members.
+/// A request to change the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeRequest {
     /// The waiting caller.
     pub ticket: Ticket,
-    /// The changes, which take effect together.
+    /// The changes, which are applied atomically.
     pub changes: Vec<Change>,
-    /// The time at which the caller stops waiting.
+    /// The caller's deadline.
     pub deadline: Now,
 }
 
 #[derive(Debug)]
-pub(crate) struct Changing {
+pub(crate) struct PendingChange {
     request: ChangeRequest,
-    /// The index and term of the change in the log, once it was proposed.
+    /// The index and term of the log entry, once proposed.
     proposed: Option<(u64, u64)>,
-    /// True once the change was applied. It may have to be completed.
+    /// Whether the entry has been applied. The cluster may still have to leave joint consensus.
     applied: bool,
 }
 
-impl Changing {
+impl PendingChange {
     pub(crate) fn new(request: ChangeRequest) -> Self {
         Self {
             request,
@@ -42,7 +42,7 @@ impl Changing {
         self.request.ticket
     }
 
-    /// The changes, if they are still to be proposed.
+    /// Returns the changes if they have not been proposed yet.
     pub(crate) fn to_propose(&self) -> Option<&[Change]> {
         self.proposed.is_none().then_some(&self.request.changes)
     }
@@ -51,7 +51,7 @@ impl Changing {
         self.proposed = Some((index, term));
     }
 
-    /// Takes note of an applied entry. Returns false if it took the place of the change, which then has no effect.
+    /// Records an applied entry. Returns false if it overwrote the proposed change.
     pub(crate) fn applied(&mut self, entry: &Entry) -> bool {
         match self.proposed {
             Some(proposed) if proposed.0 <= entry.index && !self.applied => {
@@ -63,8 +63,8 @@ impl Changing {
         }
     }
 
-    /// The answer, once there is one.
-    pub(crate) fn answer(&self, now: Now, members: &Members) -> Option<Reply> {
+    /// Returns the reply once the change has completed or timed out.
+    pub(crate) fn reply(&self, now: Now, members: &Members) -> Option<Reply> {
         if self.applied && !members.is_changing() {
             Some(Reply::Changed)
         } else if now < self.request.deadline {

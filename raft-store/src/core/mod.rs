@@ -1,156 +1,155 @@
-//! The decisions of the store: when to append, persist, commit and answer.
+//! The store's pure state machine, which decides when to append, persist, commit and reply.
 //!
-//! **Invariant**: nothing here awaits, reads a clock, or touches a disk. The driver passes in [`Input`]s and carries
-//! out [`Output`]s in their order, so a simulator runs the same code.
+//! **Invariant**: nothing here awaits, reads a clock or performs I/O. The driver feeds in [`Input`]s and executes
+//! [`Output`]s in order, so a simulator can run the same code.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::changing::{ChangeRequest, Changing};
-use crate::consensus::{Consensus, Heard, Ready, Unwritten};
+use crate::conf_change::{ChangeRequest, PendingChange};
+use crate::consensus::{Consensus, Ready, StepOutcome, Unpersisted};
 use crate::log::{
     ClusterId, Entry, HardState, MemberId, Payload, Piece, Received, Snapshot, Stored, Write,
 };
 use crate::machine::Blob;
 use crate::membership::{Member, Members, Refusal, Role};
+use crate::memory_log::Position;
 use crate::message::{Body, Content, Message, Place};
-use crate::reads::Reads;
-use crate::recent::Position;
+use crate::read_index::Reads;
 use crate::status::{Peer, Status};
 use crate::transfer::{Incoming, Next, Offer, Outgoing};
 
 #[cfg(test)]
 mod tests;
 
-/// Time since a moment that the driver chose; it never runs backwards.
+/// Monotonic time since an epoch chosen by the driver.
 pub type Now = Duration;
 
-/// The driver's id for a waiting request; never reused.
+/// The driver's ID for a pending request. Never reused.
 pub type Ticket = u64;
 
-/// Size of one piece of a snapshot. A command waits for at most one piece.
-const PIECE_BYTES: usize = 1 << 20;
+/// The size of one snapshot chunk on disk. A command waits for at most one chunk.
+const WRITE_CHUNK_BYTES: usize = 1 << 20;
 
 /// Delay before a write is retried on a full disk.
-const RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A member that was silent for longer is not heard.
-const SILENCE: Duration = Duration::from_secs(1);
+/// A member counts as inactive after this time without a message from it.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// While another member gets a snapshot, the log may grow to this many times its usual size. A newer snapshot would
-/// make that member begin again.
-const PATIENCE: u64 = 4;
+/// The factor by which the compaction thresholds rise during a snapshot transfer. A newer snapshot would force the
+/// receiver to start over.
+const TRANSFER_COMPACTION_FACTOR: u64 = 4;
 
 /// A command with a waiting caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
     /// The waiting caller.
     pub ticket: Ticket,
-    /// The id of the client's request.
+    /// The ID of the client's request.
     pub request_id: [u8; 16],
     /// The command.
     pub command: Bytes,
-    /// Data to keep beside the log once the command is applied.
+    /// Blobs to store once the command is applied.
     pub blobs: Vec<Blob>,
-    /// The time at which the caller stops waiting.
+    /// The caller's deadline.
     pub deadline: Now,
 }
 
 /// An event for a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// Time has passed.
+    /// A tick of the logical clock.
     Tick,
     /// A message from another member.
     Message(Message),
-    /// A message to this member was lost.
+    /// A message to the given member was dropped.
     Unreachable(MemberId),
-    /// Commands, in their order. Commands that are proposed together are persisted together.
+    /// A batch of commands, in order. They are persisted in one write.
     Propose(Vec<Proposal>),
-    /// The write with this sequence number is on disk, and so are all earlier ones.
+    /// All writes up to this sequence number are durable.
     Persisted(u64),
-    /// The disk had no room for the write with this sequence number. The core will ask for it again, so it may be
-    /// written twice.
+    /// The write with this sequence number failed because the disk is full. The core retries it, so it may be written
+    /// twice.
     NoRoom(u64),
-    /// A request for the index from which a view shows everything that is committed by now.
+    /// A ReadIndex request, for a linearizable read.
     Read {
         /// The waiting caller.
         ticket: Ticket,
-        /// The time at which it stops waiting.
+        /// The caller's deadline.
         deadline: Now,
     },
-    /// A change of the members.
+    /// A membership change.
     Change(ChangeRequest),
-    /// A request to pass leadership on, if this member leads.
+    /// A request to transfer leadership. Ignored unless this member is the leader.
     HandOver,
-    /// The state of the machine at this index, as asked for by [`Output::Snapshot`].
+    /// The result of [`Output::Snapshot`].
     Snapshot {
-        /// The index.
+        /// The last index that the snapshot includes.
         index: u64,
         /// The machine's encoded state.
         data: Bytes,
     },
-    /// A part of a stored snapshot, as asked for by [`Output::Load`].
+    /// The result of [`Output::Load`].
     Loaded(Load, Content),
 }
 
-/// A task for the driver. Tasks must be carried out in order.
+/// An action for the driver. Actions must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Write this to disk, then pass [`Input::Persisted`]. There is one write at a time.
+    /// Write this to disk, then pass [`Input::Persisted`]. Only one write is in flight at a time.
     Persist(Box<Write>),
     /// Send this message. The network may lose it.
     Send(Message),
-    /// Apply these entries to the machine and give the outcomes to the waiting callers.
+    /// Apply these entries to the state machine and send the outcomes to the waiting callers.
     Apply(Vec<Committed>),
-    /// Replace the machine's state by that of this snapshot, which is on disk.
+    /// Restore the state machine from this snapshot, which is already durable.
     Restore(Snapshot),
-    /// Answer this ticket, which has nothing more to wait for.
+    /// Complete the request with this ticket.
     Reply(Ticket, Reply),
-    /// Take a snapshot of the machine at this index, and pass [`Input::Snapshot`] when it is ready. There is one at a
-    /// time.
+    /// Snapshot the state machine at this index, then pass [`Input::Snapshot`]. Only one is in progress at a time.
     Snapshot(u64),
-    /// Read a part of the stored snapshot, then pass [`Input::Loaded`].
+    /// Read a chunk of the stored snapshot, then pass [`Input::Loaded`].
     Load(Load),
-    /// End the store for this reason. Nothing follows.
+    /// Stop the store. This is the final action.
     End(End),
 }
 
-/// A part of a stored snapshot that another member needs.
+/// A request to read a snapshot chunk for another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Load {
-    /// The member.
+    /// The requesting member.
     pub to: MemberId,
     /// The snapshot's index.
     pub index: u64,
-    /// The place of the part.
+    /// The position of the chunk.
     pub place: Place,
 }
 
-/// The reason why a member cannot go on.
+/// The reason why a member must stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum End {
     /// It was removed from the cluster.
     #[error(
-        "this member was removed from the cluster: to join again, it needs an empty disk and a new id"
+        "this member was removed from the cluster: to rejoin, it needs an empty disk and a new ID"
     )]
     Removed,
-    /// Its disk has lost what it had confirmed to others, so its votes cannot be trusted.
+    /// It has lost entries that it acknowledged, so its votes are unsafe.
     #[error(
-        "the disk of this member has lost data: it ends at entry {last}, and entry {had} was on it. Remove the member, and let it \
-         join with an empty disk and a new id"
+        "the disk of this member has lost data: its log ends at entry {last}, but it acknowledged entry {had}. Remove the member, and let it \
+         join with an empty disk and a new ID"
     )]
     Amnesia {
-        /// The last index that it had confirmed.
+        /// An index that it had acknowledged.
         had: u64,
-        /// The last index that it has.
+        /// The last index in its log.
         last: u64,
     },
 }
 
-/// An entry that will never be undone.
+/// A committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     /// The entry.
@@ -159,34 +158,34 @@ pub struct Committed {
     pub ticket: Option<Ticket>,
 }
 
-/// An answer to a ticket other than an outcome.
+/// A response to a request, other than a command's outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reply {
-    /// Another member leads. The command takes no effect.
+    /// This member is not the leader. The command has no effect.
     NotLeader {
-        /// The leader.
+        /// The leader, if known.
         hint: Option<MemberId>,
     },
-    /// The deadline passed before the command was logged. It takes no effect.
+    /// The deadline passed before the command was appended. It has no effect.
     Expired,
-    /// The deadline passed with the command in the log. It may yet take effect.
+    /// The deadline passed after the command was appended. It may still commit.
     Unknown,
     /// The disk is full.
     NoRoom {
-        /// True if the command is in the log. Then it may yet take effect.
+        /// Whether the command was appended, in which case it may still commit.
         logged: bool,
     },
-    /// A view at this index shows everything that was committed before the request.
+    /// The read index. A view at this index includes everything committed before the request.
     ReadAt(u64),
-    /// The members are as requested.
+    /// The membership change is complete.
     Changed,
-    /// Another change of the members is under way.
+    /// Another membership change is in progress.
     Busy,
-    /// The change of the members is impossible.
+    /// The membership change is invalid.
     Refused(Refusal),
 }
 
-/// The limits at which a snapshot replaces the log.
+/// The thresholds that trigger a snapshot and log compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Compaction {
     /// Number of entries after the last snapshot.
@@ -205,37 +204,37 @@ impl Default for Compaction {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingProposal {
     ticket: Ticket,
     /// The entry at this index is the caller's command only if it has this term.
     term: u64,
     deadline: Now,
 }
 
-/// The write in progress. There is one at a time, so that whatever arrives meanwhile shares the next one.
+/// The write in flight. Everything that arrives meanwhile is batched into the next one.
 #[derive(Debug)]
-struct Writing {
+struct PendingWrite {
     write: Write,
-    /// Raft's number for it.
+    /// Raft's `Ready` number.
     number: u64,
-    /// Messages that may be sent once it is on disk.
+    /// Messages to send once the write is durable.
     messages: Vec<(MemberId, Bytes)>,
-    /// The time of the next attempt, if there was no room.
+    /// When to retry, if the disk was full.
     retry: Option<Now>,
 }
 
 /// A snapshot in progress.
 #[derive(Debug)]
-struct Snapshotting {
+struct PendingSnapshot {
     position: Position,
     members: Members,
-    /// The machine's data, once it is there.
+    /// The encoded state, once available.
     data: Option<Bytes>,
-    /// The offset up to which it is written.
+    /// The number of bytes passed to the disk so far.
     offset: usize,
 }
 
-/// A member's log.
+/// One member's replica of the log.
 #[derive(Debug)]
 pub struct Core {
     cluster: ClusterId,
@@ -245,43 +244,48 @@ pub struct Core {
     /// The hard state that is on disk or in the current write.
     hard: HardState,
     next_sequence: u64,
-    writing: Option<Writing>,
-    /// What raft wants on disk next.
-    next: Unwritten,
-    /// Index of the last entry that was given out to be applied.
+    writing: Option<PendingWrite>,
+    /// The batch for the next write.
+    next: Unpersisted,
+    /// The index of the last entry passed to the driver for applying.
     applied: u64,
     /// The waiting callers, by index.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingProposal>,
     reads: Reads,
-    changing: Option<Changing>,
+    pending_change: Option<PendingChange>,
     compaction: Compaction,
-    snapshotting: Option<Snapshotting>,
+    snapshotting: Option<PendingSnapshot>,
     /// The size of the last snapshot in bytes.
     snapshot_bytes: u64,
-    /// A snapshot on its way from another member, and blobs of it that are to be written.
+    /// The snapshot being downloaded, and its blobs that still have to be written.
     incoming: Option<Incoming>,
     received: Option<Received>,
-    /// The write that they belong to.
-    received_by: u64,
+    /// The sequence number of the write that stores those blobs.
+    received_sequence: u64,
     /// The complete snapshot that the next write installs.
     install: Option<Snapshot>,
-    /// Snapshots on their way to other members.
+    /// The snapshot transfers to other members.
     outgoing: Outgoing,
-    /// When other members were last heard.
-    heard: BTreeMap<MemberId, Now>,
-    /// When this member last asked the others whether it still belongs to them.
-    greeted: Now,
+    /// When each member's last message arrived.
+    last_contact: BTreeMap<MemberId, Now>,
+    /// When this member last checked whether it has been removed.
+    last_removal_check: Now,
 }
 
 impl Core {
-    /// Creates a member from the data on its disk. The caller has already restored the machine from the snapshot. The
-    /// member cannot lead before its first [`Input::Tick`]. `life` is a random number that tells this life of the
-    /// member from others.
+    /// Restores a member from its stored state. The caller must already have restored the state machine from the
+    /// snapshot. The member cannot become leader before its first [`Input::Tick`]. `incarnation` is a random number
+    /// that differs on each start.
     ///
     /// # Panics
     ///
-    /// If the disk belongs to another member, or its data is inconsistent.
-    pub fn new(member: MemberId, stored: &Stored, compaction: Compaction, life: u64) -> Self {
+    /// If the stored state belongs to another member or is inconsistent.
+    pub fn new(
+        member: MemberId,
+        stored: &Stored,
+        compaction: Compaction,
+        incarnation: u64,
+    ) -> Self {
         let cluster = stored.identity.map_or(ClusterId([0; 16]), |identity| {
             assert_eq!(identity.member, member, "the disk of another member");
             identity.cluster
@@ -295,65 +299,66 @@ impl Core {
             hard: stored.hard,
             next_sequence: 1,
             writing: None,
-            next: Unwritten::default(),
+            next: Unpersisted::default(),
             applied: snapshot.map_or(0, |snapshot| snapshot.index),
             waiting: BTreeMap::new(),
-            reads: Reads::new(life),
-            changing: None,
+            reads: Reads::new(incarnation),
+            pending_change: None,
             compaction,
             snapshotting: None,
             snapshot_bytes: snapshot.map_or(0, |snapshot| snapshot.data.len() as u64),
             incoming: None,
             received: None,
-            received_by: 0,
+            received_sequence: 0,
             install: None,
             outgoing: Outgoing::default(),
-            heard: BTreeMap::new(),
-            greeted: Now::ZERO,
+            last_contact: BTreeMap::new(),
+            last_removal_check: Now::ZERO,
         }
     }
 
-    /// Handles one input. The driver must carry out the outputs in order.
+    /// Handles one input. The driver must execute the outputs in order.
     pub fn step(&mut self, now: Now, input: Input) -> Vec<Output> {
         self.now = now;
         let mut outputs = Vec::new();
-        // A piece of a snapshot joins a write that is needed anyway. Without one, it is written at a tick, so that
-        // commands usually find the disk free.
-        let piece_alone = input == Input::Tick;
+        // Snapshot chunks piggyback on other writes. They get their own write only on a tick, so that commands usually
+        // find the disk idle.
+        let is_tick = input == Input::Tick;
         match input {
             Input::Tick => self.tick(&mut outputs),
-            Input::Message(message) => self.hear(message, &mut outputs),
+            Input::Message(message) => self.handle_message(message, &mut outputs),
             Input::Unreachable(member) => self.unreachable(member),
             Input::Propose(proposals) => self.propose(proposals, &mut outputs),
             Input::Persisted(sequence) => self.persisted(sequence, &mut outputs),
-            Input::NoRoom(sequence) => self.no_room(sequence, &mut outputs),
+            Input::NoRoom(sequence) => self.disk_full(sequence, &mut outputs),
             Input::Read { ticket, deadline } => self.reads.add(ticket, deadline),
             Input::Change(request) => self.change(request, &mut outputs),
-            Input::HandOver => drop(self.consensus.hand_over()),
+            Input::HandOver => drop(self.consensus.transfer_leadership()),
             Input::Snapshot { index, data } => self.snapshot(index, data),
             Input::Loaded(load, content) => {
                 if content == Content::Gone {
-                    // The member is offered the newer one.
-                    self.give_up_snapshot(load.to);
+                    // Raft will offer the newer snapshot.
+                    self.abort_transfer(load.to);
                 }
-                let body = Body::Part(load.index, load.place, content);
-                self.send_own(load.to, &body, &mut outputs);
+                let body = Body::Chunk(load.index, load.place, content);
+                self.send_body(load.to, &body, &mut outputs);
             }
         }
-        self.advance(piece_alone, &mut outputs);
+        self.advance(is_tick, &mut outputs);
         outputs
     }
 
-    /// The cluster as this member sees it.
+    /// Returns this member's view of the cluster.
     pub fn status(&self) -> Status {
         let members = self.consensus.members();
-        let one = |(id, member): (&MemberId, &Member)| {
-            let heard = self.heard.get(id);
+        let convert = |(id, member): (&MemberId, &Member)| {
+            let last_contact = self.last_contact.get(id);
             let peer = Peer {
                 role: member.role,
                 context: member.context.clone(),
-                heard: *id == self.member || heard.is_some_and(|at| self.now < *at + SILENCE),
-                replicated: self.consensus.replicated(*id),
+                heard: *id == self.member
+                    || last_contact.is_some_and(|at| self.now < *at + LIVENESS_TIMEOUT),
+                replicated: self.consensus.match_index(*id),
             };
             (*id, peer)
         };
@@ -363,16 +368,16 @@ impl Core {
             term: self.consensus.term(),
             last: self.consensus.last(),
             changing: members.is_changing(),
-            members: members.list().iter().map(one).collect(),
+            members: members.list().iter().map(convert).collect(),
         }
     }
 
-    /// The leader, if it is known, and the term.
+    /// Returns the leader, if known, and the current term.
     pub fn leadership(&self) -> (Option<MemberId>, u64) {
         (self.consensus.leader(), self.consensus.term())
     }
 
-    /// Returns true if this member decides alone and nobody replicates its log.
+    /// Returns true if this member is the only voter and there are no learners.
     pub fn is_alone(&self) -> bool {
         let members = self.consensus.members();
         members.is_only_voter(self.member) && members.list().len() == 1
@@ -382,147 +387,157 @@ impl Core {
         let now = self.now;
         self.consensus.tick();
         self.waiting.retain(|_, waiting| {
-            let late = waiting.deadline <= now;
-            if late {
+            let is_expired = waiting.deadline <= now;
+            if is_expired {
                 outputs.push(Output::Reply(waiting.ticket, Reply::Unknown));
             }
-            !late
+            !is_expired
         });
         let expired = self.reads.expire(now).into_iter();
         outputs.extend(expired.map(|ticket| Output::Reply(ticket, Reply::Expired)));
         if let Some(writing) = &mut self.writing
             && writing.retry.is_some_and(|at| at <= now)
         {
-            writing.retry = Some(now + RETRY);
+            writing.retry = Some(now + DISK_FULL_RETRY_DELAY);
             outputs.push(Output::Persist(Box::new(writing.write.clone())));
         }
         if let Some(incoming) = &mut self.incoming {
             let next = incoming.tick(now);
-            self.receive(next, outputs);
+            self.advance_download(next, outputs);
         }
         for member in self.outgoing.tick(now, &self.consensus.offered()) {
             self.consensus.snapshot_failed(member);
         }
-        self.greet(outputs);
+        self.check_removal(outputs);
     }
 
-    /// Asks the others whether this is still a member, if the leader is silent. A learner would not notice otherwise.
-    fn greet(&mut self, outputs: &mut Vec<Output>) {
+    /// Checks with the other members whether this one was removed, if the leader is silent. Learners do not campaign,
+    /// so they would not find out otherwise.
+    fn check_removal(&mut self, outputs: &mut Vec<Output>) {
         let leader = self.consensus.leader();
-        let heard = leader.and_then(|leader| self.heard.get(&leader));
-        let silent = heard.is_none_or(|at| self.now >= *at + SILENCE);
-        if leader == Some(self.member) || !silent || self.now < self.greeted + SILENCE {
+        let last_contact = leader.and_then(|leader| self.last_contact.get(&leader));
+        let silent = last_contact.is_none_or(|at| self.now >= *at + LIVENESS_TIMEOUT);
+        if leader == Some(self.member)
+            || !silent
+            || self.now < self.last_removal_check + LIVENESS_TIMEOUT
+        {
             return;
         }
-        self.greeted = self.now;
+        self.last_removal_check = self.now;
         let members = self.consensus.members().list().keys();
         let others = members.filter(|member| **member != self.member);
         for other in others.copied().collect::<Vec<_>>() {
-            self.send_own(other, &Body::Hello, outputs);
+            self.send_body(other, &Body::RemovalCheck, outputs);
         }
     }
 
-    fn hear(&mut self, message: Message, outputs: &mut Vec<Output>) {
+    fn handle_message(&mut self, message: Message, outputs: &mut Vec<Output>) {
         let Message {
             cluster,
             from,
             to,
             body,
         } = message;
-        let ours = cluster == self.cluster && to == self.member && from != self.member;
-        let body = if ours { Body::decode(body) } else { None };
+        let is_addressed = cluster == self.cluster && to == self.member && from != self.member;
+        let body = if is_addressed {
+            Body::decode(body)
+        } else {
+            None
+        };
         let Some(body) = body else {
-            tracing::debug!(%from, %cluster, "a message of no use: dropped");
+            tracing::debug!(%from, %cluster, "dropped an invalid or stale message");
             return;
         };
         if self.consensus.members().was_removed(from) {
-            self.send_own(from, &Body::Removed, outputs);
+            self.send_body(from, &Body::Removed, outputs);
             return;
         }
         if self.consensus.members().list().contains_key(&from) {
-            self.heard.insert(from, self.now);
+            self.last_contact.insert(from, self.now);
         }
         match body {
-            Body::Raft(body) => match self.consensus.hear(from, &body) {
-                Heard::Handled => {}
-                Heard::Dropped => tracing::debug!(%from, "a message of no use: dropped"),
-                Heard::Offered(offer) => self.offered(offer, outputs),
-                Heard::Amnesia { had, last } => {
+            Body::Raft(body) => match self.consensus.handle_message(from, &body) {
+                StepOutcome::Handled => {}
+                StepOutcome::Dropped => {
+                    tracing::debug!(%from, "dropped an invalid or stale message")
+                }
+                StepOutcome::Offered(offer) => self.handle_offer(offer, outputs),
+                StepOutcome::LogLost { had, last } => {
                     outputs.push(Output::End(End::Amnesia { had, last }));
                 }
             },
-            Body::Ask(index, place) => {
-                self.outgoing.asked(self.now, from);
+            Body::ChunkRequest(index, place) => {
+                self.outgoing.record_request(self.now, from);
                 outputs.push(Output::Load(Load {
                     to: from,
                     index,
                     place,
                 }));
             }
-            Body::Part(index, place, content) => {
+            Body::Chunk(index, place, content) => {
                 if let Some(incoming) = &mut self.incoming {
-                    let next = incoming.part(self.now, from, index, place, content);
-                    self.receive(next, outputs);
+                    let next = incoming.handle_chunk(self.now, from, index, place, content);
+                    self.advance_download(next, outputs);
                 }
             }
             Body::Removed => outputs.push(Output::End(End::Removed)),
-            Body::Hello => {}
+            Body::RemovalCheck => {}
         }
     }
 
     fn unreachable(&mut self, member: MemberId) {
         self.consensus.unreachable(member);
-        self.give_up_snapshot(member);
+        self.abort_transfer(member);
     }
 
-    fn give_up_snapshot(&mut self, member: MemberId) {
+    fn abort_transfer(&mut self, member: MemberId) {
         if self.outgoing.stop(member) {
             self.consensus.snapshot_failed(member);
         }
     }
 
-    fn offered(&mut self, offer: Offer, outputs: &mut Vec<Output>) {
+    fn handle_offer(&mut self, offer: Offer, outputs: &mut Vec<Output>) {
         let me = offer.members.list().get(&self.member);
         if self.consensus.members().list().is_empty()
             && me.is_some_and(|member| member.role == Role::Voter)
         {
-            // Only a member that has data gets a vote. So this one had some.
+            // Only members with data are promoted, so a voter with an empty disk has lost its data.
             let had = offer.position.index;
             outputs.push(Output::End(End::Amnesia { had, last: 0 }));
             return;
         }
         if let Some(incoming) = &mut self.incoming
-            && incoming.renew(&offer)
+            && incoming.refresh_offer(&offer)
         {
             return;
         }
         self.received = None;
-        self.received_by = 0;
+        self.received_sequence = 0;
         let incoming = self.incoming.insert(Incoming::new(self.now, offer));
-        let next = incoming.ask(self.now);
-        self.receive(next, outputs);
+        let next = incoming.next_request(self.now);
+        self.advance_download(next, outputs);
     }
 
-    /// Goes on with the snapshot that is on its way to this member.
-    fn receive(&mut self, next: Next, outputs: &mut Vec<Output>) {
+    /// Performs the next step of the snapshot download.
+    fn advance_download(&mut self, next: Next, outputs: &mut Vec<Output>) {
         match next {
-            Next::Nothing => {}
-            Next::Ask(from, place) => {
+            Next::Wait => {}
+            Next::Request(from, place) => {
                 if let Some(incoming) = &self.incoming {
-                    let body = Body::Ask(incoming.offer().position.index, place);
-                    self.send_own(from, &body, outputs);
+                    let body = Body::ChunkRequest(incoming.offer().position.index, place);
+                    self.send_body(from, &body, outputs);
                 }
             }
             Next::Write(received) => {
                 self.received = Some(received);
-                self.received_by = self.next_sequence;
+                self.received_sequence = self.next_sequence;
             }
             Next::Complete => {
-                // Further requests for a snapshot that raft ignores would keep the leader from repeating its offer.
+                // Further requests for a snapshot that Raft ignores would keep the leader from repeating its offer.
                 self.incoming
                     .take_if(|incoming| !self.consensus.install(incoming.offer()));
             }
-            Next::Stop => self.incoming = None,
+            Next::Abort => self.incoming = None,
         }
     }
 
@@ -563,16 +578,18 @@ impl Core {
         }
         let term = self.consensus.term();
         if let Some(first) = self.consensus.propose(&payloads) {
-            let waiting = callers.into_iter().map(|(ticket, deadline)| Waiting {
-                ticket,
-                term,
-                deadline,
-            });
+            let waiting = callers
+                .into_iter()
+                .map(|(ticket, deadline)| PendingProposal {
+                    ticket,
+                    term,
+                    deadline,
+                });
             self.waiting.extend((first..).zip(waiting));
             return;
         }
-        // Raft takes nothing while leadership is passed on, or if too much waits to be committed.
-        let refusal = match self.consensus.successor() {
+        // Raft drops proposals during a leadership transfer, or if too many entries are uncommitted.
+        let refusal = match self.consensus.transferee() {
             hint @ Some(_) => Reply::NotLeader { hint },
             None => Reply::Expired,
         };
@@ -590,25 +607,24 @@ impl Core {
     fn change(&mut self, request: ChangeRequest, outputs: &mut Vec<Output>) {
         let refusal = if !self.consensus.is_leader() {
             self.not_leader()
-        } else if self.changing.is_some() {
+        } else if self.pending_change.is_some() {
             Reply::Busy
         } else {
-            self.changing = Some(Changing::new(request));
+            self.pending_change = Some(PendingChange::new(request));
             return;
         };
         outputs.push(Output::Reply(request.ticket, refusal));
     }
 
-    /// Answers the change of the members that a caller waits for, or proposes it once raft takes it. Returns true if it
-    /// was proposed.
+    /// Completes the pending membership change, or proposes it once Raft allows. Returns true if it was proposed.
     fn advance_change(&mut self, outputs: &mut Vec<Output>) -> bool {
         let not_leader = self.not_leader();
-        let Some(changing) = &mut self.changing else {
+        let Some(change) = &mut self.pending_change else {
             return false;
         };
-        let reply = if let Some(reply) = changing.answer(self.now, self.consensus.members()) {
+        let reply = if let Some(reply) = change.reply(self.now, self.consensus.members()) {
             reply
-        } else if let Some(changes) = changing.to_propose() {
+        } else if let Some(changes) = change.to_propose() {
             if !self.consensus.is_leader() {
                 not_leader
             } else if !self.consensus.can_change() {
@@ -617,15 +633,15 @@ impl Core {
                 match self.consensus.plan(changes) {
                     Err(refusal) => Reply::Refused(refusal),
                     Ok(plan) if plan.is_empty() => Reply::Changed,
-                    // Without a leader, the others would not know soon that it is gone.
+                    // Transfer leadership first, or the others would be leaderless until the election timeout.
                     Ok(plan) if plan.get(&self.member) == Some(&None) => Reply::NotLeader {
-                        hint: self.consensus.hand_over(),
+                        hint: self.consensus.transfer_leadership(),
                     },
                     Ok(plan) => {
                         let term = self.consensus.term();
                         let index = self.consensus.propose_change(&plan);
                         if let Some(index) = index {
-                            changing.proposed(index, term);
+                            change.proposed(index, term);
                         }
                         return index.is_some();
                     }
@@ -634,13 +650,13 @@ impl Core {
         } else {
             return false;
         };
-        outputs.push(Output::Reply(changing.ticket(), reply));
-        self.changing = None;
+        outputs.push(Output::Reply(change.ticket(), reply));
+        self.pending_change = None;
         false
     }
 
     fn persisted(&mut self, sequence: u64, outputs: &mut Vec<Output>) {
-        let written = |writing: &mut Writing| sequence >= writing.write.sequence;
+        let written = |writing: &mut PendingWrite| sequence >= writing.write.sequence;
         let Some(writing) = self.writing.take_if(written) else {
             return;
         };
@@ -657,11 +673,11 @@ impl Core {
             outputs.push(Output::Restore(snapshot));
         }
         if write.received.is_some()
-            && write.sequence == self.received_by
+            && write.sequence == self.received_sequence
             && let Some(incoming) = &mut self.incoming
         {
             let next = incoming.written(self.now);
-            self.receive(next, outputs);
+            self.advance_download(next, outputs);
         }
         if let Some(piece) = write.piece
             && piece.last
@@ -676,21 +692,21 @@ impl Core {
         }
     }
 
-    /// Answers every waiting caller at once. The log keeps its entries and continues when there is room.
-    fn no_room(&mut self, sequence: u64, outputs: &mut Vec<Output>) {
+    /// Fails all pending proposals at once. Their entries stay in the log, and the write is retried until it succeeds.
+    fn disk_full(&mut self, sequence: u64, outputs: &mut Vec<Output>) {
         let Some(writing) = &mut self.writing else {
             return;
         };
         if writing.write.sequence != sequence {
             return;
         }
-        writing.retry = Some(self.now + RETRY);
+        writing.retry = Some(self.now + DISK_FULL_RETRY_DELAY);
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             let reply = Reply::NoRoom { logged: true };
             outputs.push(Output::Reply(waiting.ticket, reply));
         }
-        // Another disk may have room.
-        self.consensus.hand_over();
+        // Another member may have disk space.
+        self.consensus.transfer_leadership();
     }
 
     fn snapshot(&mut self, at: u64, data: Bytes) {
@@ -701,30 +717,30 @@ impl Core {
         }
     }
 
-    /// Does what is possible now, up to the next write.
-    fn advance(&mut self, piece_alone: bool, outputs: &mut Vec<Output>) {
+    /// Makes all progress that does not have to wait for the disk.
+    fn advance(&mut self, is_tick: bool, outputs: &mut Vec<Output>) {
         loop {
-            let mut goes_on = self.advance_change(outputs);
+            let mut progressed = self.advance_change(outputs);
             if self.consensus.can_read()
-                && let Some(context) = self.reads.ask(self.now)
+                && let Some(context) = self.reads.next_request(self.now)
             {
                 self.consensus.read(&context);
             }
             while let Some(ready) = self.consensus.ready() {
-                self.take(ready, outputs);
-                goes_on = true;
+                self.handle_ready(ready, outputs);
+                progressed = true;
             }
-            if !self.write(piece_alone, outputs) && !goes_on {
+            if !self.write(is_tick, outputs) && !progressed {
                 break;
             }
         }
         if self.snapshotting.is_none() && self.needs_snapshot() {
             let index = self.applied;
             let term = self.consensus.term_at(index);
-            self.snapshotting = Some(Snapshotting {
+            self.snapshotting = Some(PendingSnapshot {
                 position: Position {
                     index,
-                    term: term.expect("the log is there until its snapshot is"),
+                    term: term.expect("entries are retained until their snapshot is durable"),
                 },
                 members: self.consensus.members().clone(),
                 data: None,
@@ -737,41 +753,41 @@ impl Core {
         }
     }
 
-    /// Does what raft asks for.
-    fn take(&mut self, ready: Ready, outputs: &mut Vec<Output>) {
+    /// Handles one batch of work from Raft.
+    fn handle_ready(&mut self, ready: Ready, outputs: &mut Vec<Output>) {
         self.send(ready.messages, outputs);
         self.apply(ready.committed, outputs);
         for member in ready.removed {
-            self.send_own(member, &Body::Removed, outputs);
+            self.send_body(member, &Body::Removed, outputs);
         }
         for (context, index) in ready.reads {
-            let answered = self.reads.answered(&context).into_iter();
-            outputs.extend(answered.map(|ticket| Output::Reply(ticket, Reply::ReadAt(index))));
+            let confirmed = self.reads.confirmed(&context).into_iter();
+            outputs.extend(confirmed.map(|ticket| Output::Reply(ticket, Reply::ReadAt(index))));
         }
-        if ready.rest.install {
+        if ready.unpersisted.install {
             let incoming = self.incoming.take();
             let incoming = incoming.expect("raft installs what was received");
             self.install = Some(incoming.into_snapshot());
             self.snapshotting = None;
         }
-        self.next.append(ready.rest);
+        self.next.append(ready.unpersisted);
     }
 
-    /// Begins the next write if there is one and the disk is free. Returns true if nothing had to be written, so that
-    /// raft can go on.
-    fn write(&mut self, piece_alone: bool, outputs: &mut Vec<Output>) -> bool {
+    /// Starts the next write if the disk is idle. Returns true if a batch completed without a write, so that Raft may
+    /// have more work.
+    fn write(&mut self, is_tick: bool, outputs: &mut Vec<Output>) -> bool {
         if self.writing.is_some() {
             return false;
         }
         let needed = self.next.sync || self.received.is_some();
-        let piece = (needed || piece_alone).then(|| self.next_piece()).flatten();
+        let piece = (needed || is_tick).then(|| self.next_piece()).flatten();
         let next = std::mem::take(&mut self.next);
         if !needed && piece.is_none() {
             self.consensus.persisted(next.number);
             self.send(next.messages, outputs);
             return next.number != 0;
         }
-        // The commit index is written too, so that a restart knows all members that took part in the last entry.
+        // The commit index is persisted too, so that a restart recovers the membership in effect for the last entry.
         let hard = self.consensus.hard_state();
         let changed = hard != std::mem::replace(&mut self.hard, hard);
         let write = Write {
@@ -785,7 +801,7 @@ impl Core {
         };
         self.next_sequence += 1;
         outputs.push(Output::Persist(Box::new(write.clone())));
-        self.writing = Some(Writing {
+        self.writing = Some(PendingWrite {
             write,
             number: next.number,
             messages: next.messages,
@@ -799,54 +815,51 @@ impl Core {
         self.applied = last.index;
         let not_leader = self.not_leader();
         let mut lost = Vec::new();
-        let one = |entry: Entry| {
-            if let Some(changing) = &mut self.changing
-                && !changing.applied(&entry)
+        let convert = |entry: Entry| {
+            if let Some(change) = &mut self.pending_change
+                && !change.applied(&entry)
             {
-                lost.push(changing.ticket());
-                self.changing = None;
+                lost.push(change.ticket());
+                self.pending_change = None;
             }
             let waiting = self.waiting.remove(&entry.index);
-            let (ours, others) = match waiting {
+            let (ticket, overwritten) = match waiting {
                 Some(waiting) if waiting.term == entry.term => (Some(waiting.ticket), None),
                 // Another leader put a different entry at this index.
                 Some(waiting) => (None, Some(waiting.ticket)),
                 None => (None, None),
             };
-            lost.extend(others);
-            Committed {
-                entry,
-                ticket: ours,
-            }
+            lost.extend(overwritten);
+            Committed { entry, ticket }
         };
-        let committed = entries.into_iter().map(one).collect();
+        let committed = entries.into_iter().map(convert).collect();
         outputs.push(Output::Apply(committed));
         let lost = lost.into_iter();
         outputs.extend(lost.map(|ticket| Output::Reply(ticket, not_leader)));
     }
 
-    /// Returns true if the log is long, or if a member needs a newer snapshot than there is.
+    /// Returns true if the log has reached a compaction threshold, or if a member needs a newer snapshot.
     fn needs_snapshot(&self) -> bool {
         let log = self.consensus.log();
         if self.applied <= log.snapshot().index || self.consensus.members().is_changing() {
             return false;
         }
-        let patience = if self.outgoing.is_empty() {
+        let factor = if self.outgoing.is_empty() {
             1
         } else {
-            PATIENCE
+            TRANSFER_COMPACTION_FACTOR
         };
         let (entries, bytes) = log.size();
         log.wants_snapshot()
-            || entries >= self.compaction.entries * patience
-            || bytes >= self.compaction.bytes.max(self.snapshot_bytes) * patience
+            || entries >= self.compaction.entries * factor
+            || bytes >= self.compaction.bytes.max(self.snapshot_bytes) * factor
     }
 
     fn next_piece(&mut self) -> Option<Piece> {
         let snapshotting = self.snapshotting.as_mut()?;
         let data = snapshotting.data.as_ref()?;
         let offset = snapshotting.offset;
-        let end = data.len().min(offset + PIECE_BYTES);
+        let end = data.len().min(offset + WRITE_CHUNK_BYTES);
         snapshotting.offset = end;
         Some(Piece {
             index: snapshotting.position.index,
@@ -869,7 +882,7 @@ impl Core {
         }));
     }
 
-    fn send_own(&self, to: MemberId, body: &Body, outputs: &mut Vec<Output>) {
+    fn send_body(&self, to: MemberId, body: &Body, outputs: &mut Vec<Output>) {
         self.send(vec![(to, body.encode())], outputs);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of what the durable disk refuses to open, and of its lock.
+//! Tests of the durable disk's validation and locking.
 
 use std::process::{Command, Stdio};
 
@@ -15,7 +15,7 @@ fn create() -> DurableDisk<SimulatedFile> {
     DurableDisk::create_on(file, "log".to_owned(), IDENTITY).expect("creates")
 }
 
-/// The error when the file is opened with this meta row.
+/// Returns the error from opening a file with this meta row.
 fn opened_with(row: &[u8]) -> String {
     let disk = create();
     let file = Arc::clone(disk.file.file());
@@ -31,29 +31,28 @@ fn opened_with(row: &[u8]) -> String {
 }
 
 #[test]
-fn a_format_that_is_not_known_is_not_guessed_at() {
+fn unsupported_format_is_rejected() {
     assert_eq!(
-        opened_with(&sealed(&7u32.to_le_bytes())),
-        "the log `log` has format 7 and this version knows format 3: run the version that \
+        opened_with(&with_checksum(&7u32.to_le_bytes())),
+        "the log `log` has format 7 and this version supports format 3: run the version that \
          wrote it, or a newer one"
     );
     assert_eq!(
-        opened_with(&sealed(&1u32.to_le_bytes())),
+        opened_with(&with_checksum(&1u32.to_le_bytes())),
         "the log `log` has format 1, and must be migrated first"
     );
-    for row in [&b""[..], b"abc", &sealed(&FORMAT.to_le_bytes())] {
+    for row in [&b""[..], b"abc", &with_checksum(&FORMAT.to_le_bytes())] {
         let error = opened_with(row);
-        assert!(
-            error.contains("what it says of itself has changed"),
-            "{error}"
-        );
+        assert!(error.contains("metadata is corrupt"), "{error}");
     }
 }
 
 #[test]
 fn the_log_of_another_cluster_is_refused() {
     let disk = create().of_cluster(IDENTITY.cluster).expect("its own");
-    let error = disk.of_cluster(ClusterId([9; 16])).expect_err("another's");
+    let error = disk
+        .of_cluster(ClusterId([9; 16]))
+        .expect_err("wrong owner");
     let text = error.to_string();
     assert!(
         text.starts_with("the log `log` belongs to cluster 0505") && text.contains("to 0909"),
