@@ -1,4 +1,4 @@
-//! Decides what becomes of a container's DNS query.
+//! Decides how to handle a container's DNS query.
 //!
 //! | question | outcome |
 //! | --- | --- |
@@ -11,6 +11,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+pub use flotilla_switch_protocol::dns::EMBEDDED_SERVER;
 use simple_dns::{RCODE, TYPE};
 
 use crate::names::Names;
@@ -19,23 +20,21 @@ use crate::{SingleLabels, Upstream};
 
 /// The DNS port.
 pub const PORT: u16 = 53;
-/// The engine's embedded DNS server, which every container in a user-defined network has.
-pub const EMBEDDED_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// What becomes of a packet.
+/// How to handle a packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// This is sent back.
+    /// Send this response.
     Reply(Vec<u8>),
-    /// The query goes to these servers, one after the other.
+    /// Forward the query to these servers, in order.
     Forward(Vec<SocketAddr>),
     /// The decision depends on a configuration that is about to arrive.
     Wait,
-    /// Nothing: it is not a query.
+    /// Drop the packet, which is not a query.
     Ignore,
 }
 
-/// Decides about a packet from the address `sender`.
+/// Decides how to handle a packet from `sender`.
 ///
 /// `rotation` counts answers with addresses, and selects the first address. Clients send A and AAAA queries in pairs, so counting
 /// all queries would give a client the same one of two addresses for ever.
@@ -84,7 +83,7 @@ pub fn decide(
     }
 }
 
-/// The address in a name such as `7.1.99.10.in-addr.arpa`.
+/// Parses the address in a name such as `7.1.99.10.in-addr.arpa`.
 fn reversed(name: &str) -> Option<Ipv4Addr> {
     let address: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
     let [a, b, c, d] = address.octets();
@@ -104,7 +103,7 @@ mod tests {
     const OWN: &str = "web,www=10.99.1.2 web=10.99.2.2 db=10.99.2.3";
     const HOST: &str = "forward 127.0.0.11:53";
 
-    /// The decision for the client 10.99.1.`client`, in words.
+    /// Describes the decision for the client 10.99.1.`client`.
     fn outcome(names: &Names, client: u8, name: &str, kind: TYPE, rotation: &mut usize) -> String {
         let (packet, client) = (query(name, kind, None), Ipv4Addr::new(10, 99, 1, client));
         let bytes = match decide(names, &packet, client, Transport::Udp, rotation) {

@@ -3,7 +3,7 @@
 //! An engine waits four seconds for each server. If the host's first server is down, the switch's engine responds just after the
 //! client's engine has given up. Such a late response is kept briefly for the client's retry.
 //!
-//! **Invariant**: clients cannot make it grow. When too many queries are pending, the oldest is dropped.
+//! **Invariant**: memory use is bounded. When too many queries are pending, the oldest is dropped.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,10 +17,10 @@ use crate::query::{failure, is_failure, is_response_to};
 pub const SERVER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The time limit for the last server. That may be the engine, which tries three servers for four seconds each.
 pub const LAST_SERVER_TIMEOUT: Duration = Duration::from_secs(13);
-/// A response after this time may find that nobody is waiting for it.
+/// After this time the client may have stopped waiting for the response.
 const LATE: Duration = Duration::from_millis(3500);
 /// How long a late response is kept.
-const KEEP_LATE: Duration = Duration::from_secs(5);
+const LATE_RESPONSE_TTL: Duration = Duration::from_secs(5);
 /// Stays well below the usual limit of 1,024 open files.
 const MAX_PENDING: usize = 512;
 const MAX_LATE: usize = 64;
@@ -75,7 +75,7 @@ impl Request {
 }
 
 impl Forwarder {
-    /// A forwarder that sends responses from this socket.
+    /// Creates a forwarder that sends responses from this socket.
     #[must_use]
     pub fn new(responses: UdpSocket) -> Self {
         Self {
@@ -86,12 +86,12 @@ impl Forwarder {
         }
     }
 
-    /// The sockets on which upstream responses arrive.
+    /// Returns the sockets on which upstream responses arrive.
     pub fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.pending.iter().map(|pending| pending.socket.as_fd())
     }
 
-    /// The time at which the next server has taken too long.
+    /// Returns the earliest deadline of a pending query.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         self.pending.iter().map(|pending| pending.deadline).min()
@@ -106,7 +106,8 @@ impl Forwarder {
         }
     }
 
-    /// Passes responses on, and moves on from servers that have failed. `readable` has an entry for each of [`Self::sockets`].
+    /// Relays responses, and fails over to the next server on errors. `readable` has an entry for each of
+    /// [`Self::sockets`].
     pub fn receive(&mut self, readable: &[bool], now: Duration) {
         let mut ended = Vec::new();
         for index in (0..self.pending.len()).rev() {
@@ -147,7 +148,7 @@ impl Forwarder {
         self.late.push_back(Late {
             request,
             response,
-            expires: now + KEEP_LATE,
+            expires: now + LATE_RESPONSE_TTL,
         });
     }
 
@@ -185,7 +186,7 @@ impl Forwarder {
 }
 
 impl Pending {
-    /// The server's response, if it has arrived. An error means that the server cannot be reached.
+    /// Returns the server's response, if it has arrived. An error means that the server is unreachable.
     fn read(&self, buffer: &mut [u8]) -> io::Result<Option<Vec<u8>>> {
         match self.socket.recv(buffer) {
             Ok(length) => {
@@ -234,7 +235,7 @@ mod tests {
         servers.iter().map(|it| it.local_addr().unwrap()).collect()
     }
 
-    /// Lets a server respond to its oldest query, and the forwarder read that.
+    /// Responds to the server's oldest query and polls the forwarder.
     fn respond(server: &UdpSocket, code: RCODE, forwarder: &mut Forwarder, now: Duration) {
         let mut packet = [0; 512];
         let (length, sender) = server.recv_from(&mut packet).unwrap();
@@ -249,7 +250,7 @@ mod tests {
         forwarder.receive(&readable, now);
     }
 
-    /// The low byte of the ID, and the code, of the next response.
+    /// Returns the low ID byte and the code of the next response.
     fn response(client: &UdpSocket) -> (u8, RCODE) {
         let mut packet = [0; 512];
         client.recv(&mut packet).unwrap();
@@ -286,7 +287,11 @@ mod tests {
             assert_eq!(response(&client), (id, RCODE::NoError));
         }
         assert_eq!(forwarder.sockets().count(), 0);
-        forwarder.forward(request(&client, 4), addresses(&server), LATE + KEEP_LATE);
+        forwarder.forward(
+            request(&client, 4),
+            addresses(&server),
+            LATE + LATE_RESPONSE_TTL,
+        );
         assert_eq!(forwarder.sockets().count(), 1);
     }
 

@@ -1,59 +1,52 @@
-//! The switch: one small container for each node and network, which joins the node's bridge to those of other nodes and
-//! answers for the names of the network.
+//! The switch: a small container for each node and overlay network. It connects the node's bridge to the bridges of
+//! other nodes and serves DNS for the network. [`flotilla_switch_protocol`] defines how a manager configures it.
 //!
 //! ```text
-//!  node 1                                                         node 2
-//!  containers ── bridge ── leg │ switch │ VXLAN device ── UDP ── …
+//!  node 1                                                          node 2
+//!  containers ── bridge ── veth │ switch │ VXLAN device ── UDP ── …
 //! ```
 //!
-//! | pure | what it is |
+//! | pure module | subject |
 //! | --- | --- |
-//! | [`configuration`] | What a manager tells a switch, and what the switch says |
-//! | [`subnet`] | IPv4 address blocks |
-//! | [`rules`] | Which frames go where |
-//! | [`sides`] | On which side of the switch an address is |
-//! | [`clients`] | The networks and upstream servers of each container |
+//! | [`rules`] | Which frames are redirected between the veth and the VXLAN device |
+//! | [`routes`] | The interface through which the switch reaches an address |
 //! | [`names`] | What a name resolves to for a container |
 //! | [`dns`], [`query`] | The response to a query, and its wire format |
-//! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
-//! | [`paths`] | Loss and round trip of the way to each peer |
+//! | [`path_monitor`] | Packet loss and round-trip time to each peer |
 //!
-//! | shell | what it does |
+//! | I/O module | subject |
 //! | --- | --- |
-//! | [`netlink`] | Messages to the kernel |
-//! | [`plane`] | Makes the kernel's devices, rules, routes and peers what the configuration says |
-//! | [`services`] | Has it spread connections to services over their members |
+//! | [`netlink`] | Requests to the kernel |
+//! | [`data_plane`] | Reconciles devices, filters, routes and peers with the configuration |
+//! | [`services`] | Load balancing for virtual IPs |
 //! | [`resolver`], [`resolver_tcp`] | The DNS server, on UDP and on TCP |
 //! | [`forwarder`] | Forwards UDP queries to upstream servers |
-//! | [`prober`] | Measures the ways to the peers |
-//! | [`program`] | The loop that joins these parts |
+//! | [`resolv_conf`] | Replaces the name servers in a container's `resolv.conf` |
+//! | [`prober`] | Probes the peers |
+//! | [`daemon`] | The event loop |
 //!
-//! Frames never pass through this program: the kernel moves them. So a switch needs little memory, and a busy one is as
-//! fast as an idle one.
+//! The kernel forwards all frames; none passes through this process. A switch therefore needs little memory, and
+//! traffic does not slow it down.
 //!
-//! **Invariant**: a frame that came from another node never leaves for another node again. See [`rules`].
+//! **Invariant**: a frame received from another node is never sent to another node. See [`rules`].
 
-pub mod clients;
-pub mod configuration;
+pub mod daemon;
+pub mod data_plane;
 pub mod dns;
 pub mod forwarder;
 pub mod names;
 pub mod netlink;
-pub mod paths;
-pub mod plane;
+pub mod path_monitor;
 pub mod prober;
-pub mod program;
 pub mod query;
 pub mod resolv_conf;
 pub mod resolver;
 pub mod resolver_tcp;
+pub mod routes;
 pub mod rules;
 pub mod services;
-pub mod sides;
-pub mod subnet;
 
-pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
-pub use configuration::{
-    Configuration, Device, Member, Mode, Order, Peer, Report, Trouble, VirtualAddress,
+pub use flotilla_switch_protocol::{
+    Client, Configuration, Device, Member, Mode, Order, Peer, Report, Resolution, SingleLabels,
+    Subnet, Trouble, Upstream, VirtualAddress, Zone, clients, configuration, subnet,
 };
-pub use subnet::Subnet;

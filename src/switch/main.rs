@@ -1,14 +1,14 @@
-//! `flotilla-switch`: see the library beside it.
+//! The entry point of `flotilla-switch`.
 
 use std::process::ExitCode;
 
-use flotilla_switch::{program, resolv_conf};
+use flotilla_switch::{daemon, resolv_conf};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let outcome = match arguments.next().as_deref() {
         Some(resolv_conf::COMMAND) => resolv_conf::set(arguments),
-        _ => program::run(),
+        _ => daemon::run(),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

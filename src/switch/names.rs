@@ -1,10 +1,9 @@
-//! What a name resolves to for a container: the virtual IP of the service that has it, or the addresses of all containers that
-//! have it, in the first of the container's networks that knows it.
+//! Resolves a name for a container: to the virtual IP of the service with that name, or else to the addresses of all
+//! containers with it. The first of the container's networks that has the name wins.
 //!
-//! Containers that pass their health check, or have none, stand for a name. If there are none, all running ones do: some answer
-//! is better than none while a health check is wrong.
+//! Unhealthy containers are omitted unless all are unhealthy, so that a faulty health check does not remove the name.
 //!
-//! **Invariant**: a name that is known has at least one address.
+//! **Invariant**: a known name has at least one address.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +11,7 @@ use std::net::Ipv4Addr;
 
 use crate::{Client, Configuration, Member, SingleLabels, Upstream, VirtualAddress};
 
-/// The largest number of unlisted addresses that are remembered as not worth waiting for.
+/// The maximum number of addresses in [`Names::unlisted`].
 const MAX_UNLISTED: usize = 1024;
 
 /// The names of a switch's network and of its clients' other networks.
@@ -39,7 +38,7 @@ struct Table {
 }
 
 impl Names {
-    /// The names in a configuration.
+    /// Indexes the names in a configuration.
     #[must_use]
     pub fn new(configuration: &Configuration) -> Self {
         let network = &configuration.network;
@@ -67,19 +66,19 @@ impl Names {
         }
     }
 
-    /// The container with this address. One that the manager has not listed is taken to be in the switch's network only, with
-    /// the switches of its other networks as its next servers.
+    /// Returns the client with this address. An unlisted client is assumed to be only in the switch's network, with the
+    /// switches of its other networks as its fallback servers.
     #[must_use]
     pub fn client(&self, address: Ipv4Addr) -> Cow<'_, Client> {
         if let Some(listed) = self.clients.as_ref().and_then(|all| all.get(&address)) {
             return Cow::Borrowed(listed);
         }
         let with_way_out = self.with_way_out.as_ref();
-        let has_way_out = with_way_out.is_none_or(|all| all.contains(&address));
+        let has_external_access = with_way_out.is_none_or(|all| all.contains(&address));
         Cow::Owned(Client {
             address,
             networks: vec![self.network.clone()],
-            upstream: match has_way_out && !self.own_servers.contains(&address) {
+            upstream: match has_external_access && !self.own_servers.contains(&address) {
                 true => Upstream::Host,
                 false => Upstream::Refuse,
             },
@@ -94,7 +93,7 @@ impl Names {
         clients.is_some_and(|all| !all.contains_key(&address)) && !self.unlisted.contains(&address)
     }
 
-    /// Notes that no configuration has listed this address in time, so that its queries wait only once.
+    /// Records that no configuration listed this address in time, so that its queries wait only once.
     pub fn stop_expecting(&mut self, address: Ipv4Addr) {
         if self.unlisted.len() >= MAX_UNLISTED {
             self.unlisted.clear();
@@ -102,7 +101,7 @@ impl Names {
         self.unlisted.insert(address);
     }
 
-    /// The addresses of a lower-case name, which may end in `.NETWORK`. Empty if the client's networks do not have it.
+    /// Resolves a lower-case name, which may end in `.NETWORK`. Returns no addresses if the client's networks lack it.
     #[must_use]
     pub fn addresses(&self, client: &Client, name: &str) -> &[Ipv4Addr] {
         let tables = || client.networks.iter().filter_map(|it| self.tables.get(it));
@@ -113,7 +112,7 @@ impl Names {
         found.map_or(&[], Vec::as_slice)
     }
 
-    /// The name of a container's address in one of the client's networks: `NAME.NETWORK`, as an engine returns it.
+    /// Reverse-resolves an address in one of the client's networks to `NAME.NETWORK`, as an engine does.
     #[must_use]
     pub fn name_of(&self, client: &Client, address: Ipv4Addr) -> Option<String> {
         client.networks.iter().find_map(|network| {
@@ -125,9 +124,9 @@ impl Names {
 
 impl Table {
     fn new(network: &str, members: &[Member], services: &[VirtualAddress]) -> Self {
-        let mut by_name = of_members(members, false);
-        by_name.extend(of_members(members, true));
-        by_name.extend(of_services(services));
+        let mut by_name = index_members(members, false);
+        by_name.extend(index_members(members, true));
+        by_name.extend(index_services(services));
         let first_name = |member: &Member| Some((member.address, member.names.first()?.clone()));
         Self {
             suffix: format!(".{}", network.to_ascii_lowercase()),
@@ -137,8 +136,8 @@ impl Table {
     }
 }
 
-/// The names of the healthy containers, or of the others.
-fn of_members(members: &[Member], healthy: bool) -> BTreeMap<String, Vec<Ipv4Addr>> {
+/// Indexes either the healthy or the unhealthy containers by name.
+fn index_members(members: &[Member], healthy: bool) -> BTreeMap<String, Vec<Ipv4Addr>> {
     let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.healthy == healthy) {
         for name in &member.names {
@@ -151,8 +150,8 @@ fn of_members(members: &[Member], healthy: bool) -> BTreeMap<String, Vec<Ipv4Add
     by_name
 }
 
-/// The names of services with a virtual IP, and `tasks.NAME` for their members. Services may share an alias.
-fn of_services(services: &[VirtualAddress]) -> BTreeMap<String, Vec<Ipv4Addr>> {
+/// Indexes virtual IPs by service name, and their members by `tasks.NAME`. Services may share an alias.
+fn index_services(services: &[VirtualAddress]) -> BTreeMap<String, Vec<Ipv4Addr>> {
     let mut by_name: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
     for service in services {
         for name in service.names.iter().map(|name| name.to_ascii_lowercase()) {
@@ -171,7 +170,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The members in a text such as `web,www=10.99.1.2 web=10.99.2.2!`, where `!` marks an unhealthy container.
+    /// Parses members such as `web,www=10.99.1.2 web=10.99.2.2!`, where `!` marks an unhealthy container.
     pub(crate) fn members(members: &str) -> Vec<Value> {
         let member = |member: &str| {
             let (names, address) = member.split_once('=').expect("NAME=ADDRESS");
@@ -184,13 +183,13 @@ pub(crate) mod tests {
         members.split_whitespace().map(member).collect()
     }
 
-    /// The names of network `Ov`, with further fields of the configuration.
-    pub(crate) fn names_with(own: &str, further: &Value) -> Names {
+    /// Returns the names of network `Ov`, configured with extra fields.
+    pub(crate) fn names_with(own: &str, extra: &Value) -> Names {
         let mut configuration = json!({
             "format": 1, "revision": 1, "network": "Ov", "block": "10.99.1.0/24", "members": members(own),
             "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
         });
-        for (key, value) in further.as_object().expect("an object") {
+        for (key, value) in extra.as_object().expect("an object") {
             configuration[key] = value.clone();
         }
         Names::new(&serde_json::from_value(configuration).expect("a configuration"))
@@ -205,7 +204,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_service_has_its_own_address_and_its_tasks_have_theirs() {
+    fn service_resolves_to_its_virtual_ip_and_tasks_to_members() {
         let configuration = serde_json::json!({
             "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
             "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
@@ -234,7 +233,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn healthy_containers_stand_for_a_name_and_if_there_are_none_all() {
+    fn unhealthy_containers_resolve_only_as_a_fallback() {
         let check = |members: &str, name: &str, expected: &[&str]| {
             let found = names(members);
             let found = resolve(&found, name).iter().map(ToString::to_string);

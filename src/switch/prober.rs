@@ -1,9 +1,9 @@
-//! Sends probes to the switches of the peers, through the network itself, and replies to theirs. Any traffic also keeps the
-//! way open on hosts whose firewall lets in only replies.
+//! Probes the peer switches through the overlay and replies to their probes. This traffic also acts as a keepalive for
+//! stateful firewalls on the hosts.
 //!
-//! However many peers there are, a switch sends some twenty probes a second. It remembers the last ten for each peer.
+//! A switch sends at most about 20 probes per second in total, and keeps the last ten for each peer.
 //!
-//! **Invariant**: a reply is never larger than its probe, and only peers get one. Lost ones are no peers here.
+//! **Invariant**: a reply is never larger than its probe, and is only sent to peers that are not down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,27 +13,27 @@ use std::time::Duration;
 
 use crate::Configuration;
 use crate::configuration::{Condition, Path};
-use crate::paths::{Way, is_large};
+use crate::path_monitor::{PathMonitor, is_large};
 
-/// The UDP port of probes, within the network: the one for echoes. No VXLAN device has it, whose socket may be in the container.
+/// The UDP port for probes inside the overlay: the echo port, which no VXLAN socket in the container would use.
 const PORT: u16 = 7;
 const PROBE: &[u8; 8] = b"probe\0\0\x01";
 const REPLY: &[u8; 8] = b"reply\0\0\x01";
-const MARK: usize = 8;
-/// A mark and a number.
-const SMALL: usize = MARK + 8;
-/// Bytes of IPv4 and UDP headers.
+const MAGIC_LEN: usize = 8;
+/// The size of a small probe: the magic and a sequence number.
+const SMALL: usize = MAGIC_LEN + 8;
+/// The size of the IPv4 and UDP headers.
 const HEADERS: usize = 28;
-/// Number of probes a second to all peers together.
-const A_SECOND: usize = 20;
-/// Number of packets that are read before others have their turn.
-const AT_ONCE: usize = 64;
+/// The probe rate, summed over all peers.
+const PROBES_PER_SECOND: usize = 20;
+/// The number of packets that are read before other work is done.
+const BATCH: usize = 64;
 
-/// Measures the ways to all peers.
+/// Measures the paths to all peers.
 #[derive(Debug)]
 pub struct Prober {
     socket: UdpSocket,
-    /// By the address of the peer's switch.
+    /// Keyed by the address of the peer's switch.
     peers: BTreeMap<Ipv4Addr, Peer>,
     largest: usize,
     due: Duration,
@@ -42,12 +42,12 @@ pub struct Prober {
 #[derive(Debug)]
 struct Peer {
     name: String,
-    way: Way,
-    told: Condition,
+    monitor: PathMonitor,
+    reported: Condition,
 }
 
 impl Prober {
-    /// Opens the socket at the switch's address.
+    /// Binds the socket to the switch's address.
     pub fn open(own: Ipv4Addr) -> io::Result<Self> {
         let socket = UdpSocket::bind((own, PORT))?;
         socket.set_nonblocking(true)?;
@@ -59,47 +59,49 @@ impl Prober {
         })
     }
 
-    /// Follows the list of peers. What is known about those that stay is kept.
-    pub fn follow(&mut self, configuration: &Configuration) {
+    /// Updates the set of peers, keeping the history of those that remain.
+    pub fn configure(&mut self, configuration: &Configuration) {
         let mtu = usize::try_from(configuration.device.mtu).unwrap_or(SMALL);
         self.largest = mtu.saturating_sub(HEADERS).max(SMALL);
-        let mut before = std::mem::take(&mut self.peers);
+        let mut previous = std::mem::take(&mut self.peers);
         for peer in configuration.peers.iter().filter(|peer| !peer.down) {
             let address = peer.block.switch();
-            let known = before.remove(&address).filter(|one| one.name == peer.name);
+            let known = previous
+                .remove(&address)
+                .filter(|one| one.name == peer.name);
             let new = || Peer {
                 name: peer.name.clone(),
-                way: Way::default(),
-                told: Condition::Unknown,
+                monitor: PathMonitor::default(),
+                reported: Condition::Unknown,
             };
             self.peers.insert(address, known.unwrap_or_else(new));
         }
     }
 
-    /// The time between two probes to the same peer. The peers wait as long, since all have the same number of them.
-    fn pause(&self) -> Duration {
-        let seconds = self.peers.len().div_ceil(A_SECOND).max(1);
+    /// Returns the probe interval for one peer. All switches have the same number of peers, and so the same interval.
+    fn interval(&self) -> Duration {
+        let seconds = self.peers.len().div_ceil(PROBES_PER_SECOND).max(1);
         Duration::from_secs(u64::try_from(seconds).unwrap_or(1))
     }
 
-    /// The time of the next probes.
+    /// Returns when the next probes are due.
     #[must_use]
     pub const fn due(&self) -> Duration {
         self.due
     }
 
-    /// Sends a probe to each peer if it is time.
+    /// Sends a probe to each peer if one is due.
     pub fn send(&mut self, now: Duration) {
         if now < self.due {
             return;
         }
-        self.due = now + self.pause();
+        self.due = now + self.interval();
         let mut packet = vec![0; self.largest];
-        packet[..MARK].copy_from_slice(PROBE);
+        packet[..MAGIC_LEN].copy_from_slice(PROBE);
         for (address, peer) in &mut self.peers {
-            let serial = peer.way.send(now);
-            packet[MARK..SMALL].copy_from_slice(&serial.to_be_bytes());
-            let length = if is_large(serial) {
+            let sequence = peer.monitor.send(now);
+            packet[MAGIC_LEN..SMALL].copy_from_slice(&sequence.to_be_bytes());
+            let length = if is_large(sequence) {
                 self.largest
             } else {
                 SMALL
@@ -109,57 +111,60 @@ impl Prober {
         }
     }
 
-    /// Reads what has come.
+    /// Handles the pending packets.
     pub fn receive(&mut self, now: Duration) {
         let mut packet = [0; SMALL];
-        for _ in 0..AT_ONCE {
+        for _ in 0..BATCH {
             match self.socket.recv_from(&mut packet) {
                 Ok((length, SocketAddr::V4(from))) if length >= SMALL => {
-                    self.take(packet, *from.ip(), now);
+                    self.handle(packet, *from.ip(), now);
                 }
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // A peer's host may have said that nobody listens there.
+                // Possibly an ICMP port unreachable error from a peer.
                 Err(_) => {}
             }
         }
     }
 
-    fn take(&mut self, mut packet: [u8; SMALL], from: Ipv4Addr, now: Duration) {
+    fn handle(&mut self, mut packet: [u8; SMALL], from: Ipv4Addr, now: Duration) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        let (mark, serial) = packet.split_at_mut(MARK);
-        if mark == PROBE {
-            peer.way.hear(now);
-            mark.copy_from_slice(REPLY);
-            // The peer will ask again.
+        let (magic, sequence) = packet.split_at_mut(MAGIC_LEN);
+        if magic == PROBE {
+            peer.monitor.receive_probe(now);
+            magic.copy_from_slice(REPLY);
+            // The peer will probe again.
             drop(self.socket.send_to(&packet, (from, PORT)));
-        } else if mark == REPLY
-            && let Ok(serial) = <[u8; 8]>::try_from(&*serial)
+        } else if magic == REPLY
+            && let Ok(sequence) = <[u8; 8]>::try_from(&*sequence)
         {
-            peer.way.receive(u64::from_be_bytes(serial), now);
+            peer.monitor.receive(u64::from_be_bytes(sequence), now);
         }
     }
 
-    /// All ways, or those whose condition has changed since they were told.
-    pub fn tell(&mut self, now: Duration, all: bool) -> Vec<Path> {
-        let pause = self.pause();
+    /// Returns all paths, or only those whose condition has changed since the last report.
+    pub fn report(&mut self, now: Duration, all: bool) -> Vec<Path> {
+        let interval = self.interval();
         let mut paths = Vec::new();
         for peer in self.peers.values_mut() {
-            let judged = peer.way.judge(now);
-            if !all && judged.condition == peer.told {
+            let stats = peer.monitor.stats(now);
+            if !all && stats.condition == peer.reported {
                 continue;
             }
-            peer.told = judged.condition;
+            peer.reported = stats.condition;
             let micros = |trip: Duration| u64::try_from(trip.as_micros()).unwrap_or(u64::MAX);
             paths.push(Path {
                 peer: peer.name.clone(),
-                condition: judged.condition,
-                loss_percent: judged.loss_percent,
-                round_trip_micros: judged.round_trip.map(micros),
-                hears: peer.way.hears(now, pause),
-                silent_millis: peer.way.silence(now).map(|silence| micros(silence) / 1000),
+                condition: stats.condition,
+                loss_percent: stats.loss_percent,
+                round_trip_micros: stats.round_trip.map(micros),
+                hears: peer.monitor.receives_probes(now, interval),
+                silent_millis: peer
+                    .monitor
+                    .silence(now)
+                    .map(|silence| micros(silence) / 1000),
             });
         }
         paths

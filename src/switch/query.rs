@@ -88,7 +88,7 @@ impl Query {
         })
     }
 
-    /// A response without records.
+    /// Returns a response without records.
     #[must_use]
     pub fn empty(&self, code: RCODE) -> Option<Vec<u8>> {
         let mut response = self.template.clone();
@@ -96,7 +96,7 @@ impl Query {
         self.encode(&response)
     }
 
-    /// A response with as many addresses as fit, beginning with the one at `first`.
+    /// Returns a response with as many addresses as fit, starting at index `first`.
     #[must_use]
     pub fn with_addresses(
         &self,
@@ -123,8 +123,8 @@ impl Query {
         self.encode(&response)
     }
 
-    /// A response with a PTR record. Container names may be longer than DNS allows: long labels are cut, and a name that is still
-    /// too long is left out.
+    /// Returns a response with a PTR record. Container names may be longer than DNS allows: long labels are truncated,
+    /// and a name that is still too long is omitted.
     #[must_use]
     pub fn with_pointer(&self, name: &str) -> Option<Vec<u8>> {
         let labels = name.split('.').filter(|label| !label.is_empty());
@@ -152,7 +152,7 @@ impl Query {
     }
 }
 
-/// The header and the OPT record of a response.
+/// Returns a response with only the header and the OPT record.
 fn empty_response(query: &Packet<'_>) -> Packet<'static> {
     let mut response = Packet::new_reply(query.id());
     response.set_flags(PacketFlag::RECURSION_AVAILABLE);
@@ -167,7 +167,7 @@ fn empty_response(query: &Packet<'_>) -> Packet<'static> {
     response
 }
 
-/// The offset after the name of the first question. That name cannot be compressed.
+/// Returns the offset after the name of the first question. That name cannot be compressed.
 fn end_of_name(packet: &[u8]) -> Option<usize> {
     let mut at = HEADER;
     loop {
@@ -179,7 +179,7 @@ fn end_of_name(packet: &[u8]) -> Option<usize> {
     }
 }
 
-/// The SERVFAIL response to a query that no upstream server has answered.
+/// Returns the SERVFAIL response for a query that no upstream server has answered.
 #[must_use]
 pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
     Query::parse(query)?.empty(RCODE::ServerFailure)
@@ -202,7 +202,7 @@ pub fn is_failure(response: &[u8]) -> bool {
 pub(crate) mod tests {
     use super::*;
 
-    /// A query with the ID 0xabcd that asks for recursion.
+    /// Returns a recursive query with the ID 0xabcd.
     pub(crate) fn query(name: &str, kind: TYPE, edns_bytes: Option<u16>) -> Vec<u8> {
         let mut packet = Packet::new_query(0xabcd);
         packet.set_flags(PacketFlag::RECURSION_DESIRED);
@@ -277,7 +277,7 @@ pub(crate) mod tests {
             check(&packet);
         }
         check(&query(&vec!["a".repeat(60); 5].join("."), TYPE::A, None));
-        // No damage to a query with EDNS makes the parser panic.
+        // A corrupt EDNS query must not make the parser panic.
         let whole = query("web", TYPE::A, Some(1232));
         for at in 0..whole.len() {
             drop(failure(&whole[..at]));

@@ -10,12 +10,10 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 
+pub use flotilla_switch_protocol::resolv_conf::{COMMAND, PATH};
+
 use crate::dns::EMBEDDED_SERVER;
 
-/// The first argument that selects this job instead of a switch.
-pub const COMMAND: &str = "set-name-servers";
-/// The resolver's configuration file.
-pub const PATH: &str = "/etc/resolv.conf";
 const MARKER: &str = "# Name servers set by Flotilla";
 
 /// Writes these name servers into the file.
@@ -30,17 +28,17 @@ fn rewrite(servers: &[Ipv4Addr]) -> io::Result<()> {
     let Some(new) = with_servers(&old, servers).filter(|new| *new != old) else {
         return Ok(());
     };
-    // The file is a mount point, so it cannot be replaced. It is cut after the write, so that no reader finds it empty.
+    // The file is a mount point, so it cannot be replaced. Truncate after writing, so that readers never see it empty.
     let mut file = fs::OpenOptions::new().write(true).open(PATH)?;
     file.write_all(new.as_bytes())?;
     file.set_len(new.len() as u64)
 }
 
-/// The text with other IPv4 name servers. `None` unless the current ones are the engine's or ours.
+/// Replaces the IPv4 name servers in `text`. Returns `None` unless the engine or Flotilla set the current ones.
 fn with_servers(text: &str, servers: &[Ipv4Addr]) -> Option<String> {
-    let is_ours = |line: &str| line == MARKER || server_in(line) == Some(EMBEDDED_SERVER);
+    let is_managed = |line: &str| line == MARKER || server_in(line) == Some(EMBEDDED_SERVER);
     let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
-    let position = lines.iter().position(|line| is_ours(line))?;
+    let position = lines.iter().position(|line| is_managed(line))?;
     let mut rest = lines.split_off(position);
     rest.retain(|line| line != MARKER && server_in(line).is_none());
     if servers != [EMBEDDED_SERVER] {
@@ -61,16 +59,16 @@ mod tests {
 
     #[test]
     fn servers_are_replaced_and_restored() {
-        let engines = "# Generated\nnameserver 127.0.0.11\nsearch lan\noptions ndots:0\n";
+        let original = "# Generated\nnameserver 127.0.0.11\nsearch lan\noptions ndots:0\n";
         let switch = Ipv4Addr::new(10, 99, 1, 254);
-        let ours = with_servers(engines, &[switch]).unwrap();
+        let rewritten = with_servers(original, &[switch]).unwrap();
         assert_eq!(
-            ours,
+            rewritten,
             format!("# Generated\n{MARKER}\nnameserver {switch}\nsearch lan\noptions ndots:0\n")
         );
-        assert_eq!(with_servers(&ours, &[switch]).unwrap(), ours);
-        let both = with_servers(&ours, &[switch, EMBEDDED_SERVER]).unwrap();
-        assert_eq!(with_servers(&both, &[EMBEDDED_SERVER]).unwrap(), engines);
+        assert_eq!(with_servers(&rewritten, &[switch]).unwrap(), rewritten);
+        let both = with_servers(&rewritten, &[switch, EMBEDDED_SERVER]).unwrap();
+        assert_eq!(with_servers(&both, &[EMBEDDED_SERVER]).unwrap(), original);
         assert_eq!(with_servers("nameserver 192.0.2.1\n", &[switch]), None);
     }
 }

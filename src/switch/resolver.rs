@@ -1,9 +1,9 @@
-//! The switch's DNS server. [`dns`] decides, this receives and sends.
+//! The switch's DNS server. [`dns`] makes the decisions; this module does the I/O.
 //!
 //! A container can send its first query before the manager has seen it start. Such a query is held until a configuration lists
 //! the container, because its networks and name servers are unknown until then.
 //!
-//! **Invariant**: clients cannot make it grow. When too many queries are held, the oldest is dropped.
+//! **Invariant**: memory use is bounded. When too many queries are held, the oldest is dropped.
 
 use std::collections::VecDeque;
 use std::io;
@@ -52,13 +52,13 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Opens the sockets at the switch's address.
+    /// Binds the sockets to the switch's address.
     pub fn open(own: Ipv4Addr) -> io::Result<Self> {
         let socket = UdpSocket::bind((own, PORT))?;
-        Self::on(socket, TcpListener::bind((own, PORT))?)
+        Self::with_sockets(socket, TcpListener::bind((own, PORT))?)
     }
 
-    fn on(socket: UdpSocket, listener: TcpListener) -> io::Result<Self> {
+    fn with_sockets(socket: UdpSocket, listener: TcpListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let shared = Arc::default();
         Ok(Self {
@@ -72,7 +72,7 @@ impl Resolver {
     }
 
     /// Replaces the names, and responds to the held queries of containers that are listed now.
-    pub fn follow(&mut self, names: Names, now: Duration) {
+    pub fn configure(&mut self, names: Names, now: Duration) {
         *self.shared.names() = names;
         self.shared.replaced.notify_all();
         for (request, deadline) in std::mem::take(&mut self.held) {
@@ -80,13 +80,13 @@ impl Resolver {
         }
     }
 
-    /// The sockets to wait for.
+    /// Returns the sockets to poll.
     pub fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         let own = [self.socket.as_fd(), self.tcp.as_fd()];
         own.into_iter().chain(self.forwarder.sockets())
     }
 
-    /// The time at which [`Self::serve`] has work although no socket is readable.
+    /// Returns when [`Self::serve`] must run even if no socket is readable.
     #[must_use]
     pub fn due(&self) -> Duration {
         let held = self.held.front().map(|(_, deadline)| *deadline);
@@ -94,7 +94,7 @@ impl Resolver {
         deadlines.min().unwrap_or(Duration::MAX)
     }
 
-    /// Does what is due. `readable` has an entry for each of [`Self::sockets`].
+    /// Handles readable sockets and expired deadlines. `readable` has an entry for each of [`Self::sockets`].
     pub fn serve(&mut self, readable: &[bool], now: Duration) {
         let [queries, connections, upstream @ ..] = readable else {
             return;
@@ -170,9 +170,10 @@ mod tests {
         let (socket, client) = (socket.unwrap(), client.unwrap());
         client.connect(socket.local_addr().unwrap()).unwrap();
         client.set_read_timeout(Some(HOLD_TIMEOUT)).unwrap();
-        let mut resolver = Resolver::on(socket, TcpListener::bind(loopback).unwrap()).unwrap();
+        let mut resolver =
+            Resolver::with_sockets(socket, TcpListener::bind(loopback).unwrap()).unwrap();
         let hold = |resolver: &mut Resolver| {
-            resolver.follow(names_with("", &json!({"resolution": {}})), Duration::ZERO);
+            resolver.configure(names_with("", &json!({"resolution": {}})), Duration::ZERO);
             client.send(&query("api", TYPE::A, None)).unwrap();
             poll(&mut [PollFd::new(&resolver.socket, PollFlags::IN)], None).unwrap();
             resolver.serve(&[true, false], Duration::ZERO);
@@ -190,7 +191,7 @@ mod tests {
             "clients": [{"address": "127.0.0.1", "networks": ["back"], "upstream": "refuse"}],
             "zones": [{"network": "back", "members": members("api=10.98.1.2")}],
         }});
-        resolver.follow(names_with("", &listed), Duration::ZERO);
+        resolver.configure(names_with("", &listed), Duration::ZERO);
         assert_eq!(response(), (RCODE::NoError, 1));
 
         hold(&mut resolver);

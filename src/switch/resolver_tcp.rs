@@ -1,6 +1,6 @@
 //! DNS over TCP, which clients use after a truncated response. Each connection has a thread.
 //!
-//! **Invariant**: clients cannot make it grow. A connection over the limit is closed.
+//! **Invariant**: memory use is bounded. A connection over the limit is closed.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -32,7 +32,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server on this listener.
+    /// Creates a server on this listener.
     pub fn new(listener: TcpListener, shared: Arc<Shared>) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self {
@@ -43,7 +43,7 @@ impl Server {
         })
     }
 
-    /// Accepts the connections that are waiting.
+    /// Accepts all pending connections.
     pub fn accept(&mut self) {
         while let Ok((connection, client)) = self.listener.accept() {
             let IpAddr::V4(client) = client.ip() else {
@@ -95,7 +95,7 @@ fn serve(
     }
 }
 
-/// Decides about a query, after waiting for the configuration that lists its sender if necessary.
+/// Decides how to handle a query, first waiting for the configuration that lists its sender if necessary.
 fn decide(shared: &Shared, query: &[u8], client: Ipv4Addr, rotation: &mut usize) -> Decision {
     let names = shared.names();
     match dns::decide(&names, query, client, Transport::Tcp, rotation) {
@@ -111,7 +111,7 @@ fn decide(shared: &Shared, query: &[u8], client: Ipv4Addr, rotation: &mut usize)
     dns::decide(&names, query, client, Transport::Tcp, rotation)
 }
 
-/// The first response of these servers that is not a failure.
+/// Tries the servers in order and returns the first response that is not a failure.
 fn forward(query: &[u8], servers: &[SocketAddr]) -> Option<Vec<u8>> {
     servers.iter().zip(1..).find_map(|(server, number)| {
         let timeout = match number == servers.len() {
@@ -131,7 +131,7 @@ fn exchange(query: &[u8], server: &SocketAddr, timeout: Duration) -> io::Result<
     read(&mut upstream)
 }
 
-/// Reads a packet with its length before it.
+/// Reads a length-prefixed packet.
 fn read(connection: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut length = [0; 2];
     connection.read_exact(&mut length)?;

@@ -1,42 +1,41 @@
-//! Which frames go where. Two lists of rules for the kernel's classifier, one for frames that come from the node's bridge
-//! (the *leg*), one for those that come from peers. The first rule that fits decides.
+//! The switch's forwarding rules. There are two lists of tc filters: one for frames from the node's bridge, which
+//! arrive on the veth, and one for frames from peers. The first matching rule wins.
 //!
-//! A plain bridge would not do: engines without userland proxy have a bridge return each frame to where it came from, and one
-//! broadcast would then circle between two nodes for ever.
+//! A plain bridge would not work: engines without the userland proxy enable hairpin mode, so one broadcast would loop
+//! between two nodes for ever.
 //!
-//! | frame | from the leg | from peers |
+//! | frame | from the veth | from peers |
 //! | --- | --- | --- |
-//! | for the switch itself | stays | stays |
-//! | that asks for a service's address | stays | – |
-//! | of a container of this node | to the peers | stays |
-//! | of another container | stays | to the leg |
-//! | of a node that is down or has left | – | stays |
+//! | addressed to the switch | local | local |
+//! | ARP request for a virtual IP | local | – |
+//! | sent by a container on this node | to the peers | local |
+//! | sent by any other container | local | to the veth |
+//! | sent by a node that is down or has left | – | local |
 //!
-//! *Stays* means that the switch's own network stack gets it. It forwards nothing but connections to services, which come from the
-//! switch itself from there on. For all else that is the end of the frame.
+//! *Local* frames go to the switch's own network stack. It forwards only connections to services, after SNAT.
 //!
-//! **Invariant**: what comes from peers and goes to the leg has a source that the other list keeps back. So no frame travels
-//! twice, whatever the configurations of the nodes are.
+//! **Invariant**: a source that is redirected from peers to the veth is never redirected in the other direction. So
+//! frames cannot loop, even if the nodes' configurations disagree.
 
 use std::net::Ipv4Addr;
 
 use crate::{Configuration, Peer, Subnet};
 
-/// A hardware address. The switch has one on each side.
+/// A MAC address. Each of the switch's two interfaces has one.
 pub type Mac = [u8; 6];
 
-/// A rule: what has to fit, and what is done then.
+/// A match and its action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The kind of packet.
+    /// The EtherType to match.
     pub protocol: Protocol,
-    /// All of these must fit.
+    /// All keys must match.
     pub keys: Vec<Key>,
-    /// What is done.
+    /// The action for matching frames.
     pub action: Action,
 }
 
-/// The kind of packet that a rule is for.
+/// The EtherType that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     /// IPv4
@@ -45,114 +44,114 @@ pub enum Protocol {
     Arp,
 }
 
-/// Four bytes of a frame.
+/// A match on four bytes of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Key {
-    /// Where they begin, counted from the packet's header. What is before it has negative offsets.
+    /// The offset from the network header. Earlier headers have negative offsets.
     pub offset: i32,
-    /// Their value.
+    /// The expected value.
     pub value: u32,
-    /// The bits that count.
+    /// The bits to compare.
     pub mask: u32,
 }
 
-/// What is done with a frame.
+/// The action of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// The switch's own network stack gets it, and nobody else.
-    Stay,
-    /// The other side gets it.
-    Cross,
-    /// Both get it.
-    Both,
+    /// Delivers the frame only to the switch's own network stack.
+    Local,
+    /// Redirects the frame to the other interface.
+    Redirect,
+    /// Delivers the frame locally and copies it to the other interface.
+    Mirror,
 }
 
-/// Where the source address is in an IPv4 header.
+/// The offset of the source address in an IPv4 header.
 const IP_SOURCE: i32 = 12;
-/// Where the sender's address is in an ARP packet.
+/// The offset of the sender's IP address in an ARP packet.
 const ARP_SENDER: i32 = 14;
-/// Where the address is that an ARP packet asks for.
+/// The offset of the target IP address in an ARP packet.
 const ARP_TARGET: i32 = 24;
-/// Where the destination's hardware address is.
+/// The offset of the destination MAC address.
 const ETHERNET_DESTINATION: i32 = -14;
-/// Where the source address of the host is that sent a frame: Ethernet, VXLAN, UDP and IPv4 headers are before the packet,
-/// and the kernel keeps them there.
+/// The offset of the sending host's address. After decapsulation, the Ethernet, VXLAN, UDP and outer IPv4 headers still
+/// precede the packet in the kernel's buffer.
 const OUTER_SOURCE: i32 = -(14 + 8 + 8 + 20) + IP_SOURCE;
 
-/// The rules for frames that come from the node's bridge.
+/// Returns the rules for frames from the node's bridge.
 #[must_use]
-pub fn from_leg(configuration: &Configuration, own: Mac) -> Vec<Rule> {
-    let mut rules = for_the_switch(own);
-    // Every switch answers for the addresses of services, and a client's own one is to be the only one that hears it.
+pub fn from_veth(configuration: &Configuration, own: Mac) -> Vec<Rule> {
+    let mut rules = local_delivery(own);
+    // Every switch answers ARP for virtual IPs, so a request must reach only the client's local switch.
     let services = configuration.service_block.iter();
     rules.extend(
-        services.map(|block| rule(Protocol::Arp, within(ARP_TARGET, *block), Action::Stay)),
+        services.map(|block| rule(Protocol::Arp, within(ARP_TARGET, *block), Action::Local)),
     );
-    for (source, is_here) in sources(configuration) {
-        let (ip, arp) = match is_here {
-            true => (Action::Cross, Action::Both),
-            false => (Action::Stay, Action::Stay),
+    for (source, is_local) in sources(configuration) {
+        let (ip, arp) = match is_local {
+            true => (Action::Redirect, Action::Mirror),
+            false => (Action::Local, Action::Local),
         };
-        rules.extend(of_source(source, ip, arp));
+        rules.extend(source_rules(source, ip, arp));
     }
     rules
 }
 
-/// The rules for frames that come from peers.
+/// Returns the rules for frames from peers.
 #[must_use]
 pub fn from_peers(configuration: &Configuration, own: Mac) -> Vec<Rule> {
-    let mut rules = for_the_switch(own);
+    let mut rules = local_delivery(own);
     let down = configuration.peers.iter().filter(|peer| peer.down);
-    rules.extend(down.flat_map(of_peer));
+    rules.extend(down.flat_map(isolate_peer));
     let former = configuration.former.iter();
-    rules.extend(former.flat_map(|block| of_source(*block, Action::Stay, Action::Stay)));
-    for (source, is_here) in sources(configuration) {
-        let (ip, arp) = match is_here {
-            true => (Action::Stay, Action::Stay),
-            false => (Action::Cross, Action::Both),
+    rules.extend(former.flat_map(|block| source_rules(*block, Action::Local, Action::Local)));
+    for (source, is_local) in sources(configuration) {
+        let (ip, arp) = match is_local {
+            true => (Action::Local, Action::Local),
+            false => (Action::Redirect, Action::Mirror),
         };
-        rules.extend(of_source(source, ip, arp));
+        rules.extend(source_rules(source, ip, arp));
     }
-    rules.push(rule(Protocol::Ip, vec![], Action::Cross));
-    // Both: the switch has to learn which hardware address its peers have.
-    rules.push(rule(Protocol::Arp, vec![], Action::Both));
+    rules.push(rule(Protocol::Ip, vec![], Action::Redirect));
+    // Mirrored, because the switch itself must learn remote MAC addresses too.
+    rules.push(rule(Protocol::Arp, vec![], Action::Mirror));
     rules
 }
 
-/// The addresses that need a rule, and whether their containers are on this node. Exceptions come first.
+/// Returns the sources that need a rule, and whether each is on this node. Exceptions come first.
 fn sources(configuration: &Configuration) -> impl Iterator<Item = (Subnet, bool)> {
-    let one = |is_here| move |address: &Ipv4Addr| (Subnet::of_one(*address), is_here);
+    let one = |is_local| move |address: &Ipv4Addr| (Subnet::of_one(*address), is_local);
     let departed = configuration.departed.iter().map(one(false));
     let guests = configuration.guests.iter().map(one(true));
     departed.chain(guests).chain([(configuration.block, true)])
 }
 
-fn for_the_switch(own: Mac) -> Vec<Rule> {
+fn local_delivery(own: Mac) -> Vec<Rule> {
     let keys = keys(ETHERNET_DESTINATION, &own, &[0xff; 6]);
     let both = [Protocol::Ip, Protocol::Arp];
-    let both = both.map(|protocol| rule(protocol, keys.clone(), Action::Stay));
+    let both = both.map(|protocol| rule(protocol, keys.clone(), Action::Local));
     both.into()
 }
 
-fn of_source(source: Subnet, ip: Action, arp: Action) -> [Rule; 2] {
+fn source_rules(source: Subnet, ip: Action, arp: Action) -> [Rule; 2] {
     [
         rule(Protocol::Ip, within(IP_SOURCE, source), ip),
         rule(Protocol::Arp, within(ARP_SENDER, source), arp),
     ]
 }
 
-/// The keys for an address of a block.
+/// Returns the keys that match an address in `block`.
 fn within(offset: i32, block: Subnet) -> Vec<Key> {
     keys(offset, &block.first().octets(), &block.mask().to_be_bytes())
 }
 
-/// Keeps back all that a lost node sends: by its host's address, for it may have single addresses that another node has by
-/// now, and by its block, for its host may have several addresses.
-fn of_peer(peer: &Peer) -> impl Iterator<Item = Rule> {
+/// Returns the rules that drop all frames from a lost node. They match its host address, because some of its container
+/// addresses may have moved to another node, and its block, because the host may have several addresses.
+fn isolate_peer(peer: &Peer) -> impl Iterator<Item = Rule> {
     let outer = keys(OUTER_SOURCE, &peer.address.octets(), &[0xff; 4]);
     let by_host = [Protocol::Ip, Protocol::Arp];
-    let by_host = by_host.map(|protocol| rule(protocol, outer.clone(), Action::Stay));
-    let by_block = of_source(peer.block, Action::Stay, Action::Stay);
+    let by_host = by_host.map(|protocol| rule(protocol, outer.clone(), Action::Local));
+    let by_block = source_rules(peer.block, Action::Local, Action::Local);
     by_host.into_iter().chain(by_block)
 }
 
@@ -164,7 +163,7 @@ const fn rule(protocol: Protocol, keys: Vec<Key>, action: Action) -> Rule {
     }
 }
 
-/// The keys for bytes at any offset. The kernel compares words that begin at a multiple of four.
+/// Returns the keys that match bytes at any offset. The kernel compares only aligned 32-bit words.
 fn keys(offset: i32, value: &[u8], mask: &[u8]) -> Vec<Key> {
     let begin = offset.div_euclid(4) * 4;
     let lead = usize::try_from(offset - begin).unwrap_or_default();
@@ -194,11 +193,11 @@ mod tests {
 
     const OWN: Mac = [2, 0x42, 10, 99, 1, 254];
     const OTHER: Mac = [2, 0x42, 10, 99, 1, 7];
-    const ALL: Mac = [0xff; 6];
-    /// Number of bytes before the packet's header in a frame of these tests.
-    const BEFORE: usize = 52;
+    const BROADCAST: Mac = [0xff; 6];
+    /// The number of bytes before the network header in a test frame.
+    const HEADROOM: usize = 52;
 
-    /// Node 1 of three. Node 3 is down, node 4 has left, 10.99.2.9 lives here and 10.99.1.9 on node 2.
+    /// Node 1 of three. Node 3 is down, node 4 has left, 10.99.2.9 is on this node and 10.99.1.9 on node 2.
     fn configuration() -> Configuration {
         let peer = |number: u8, down| Peer {
             name: format!("node{number}"),
@@ -230,10 +229,16 @@ mod tests {
         }
     }
 
-    /// What happens to a frame of `source` that `host` has sent.
-    fn fate(rules: &[Rule], protocol: Protocol, to: Mac, source: &str, host: u8) -> Option<Action> {
+    /// Returns the action for a frame from `source` that `host` sent.
+    fn verdict(
+        rules: &[Rule],
+        protocol: Protocol,
+        to: Mac,
+        source: &str,
+        host: u8,
+    ) -> Option<Action> {
         let source: Ipv4Addr = source.parse().expect("an address");
-        let mut frame = [0; BEFORE + 40];
+        let mut frame = [0; HEADROOM + 40];
         let mut put = |offset: i32, bytes: &[u8]| {
             let at = usize::try_from(offset + 52).expect("within the frame");
             frame[at..at + bytes.len()].copy_from_slice(bytes);
@@ -245,71 +250,95 @@ mod tests {
             Protocol::Arp => ARP_SENDER,
         };
         put(at, &source.octets());
-        let fits = |key: &Key| {
+        let is_match = |key: &Key| {
             let at = usize::try_from(key.offset + 52).expect("within the frame");
             let word = u32::from_be_bytes(frame[at..at + 4].try_into().expect("four bytes"));
             word & key.mask == key.value
         };
         let mut rules = rules.iter();
-        let found = rules.find(|rule| rule.protocol == protocol && rule.keys.iter().all(fits));
+        let found = rules.find(|rule| rule.protocol == protocol && rule.keys.iter().all(is_match));
         found.map(|rule| rule.action)
     }
 
     #[test]
-    fn only_what_lives_here_goes_out() {
-        let rules = from_leg(&configuration(), OWN);
+    fn only_local_sources_are_sent_to_peers() {
+        let rules = from_veth(&configuration(), OWN);
         for (to, source, ip, arp) in [
-            (OTHER, "10.99.1.7", Some(Action::Cross), Some(Action::Both)),
-            (ALL, "10.99.1.7", Some(Action::Cross), Some(Action::Both)),
-            (OWN, "10.99.1.7", Some(Action::Stay), Some(Action::Stay)),
-            (ALL, "10.99.2.7", None, None),
-            (ALL, "10.99.2.9", Some(Action::Cross), Some(Action::Both)),
-            (ALL, "10.99.1.9", Some(Action::Stay), Some(Action::Stay)),
-            (ALL, "0.0.0.0", None, None),
+            (
+                OTHER,
+                "10.99.1.7",
+                Some(Action::Redirect),
+                Some(Action::Mirror),
+            ),
+            (
+                BROADCAST,
+                "10.99.1.7",
+                Some(Action::Redirect),
+                Some(Action::Mirror),
+            ),
+            (OWN, "10.99.1.7", Some(Action::Local), Some(Action::Local)),
+            (BROADCAST, "10.99.2.7", None, None),
+            (
+                BROADCAST,
+                "10.99.2.9",
+                Some(Action::Redirect),
+                Some(Action::Mirror),
+            ),
+            (
+                BROADCAST,
+                "10.99.1.9",
+                Some(Action::Local),
+                Some(Action::Local),
+            ),
+            (BROADCAST, "0.0.0.0", None, None),
         ] {
-            assert_eq!(fate(&rules, Protocol::Ip, to, source, 0), ip, "{source}");
-            assert_eq!(fate(&rules, Protocol::Arp, to, source, 0), arp, "{source}");
+            assert_eq!(verdict(&rules, Protocol::Ip, to, source, 0), ip, "{source}");
+            assert_eq!(
+                verdict(&rules, Protocol::Arp, to, source, 0),
+                arp,
+                "{source}"
+            );
         }
     }
 
     #[test]
-    fn only_the_own_switch_is_asked_for_a_service() {
-        let rules = from_leg(&configuration(), OWN);
-        let asks_for = |target: Ipv4Addr| {
-            let fits = |key: &Key| {
+    fn arp_for_a_virtual_ip_stays_local() {
+        let rules = from_veth(&configuration(), OWN);
+        let stays_local = |target: Ipv4Addr| {
+            let is_match = |key: &Key| {
                 let address = u32::from(target);
                 key.offset == ARP_TARGET && address & key.mask == key.value
             };
             let mut rules = rules.iter().filter(|rule| rule.protocol == Protocol::Arp);
-            rules.any(|rule| rule.action == Action::Stay && rule.keys.iter().all(fits))
+            rules.any(|rule| rule.action == Action::Local && rule.keys.iter().all(is_match))
         };
-        assert!(asks_for(Ipv4Addr::new(10, 99, 0, 5)));
-        assert!(!asks_for(Ipv4Addr::new(10, 99, 2, 5)));
+        assert!(stays_local(Ipv4Addr::new(10, 99, 0, 5)));
+        assert!(!stays_local(Ipv4Addr::new(10, 99, 2, 5)));
     }
 
     #[test]
-    fn what_lives_elsewhere_comes_in() {
+    fn remote_sources_are_sent_to_the_bridge() {
         let rules = from_peers(&configuration(), OWN);
         for (to, source, host, ip, arp) in [
-            (OTHER, "10.99.2.7", 2, Action::Cross, Action::Both),
-            (OWN, "10.99.2.7", 2, Action::Stay, Action::Stay),
-            (ALL, "10.99.1.9", 2, Action::Cross, Action::Both),
-            (ALL, "10.99.1.7", 2, Action::Stay, Action::Stay),
-            (ALL, "10.99.2.9", 2, Action::Stay, Action::Stay),
-            // A lost node, by its host, and by its block if it sends from another address.
-            (ALL, "10.99.1.9", 3, Action::Stay, Action::Stay),
-            (ALL, "10.99.3.7", 4, Action::Stay, Action::Stay),
+            (OTHER, "10.99.2.7", 2, Action::Redirect, Action::Mirror),
+            (OWN, "10.99.2.7", 2, Action::Local, Action::Local),
+            (BROADCAST, "10.99.1.9", 2, Action::Redirect, Action::Mirror),
+            (BROADCAST, "10.99.1.7", 2, Action::Local, Action::Local),
+            (BROADCAST, "10.99.2.9", 2, Action::Local, Action::Local),
+            // A lost node matches by host address, or by block if it sends from another address.
+            (BROADCAST, "10.99.1.9", 3, Action::Local, Action::Local),
+            (BROADCAST, "10.99.3.7", 4, Action::Local, Action::Local),
             // A node that has left the cluster.
-            (ALL, "10.99.4.7", 4, Action::Stay, Action::Stay),
-            (ALL, "10.99.5.7", 5, Action::Cross, Action::Both),
+            (BROADCAST, "10.99.4.7", 4, Action::Local, Action::Local),
+            (BROADCAST, "10.99.5.7", 5, Action::Redirect, Action::Mirror),
         ] {
             assert_eq!(
-                fate(&rules, Protocol::Ip, to, source, host),
+                verdict(&rules, Protocol::Ip, to, source, host),
                 Some(ip),
                 "{source}"
             );
             assert_eq!(
-                fate(&rules, Protocol::Arp, to, source, host),
+                verdict(&rules, Protocol::Arp, to, source, host),
                 Some(arp),
                 "{source}"
             );
@@ -317,19 +346,19 @@ mod tests {
     }
 
     #[test]
-    fn no_frame_travels_twice() {
+    fn frames_cannot_loop() {
         let configuration = configuration();
-        let (leg, peers) = (
-            from_leg(&configuration, OWN),
+        let (veth, peers) = (
+            from_veth(&configuration, OWN),
             from_peers(&configuration, OWN),
         );
-        let crosses = |fate: Option<Action>| !matches!(fate, None | Some(Action::Stay));
+        let is_forwarded = |verdict: Option<Action>| !matches!(verdict, None | Some(Action::Local));
         for source in (0..4).flat_map(|node| (0..=255).map(move |host| (node, host))) {
             let source = format!("10.99.{}.{}", source.0, source.1);
             for protocol in [Protocol::Ip, Protocol::Arp] {
-                let comes_in = crosses(fate(&peers, protocol, ALL, &source, 2));
-                let goes_out = crosses(fate(&leg, protocol, ALL, &source, 2));
-                assert!(!(comes_in && goes_out), "{source}");
+                let inbound = is_forwarded(verdict(&peers, protocol, BROADCAST, &source, 2));
+                let outbound = is_forwarded(verdict(&veth, protocol, BROADCAST, &source, 2));
+                assert!(!(inbound && outbound), "{source}");
             }
         }
     }

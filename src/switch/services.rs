@@ -1,103 +1,104 @@
-//! Has the kernel answer for the addresses of services, and spread connections to them over their members.
+//! Load-balances connections to the virtual IPs of services, in the kernel.
 //!
-//! A connection goes from the client to its node's switch, and from there to a member on any node. Members see the switch's second
-//! address as their client, so replies come back the same way.
+//! A connection goes from the client to its node's switch, and from there to a backend on any node. It is SNATed to the
+//! switch's second address, so replies take the same path.
 //!
-//! The order matters. Rules come first, then the address, and last of all the switch forwards packets: the kernel would remember a
-//! connection without translation if it met one of its packets earlier.
+//! Order matters: first the rules, then the local route, and IP forwarding last. Otherwise conntrack could record an
+//! early connection without NAT.
 //!
-//! **Invariant**: connections that exist stay where they are, until their member is gone.
+//! **Invariant**: an established connection keeps its backend until that backend is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
 use crate::Configuration;
-use crate::netlink::{Socket, link, route, translation};
+use crate::netlink::{Socket, link, nftables, route};
 
-/// The largest number of members that new connections are spread over: the kernel takes some 400 rules at once.
+/// The maximum number of backends per service. One nftables batch holds about 400 rules.
 pub const MAX_MEMBERS: usize = 300;
 
-/// What the kernel has for services. Nothing, until the network has one.
+/// The kernel state for virtual IPs. Empty until the network has a service.
 #[derive(Debug, Default)]
 pub struct Services {
-    /// Each service's address, and its members.
-    spread: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
-    /// The members that there may be connections to, each with the name of its container.
+    /// The backends of each virtual IP.
+    backends: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+    /// The backends that may have connections, with their container names.
     connected: BTreeMap<Ipv4Addr, Option<String>>,
     is_prepared: bool,
-    /// The devices that packets are forwarded from.
+    /// The devices on which IP forwarding is enabled.
     forwarding: Option<[u32; 2]>,
 }
 
 impl Services {
-    /// Makes the kernel's state what the configuration says. `devices` are those of both sides.
-    pub fn follow(
+    /// Reconciles the kernel's state with the configuration. `devices` are the veth and the VXLAN device.
+    pub fn configure(
         &mut self,
         socket: &mut Socket,
         devices: [u32; 2],
         configuration: &Configuration,
     ) -> io::Result<()> {
-        let wanted = wanted(configuration);
-        if wanted.is_empty() && !self.is_prepared {
+        let desired = desired(configuration);
+        if desired.is_empty() && !self.is_prepared {
             return Ok(());
         }
         if !self.is_prepared {
             let source = configuration.block.service_source();
-            translation::prepare(source)?;
-            route::answer_for(socket, source)?;
+            nftables::prepare(source)?;
+            route::add_local(socket, source)?;
             self.is_prepared = true;
         }
-        self.spread(socket, &wanted)?;
-        self.forget(&wanted, configuration)?;
+        self.set_backends(socket, &desired)?;
+        self.flush_conntrack(&desired, configuration)?;
         if self.forwarding != Some(devices) {
             for device in devices {
-                link::forward(socket, device)?;
+                link::enable_forwarding(socket, device)?;
             }
             self.forwarding = Some(devices);
         }
         Ok(())
     }
 
-    fn spread(
+    fn set_backends(
         &mut self,
         socket: &mut Socket,
-        wanted: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+        desired: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     ) -> io::Result<()> {
-        for (address, members) in wanted {
-            if self.spread.get(address) == Some(members) {
+        for (address, members) in desired {
+            if self.backends.get(address) == Some(members) {
                 continue;
             }
-            translation::spread(*address, members)?;
-            route::answer_for(socket, *address)?;
-            // A UDP sender that began while there was no member would keep its untranslated entry alive for ever.
-            if self.spread.get(address).is_none_or(Vec::is_empty) {
-                translation::forget(*address)?;
+            nftables::set_backends(*address, members)?;
+            route::add_local(socket, *address)?;
+            // A UDP flow that began while there was no backend would keep its untranslated conntrack entry alive for
+            // ever.
+            if self.backends.get(address).is_none_or(Vec::is_empty) {
+                nftables::flush_conntrack(*address)?;
             }
-            self.spread.insert(*address, members.clone());
+            self.backends.insert(*address, members.clone());
         }
-        let all = self.spread.keys().copied();
-        let gone: Vec<_> = all.filter(|one| !wanted.contains_key(one)).collect();
-        for address in gone {
-            route::answer_no_more(socket, address)?;
-            translation::remove(address)?;
-            self.spread.remove(&address);
+        let all = self.backends.keys().copied();
+        let stale: Vec<_> = all.filter(|one| !desired.contains_key(one)).collect();
+        for address in stale {
+            route::remove_local(socket, address)?;
+            nftables::remove(address)?;
+            self.backends.remove(&address);
         }
         Ok(())
     }
 
-    /// Ends the connections to members that are gone. Rules no longer lead there by now.
-    fn forget(
+    /// Flushes the connections to backends that are gone. The rules must no longer select them.
+    fn flush_conntrack(
         &mut self,
-        wanted: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+        desired: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
         configuration: &Configuration,
     ) -> io::Result<()> {
-        let current = holders(wanted, configuration);
-        for address in gone(&self.connected, &current) {
-            translation::forget(address)?;
+        let current = owners(desired, configuration);
+        for address in stale(&self.connected, &current) {
+            nftables::flush_conntrack(address)?;
             self.connected.remove(&address);
         }
-        for address in wanted.values().flatten() {
+        for address in desired.values().flatten() {
             let name = current.get(address).copied().flatten();
             let known = self.connected.entry(*address);
             known.or_insert_with(|| name.map(str::to_owned));
@@ -106,33 +107,33 @@ impl Services {
     }
 }
 
-/// The addresses that are in use, each with the name of its container.
-fn holders<'a>(
-    wanted: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+/// Returns the addresses in use, with their container names.
+fn owners<'a>(
+    desired: &BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     configuration: &'a Configuration,
 ) -> BTreeMap<Ipv4Addr, Option<&'a str>> {
-    let members = wanted.values().flatten().map(|address| (*address, None));
+    let members = desired.values().flatten().map(|address| (*address, None));
     let running = configuration.members.iter();
     let running = running.map(|member| (member.address, member.names.first().map(String::as_str)));
-    let mut holders: BTreeMap<_, _> = members.collect();
-    holders.extend(running);
-    holders
+    let mut owners: BTreeMap<_, _> = members.collect();
+    owners.extend(running);
+    owners
 }
 
-/// The addresses whose containers have ended. Another container may have taken the address since.
-fn gone(
+/// Returns the addresses whose containers have stopped, including addresses that have been reused since.
+fn stale(
     connected: &BTreeMap<Ipv4Addr, Option<String>>,
-    holders: &BTreeMap<Ipv4Addr, Option<&str>>,
+    owners: &BTreeMap<Ipv4Addr, Option<&str>>,
 ) -> Vec<Ipv4Addr> {
-    let gone = connected
+    let stale = connected
         .iter()
-        .filter(|(address, name)| holders.get(*address) != Some(&name.as_deref()));
-    gone.map(|(address, _)| *address).collect()
+        .filter(|(address, name)| owners.get(*address) != Some(&name.as_deref()));
+    stale.map(|(address, _)| *address).collect()
 }
 
-/// The members of each service's address. Their order is always the same, so that a restarted switch finds the member of a
-/// connection again.
-fn wanted(configuration: &Configuration) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
+/// Returns the backends of each virtual IP. They are sorted, so that a restarted switch maps each connection to the
+/// same backend.
+fn desired(configuration: &Configuration) -> BTreeMap<Ipv4Addr, Vec<Ipv4Addr>> {
     let services = configuration.virtual_addresses.iter();
     let members = services.map(|service| {
         let members: BTreeSet<_> = service.members.iter().copied().collect();
@@ -153,20 +154,20 @@ mod tests {
         let address = |last| Ipv4Addr::new(10, 99, 1, last);
         let connected = [(2, "web.1"), (3, "web.2"), (4, "web.3")];
         let connected = connected.map(|(last, name)| (address(last), Some(name.to_owned())));
-        let holders = [(address(2), Some("web.1")), (address(3), Some("db.1"))];
-        let gone = gone(&connected.into(), &holders.into());
-        assert_eq!(gone, [address(3), address(4)]);
+        let owners = [(address(2), Some("web.1")), (address(3), Some("db.1"))];
+        let stale = stale(&connected.into(), &owners.into());
+        assert_eq!(stale, [address(3), address(4)]);
     }
 
     #[test]
-    fn members_have_one_order_whoever_tells_them() {
+    fn set_backends_are_sorted_and_deduplicated() {
         let members = |members: &[&str]| {
             let configuration = serde_json::json!({
                 "format": 1, "revision": 1, "network": "ov", "block": "10.99.1.0/24",
                 "device": {"vni": 1, "port": 1, "mtu": 1450, "mode": "host"},
                 "virtual_addresses": [{"address": "10.99.0.2", "names": ["web"], "members": members}],
             });
-            wanted(&serde_json::from_value(configuration).expect("a configuration"))
+            desired(&serde_json::from_value(configuration).expect("a configuration"))
         };
         let expected = members(&["10.99.1.2", "10.99.2.2"]);
         assert_eq!(members(&["10.99.2.2", "10.99.1.2", "10.99.2.2"]), expected);

@@ -1,21 +1,20 @@
-//! The expressions of a packet filter rule: what it looks at, and what it does then. Values pass from one to the next in
-//! registers of four bytes.
+//! The expressions of an nftables rule: matches, followed by statements. They pass values in 32-bit registers.
 //!
-//! **Invariant**: a register is read only after the same rule has filled it. The kernel refuses rules that do otherwise.
+//! **Invariant**: a rule loads a register before it reads it. The kernel rejects the rule otherwise.
 
 use std::net::Ipv4Addr;
 
-use super::message::Content;
+use super::message::Payload;
 
-/// One element of a list.
+/// `NFTA_LIST_ELEM`
 const ELEMENT: u16 = 1;
 const NAME: u16 = 1;
 const DATA: u16 = 2;
 
-/// The two registers that rules here need. They are neighbours, so that both can be hashed as one value.
+/// The two data registers in use. They are adjacent, so that they can be hashed as one value.
 const FIRST: u32 = 8;
 const SECOND: u32 = 9;
-/// The register for what becomes of the packet.
+/// The verdict register.
 const VERDICT: u32 = 0;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
@@ -37,39 +36,40 @@ const DESTINATION_TRANSLATED: u32 = 0x20;
 const EQUAL: u32 = 0;
 const NOT_EQUAL: u32 = 1;
 const IPV4: u32 = 2;
-const TO_SOURCE: u32 = 0;
-const TO_DESTINATION: u32 = 1;
-/// Any number, the same on all nodes and in all versions: a switch that was restarted finds the member of a connection again.
+const SNAT: u32 = 0;
+const DNAT: u32 = 1;
+/// An arbitrary hash seed. It must be the same on all nodes and in all versions, so that a restarted switch maps each
+/// connection to the same backend.
 const SEED: u32 = 0x5eed;
 
-/// The expressions of one rule, in order. Each condition that does not hold ends the rule.
+/// The expressions of one rule, in order. Evaluation stops at the first failed match.
 #[derive(Debug, Clone, Default)]
-pub struct Expressions(Content);
+pub struct Expressions(Payload);
 
 impl Expressions {
-    /// All of them, as a list of attributes.
+    /// Returns the expressions as a list of attributes.
     #[must_use]
-    pub const fn list(&self) -> &Content {
+    pub const fn list(&self) -> &Payload {
         &self.0
     }
 
-    /// Goes on if the packet is for this address.
+    /// Matches packets with this destination address.
     #[must_use]
-    pub fn if_for(self, address: Ipv4Addr) -> Self {
+    pub fn match_destination(self, address: Ipv4Addr) -> Self {
         let loaded = self.load(NETWORK_HEADER, DESTINATION, ADDRESS_LENGTH, FIRST);
         loaded.compare(EQUAL, &address.octets())
     }
 
-    /// Goes on if it is no ping, nor another message of that protocol.
+    /// Matches all protocols except ICMP.
     #[must_use]
-    pub fn unless_icmp(self) -> Self {
+    pub fn match_non_icmp(self) -> Self {
         let loaded = self.with("meta", &numbers(&[(1, FIRST), (2, TRANSPORT_PROTOCOL)]));
         loaded.compare(NOT_EQUAL, &[ICMP])
     }
 
-    /// Goes on for one of `count` equal shares of all connections. Address and port of the client decide.
+    /// Matches connections whose source address and port hash to bucket `number` of `count`.
     #[must_use]
-    pub fn if_share(self, number: u32, count: u32) -> Self {
+    pub fn match_bucket(self, number: u32, count: u32) -> Self {
         let both = self
             .load(NETWORK_HEADER, SOURCE, ADDRESS_LENGTH, FIRST)
             .load(TRANSPORT_HEADER, 0, PORT_LENGTH, SECOND);
@@ -84,14 +84,14 @@ impl Expressions {
         hashed.compare(EQUAL, &number.to_ne_bytes())
     }
 
-    /// Goes on if the packet's connection leads to a member of a service.
+    /// Matches connections that were DNATed to a backend.
     #[must_use]
-    pub fn if_to_member(self) -> Self {
-        let mask = Content::default().with(1, &DESTINATION_TRANSLATED.to_ne_bytes());
-        let nothing = Content::default().with(1, &[0; 4]);
+    pub fn match_dnat(self) -> Self {
+        let mask = Payload::default().with(1, &DESTINATION_TRANSLATED.to_ne_bytes());
+        let xor = Payload::default().with(1, &[0; 4]);
         let masked = numbers(&[(1, FIRST), (2, FIRST), (3, 4)])
-            .with_all(4, &mask)
-            .with_all(5, &nothing);
+            .with_nested(4, &mask)
+            .with_nested(5, &xor);
         let status = self.with("ct", &numbers(&[(1, FIRST), (2, CONNECTION_STATUS)]));
         let masked = status.with("bitwise", &masked);
         masked.compare(NOT_EQUAL, &[0; 4])
@@ -104,39 +104,42 @@ impl Expressions {
         loaded.with("ct", &numbers(&[(2, CONNECTION_MARK), (4, FIRST)]))
     }
 
-    /// Has the connection lead to another address.
+    /// Translates the connection's destination address.
     #[must_use]
-    pub fn lead_to(self, address: Ipv4Addr) -> Self {
-        self.translate(TO_DESTINATION, address)
+    pub fn dnat(self, address: Ipv4Addr) -> Self {
+        self.translate(DNAT, address)
     }
 
-    /// Has the connection come from another address.
+    /// Translates the connection's source address.
     #[must_use]
-    pub fn come_from(self, address: Ipv4Addr) -> Self {
-        self.translate(TO_SOURCE, address)
+    pub fn snat(self, address: Ipv4Addr) -> Self {
+        self.translate(SNAT, address)
     }
 
-    /// Lets the packet pass.
+    /// Accepts the packet.
     #[must_use]
     pub fn accept(self) -> Self {
-        self.end(ACCEPT)
+        self.with_verdict(ACCEPT)
     }
 
     /// Drops the packet.
     #[must_use]
     pub fn drop(self) -> Self {
-        self.end(DROP)
+        self.with_verdict(DROP)
     }
 
-    fn translate(self, which: u32, address: Ipv4Addr) -> Self {
-        let value = Content::default().with(1, &address.octets());
-        let loaded = self.with("immediate", &numbers(&[(1, FIRST)]).with_all(2, &value));
-        loaded.with("nat", &numbers(&[(1, which), (2, IPV4), (3, FIRST)]))
+    fn translate(self, nat_type: u32, address: Ipv4Addr) -> Self {
+        let value = Payload::default().with(1, &address.octets());
+        let loaded = self.with("immediate", &numbers(&[(1, FIRST)]).with_nested(2, &value));
+        loaded.with("nat", &numbers(&[(1, nat_type), (2, IPV4), (3, FIRST)]))
     }
 
-    fn end(self, verdict: u32) -> Self {
-        let verdict = Content::default().with_all(2, &numbers(&[(1, verdict)]));
-        self.with("immediate", &numbers(&[(1, VERDICT)]).with_all(2, &verdict))
+    fn with_verdict(self, verdict: u32) -> Self {
+        let verdict = Payload::default().with_nested(2, &numbers(&[(1, verdict)]));
+        self.with(
+            "immediate",
+            &numbers(&[(1, VERDICT)]).with_nested(2, &verdict),
+        )
     }
 
     fn load(self, header: u32, offset: u32, length: u32, into: u32) -> Self {
@@ -144,30 +147,33 @@ impl Expressions {
         self.with("payload", &numbers(&payload))
     }
 
-    fn compare(self, how: u32, value: &[u8]) -> Self {
-        let value = Content::default().with(1, value);
-        self.with("cmp", &numbers(&[(1, FIRST), (2, how)]).with_all(3, &value))
+    fn compare(self, operator: u32, value: &[u8]) -> Self {
+        let value = Payload::default().with(1, value);
+        self.with(
+            "cmp",
+            &numbers(&[(1, FIRST), (2, operator)]).with_nested(3, &value),
+        )
     }
 
-    fn with(self, name: &str, data: &Content) -> Self {
-        let expression = Content::default()
+    fn with(self, name: &str, data: &Payload) -> Self {
+        let expression = Payload::default()
             .with(NAME, &[name.as_bytes(), &[0]].concat())
-            .with_all(DATA, data);
-        Self(self.0.with_all(ELEMENT, &expression))
+            .with_nested(DATA, data);
+        Self(self.0.with_nested(ELEMENT, &expression))
     }
 }
 
-/// The mark of connections to this address, as the rules set it.
+/// Returns the conntrack mark that the rules set on connections to `address`.
 #[must_use]
 pub const fn mark(address: Ipv4Addr) -> u32 {
     u32::from_ne_bytes(address.octets())
 }
 
-/// Attributes with numbers, in the packet filter's byte order.
-fn numbers(attributes: &[(u16, u32)]) -> Content {
-    let content = Content::default();
-    attributes.iter().fold(content, |content, (kind, value)| {
-        content.with(*kind, &value.to_be_bytes())
+/// Encodes `u32` attributes in network byte order.
+fn numbers(attributes: &[(u16, u32)]) -> Payload {
+    let payload = Payload::default();
+    attributes.iter().fold(payload, |payload, (kind, value)| {
+        payload.with(*kind, &value.to_be_bytes())
     })
 }
 
@@ -176,7 +182,7 @@ mod tests {
     use super::*;
     use crate::netlink::message::{array, attribute};
 
-    /// The names of a rule's expressions.
+    /// Returns the names of a rule's expressions.
     fn names(rule: &Expressions) -> Vec<String> {
         let mut rest = rule.list().bytes();
         let mut names = Vec::new();
@@ -190,13 +196,15 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_has_its_conditions_before_its_end() {
+    fn matches_precede_statements() {
         let address = Ipv4Addr::new(10, 99, 0, 5);
-        let rule = Expressions::default().if_for(address).unless_icmp();
-        let rule = rule.if_share(1, 3).lead_to(address);
+        let rule = Expressions::default()
+            .match_destination(address)
+            .match_non_icmp();
+        let rule = rule.match_bucket(1, 3).dnat(address);
         let expected = "payload cmp meta cmp payload payload hash cmp immediate nat";
         assert_eq!(names(&rule).join(" "), expected);
-        let rule = Expressions::default().if_to_member().accept();
+        let rule = Expressions::default().match_dnat().accept();
         assert_eq!(names(&rule).join(" "), "ct bitwise cmp immediate");
     }
 }

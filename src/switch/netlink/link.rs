@@ -1,200 +1,204 @@
-//! Devices: the leg, which the engine made, and the VXLAN device.
+//! The switch's interfaces: the veth that the engine created, and the VXLAN device.
 
 use std::io;
 use std::net::Ipv4Addr;
 
+use netlink_packet_core::{DefaultNla, Emitable, NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{DelLink, GetAddress, GetLink, NewLink};
+use netlink_packet_route::address::{AddressHeader, AddressMessage};
+use netlink_packet_route::link::{
+    AfSpecInet, AfSpecUnspec, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader,
+    LinkInfo, LinkMessage,
+};
+use rustix::io::Errno;
+
 use super::Socket;
-use super::message::{Content, array, attribute};
-use super::socket::{CREATE, EXCLUSIVE};
+use super::message::{Payload, array, attribute};
 use crate::Device;
 use crate::rules::Mac;
 
-const NEW_LINK: u16 = 16;
-const DELETE_LINK: u16 = 17;
-const GET_LINK: u16 = 18;
-const GET_ADDRESS: u16 = 22;
+const IFA_LOCAL: u16 = 2;
+const IFLA_ADDRESS: u16 = 1;
+const IFLA_LINK_NETNSID: u16 = 37;
+const IFLA_INET_CONF: u16 = 1;
+const IPV4_DEVCONF_FORWARDING: u16 = 1;
+const IPV4_DEVCONF_SEND_REDIRECTS: u16 = 6;
 
-/// Size of `struct ifinfomsg`.
-const LINK_STRUCTURE: usize = 16;
-/// Size of `struct ifaddrmsg`.
-const ADDRESS_STRUCTURE: usize = 8;
-const IPV4: u8 = 2;
-const UP: u32 = 1;
-
-const HARDWARE_ADDRESS: u16 = 1;
-const NAME: u16 = 3;
-const MTU: u16 = 4;
-/// Settings of protocols, among them those of IPv4.
-const OF_PROTOCOLS: u16 = 26;
-const OF_IPV4: u16 = 2;
-const IPV4_SETTINGS: u16 = 1;
-const FORWARDING: u16 = 1;
-const SEND_REDIRECTS: u16 = 6;
-
-const INFO: u16 = 18;
-const INFO_KIND: u16 = 1;
-const INFO_DATA: u16 = 2;
-/// Of a device that has a part in another network namespace: our number for that namespace.
-const OTHER_NAMESPACE: u16 = 37;
-/// An interface's own address.
-const LOCAL: u16 = 2;
-
-const VXLAN_ID: u16 = 1;
-const VXLAN_LEARNING: u16 = 7;
-const VXLAN_SOURCE_PORTS: u16 = 10;
-const VXLAN_PORT: u16 = 15;
-const VXLAN_UDP_CHECKSUM: u16 = 18;
-
-/// The switch's end of the link to the node's bridge.
+/// The switch's end of the veth pair to the node's bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leg {
-    /// Its number.
+pub struct Veth {
+    /// The interface index.
     pub index: u32,
-    /// Its hardware address.
+    /// The MAC address.
     pub mac: Mac,
-    /// Our number for the network namespace of the other end, which is the host's.
-    pub host: Option<i32>,
+    /// The ID of the other end's network namespace, which is the host's.
+    pub host_netns: Option<i32>,
 }
 
-/// Finds the leg by the switch's address: names of interfaces can change places when a container restarts.
-pub fn leg(socket: &mut Socket, address: Ipv4Addr) -> io::Result<Leg> {
-    let addresses = socket.all(GET_ADDRESS, &Content::new(&[&[IPV4, 0, 0, 0, 0, 0, 0, 0]]))?;
-    let octets = address.octets();
-    let own = addresses
-        .iter()
-        .find(|one| attribute(one, ADDRESS_STRUCTURE, LOCAL) == Some(&octets[..]));
-    let index = own.and_then(|own| array(own, 4)).map(u32::from_ne_bytes);
-    let index = index.ok_or_else(|| {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            format!("no interface of the switch has its address {address}"),
-        )
+/// Finds the veth by the switch's address, because interface names can be swapped when a container restarts.
+pub fn find_veth(socket: &mut Socket, address: Ipv4Addr) -> io::Result<Veth> {
+    let mut request = AddressMessage::default();
+    request.header.family = AddressFamily::Inet;
+    let replies = socket.dump(&GetAddress(request))?;
+    let index = replies.iter().find_map(|reply| owner(reply, address));
+    let mut request = LinkMessage::default();
+    request.header.index = index.ok_or_else(|| {
+        let message = format!("no interface has the switch's address {address}");
+        io::Error::new(io::ErrorKind::NotFound, message)
     })?;
-    let link = socket.one(GET_LINK, &link_structure(index, false))?;
-    let value = |kind| attribute(&link, LINK_STRUCTURE, kind);
-    Ok(Leg {
-        index,
-        mac: value(HARDWARE_ADDRESS)
-            .and_then(|mac| mac.try_into().ok())
-            .ok_or(io::ErrorKind::InvalidData)?,
-        host: value(OTHER_NAMESPACE)
-            .and_then(|number| array(number, 0))
-            .map(i32::from_ne_bytes),
-    })
+    parse_veth(&socket.get(&GetLink(request))?).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Makes the VXLAN device with this hardware address. Returns its number.
-pub fn make_vxlan(
+/// Creates the VXLAN device and returns its interface index.
+pub fn create_vxlan(
     socket: &mut Socket,
     name: &str,
     device: &Device,
-    leg: &Leg,
+    veth: &Veth,
     mac: Mac,
 ) -> io::Result<u32> {
-    if leg.host.is_none() {
-        let message = "the switch's interface has no other end on the host";
+    let Some(netns) = veth.host_netns else {
+        let message = "the switch's interface has no veth peer on the host";
         return Err(io::Error::other(message));
-    }
-    socket.change(NEW_LINK, CREATE | EXCLUSIVE, &vxlan(name, device, leg, mac))?;
-    let link = socket.one(
-        GET_LINK,
-        &link_structure(0, false).with(NAME, &zero_ended(name)),
-    )?;
-    let index = array(&link, 4).map(u32::from_ne_bytes);
-    index.ok_or_else(|| io::ErrorKind::InvalidData.into())
+    };
+    let link = vxlan(name, device, netns, mac);
+    socket.execute(&NewLink(link), NLM_F_CREATE | NLM_F_EXCL)?;
+    let reply = socket.get(&GetLink(named(name)))?;
+    let header = LinkHeader::parse(&reply).map_err(|_| io::ErrorKind::InvalidData)?;
+    Ok(header.index)
 }
 
-/// Removes a device. It is no error if there is none.
+/// Removes a device if it exists.
 pub fn remove(socket: &mut Socket, name: &str) -> io::Result<()> {
-    let content = link_structure(0, false).with(NAME, &zero_ended(name));
-    match socket.change(DELETE_LINK, 0, &content) {
-        Err(error) if error.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error()) => {
-            Ok(())
-        }
+    match socket.execute(&DelLink(named(name)), 0) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::NODEV) => Ok(()),
         removed => removed,
     }
 }
 
-/// Has the kernel forward packets that a device receives. Clients are not told of shorter ways, which pass by the translation.
-pub fn forward(socket: &mut Socket, index: u32) -> io::Result<()> {
-    let settings = Content::default()
-        .with_u32(FORWARDING, 1)
-        .with_u32(SEND_REDIRECTS, 0);
-    let of_ipv4 = Content::default().with_all(IPV4_SETTINGS, &settings);
-    let of_protocols = Content::default().with_all(OF_IPV4, &of_ipv4);
-    let content = link_structure(index, true).with_all(OF_PROTOCOLS, &of_protocols);
-    socket.change(NEW_LINK, 0, &content)
+/// Enables IPv4 forwarding on a device. Disables ICMP redirects, which would make clients bypass the NAT.
+pub fn enable_forwarding(socket: &mut Socket, index: u32) -> io::Result<()> {
+    // `AfSpecInet::DevConfRequest` omits zero values, so it cannot turn a setting off.
+    let settings = Payload::default()
+        .with_u32(IPV4_DEVCONF_FORWARDING, 1)
+        .with_u32(IPV4_DEVCONF_SEND_REDIRECTS, 0);
+    let settings = DefaultNla::new(IFLA_INET_CONF, settings.bytes().to_vec());
+    let ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::Other(settings)]);
+    let mut link = set_up(LinkMessage::default());
+    link.header.index = index;
+    link.attributes = vec![LinkAttribute::AfSpecUnspec(vec![ipv4])];
+    socket.execute(&NewLink(link), 0)
 }
 
-fn vxlan(name: &str, device: &Device, leg: &Leg, mac: Mac) -> Content {
-    // The port of both directions is the same, so that a host that lets in only replies needs no rule for it.
-    let sources = [
-        device.port.to_be_bytes(),
-        (device.port.saturating_add(1)).to_be_bytes(),
-    ];
-    let data = Content::default()
-        .with_u32(VXLAN_ID, device.vni)
-        .with(VXLAN_PORT, &device.port.to_be_bytes())
-        .with(VXLAN_SOURCE_PORTS, &sources.concat())
-        .with(VXLAN_LEARNING, &[1])
+/// Returns the interface index in an address message, if the message describes `address`.
+fn owner(reply: &[u8], address: Ipv4Addr) -> Option<u32> {
+    let header = AddressHeader::parse(reply).ok()?;
+    (attribute(reply, header.buffer_len(), IFA_LOCAL)? == address.octets()).then_some(header.index)
+}
+
+fn parse_veth(reply: &[u8]) -> Option<Veth> {
+    let header = LinkHeader::parse(reply).ok()?;
+    let value = |kind| attribute(reply, header.buffer_len(), kind);
+    Some(Veth {
+        index: header.index,
+        mac: value(IFLA_ADDRESS)?.try_into().ok()?,
+        host_netns: value(IFLA_LINK_NETNSID).and_then(|id| array(id, 0).map(i32::from_ne_bytes)),
+    })
+}
+
+/// Describes a VXLAN device whose UDP socket is in the namespace `netns`.
+fn vxlan(name: &str, device: &Device, netns: i32, mac: Mac) -> LinkMessage {
+    let settings = vec![
+        InfoVxlan::Id(device.vni),
+        InfoVxlan::Port(device.port),
+        // With equal source and destination ports, a stateful firewall sees inbound packets as replies.
+        InfoVxlan::PortRange((device.port, device.port.saturating_add(1))),
+        InfoVxlan::Learning(true),
         // Inner packets have their own checksums.
-        .with(VXLAN_UDP_CHECKSUM, &[0]);
-    let info = Content::default()
-        .with(INFO_KIND, b"vxlan")
-        .with_all(INFO_DATA, &data);
-    let content = link_structure(0, true)
-        .with(NAME, &zero_ended(name))
-        .with(HARDWARE_ADDRESS, &mac)
-        .with_u32(MTU, device.mtu)
-        .with_all(INFO, &info);
-    match leg.host {
-        Some(host) => content.with(OTHER_NAMESPACE, &host.to_ne_bytes()),
-        None => content,
-    }
+        InfoVxlan::UDPCsum(false),
+    ];
+    let mut link = set_up(named(name));
+    link.attributes.extend([
+        LinkAttribute::Address(mac.to_vec()),
+        LinkAttribute::Mtu(device.mtu),
+        LinkAttribute::LinkInfo(vec![
+            LinkInfo::Kind(InfoKind::Vxlan),
+            LinkInfo::Data(InfoData::Vxlan(settings)),
+        ]),
+        LinkAttribute::LinkNetNsId(netns),
+    ]);
+    link
 }
 
-fn link_structure(index: u32, is_up: bool) -> Content {
-    let flags = if is_up { UP } else { 0 };
-    let [index, flags] = [index, flags].map(u32::to_ne_bytes);
-    Content::new(&[&[0; 4], &index, &flags, &flags])
+fn named(name: &str) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes = vec![LinkAttribute::IfName(name.to_owned())];
+    link
 }
 
-fn zero_ended(name: &str) -> Vec<u8> {
-    [name.as_bytes(), &[0]].concat()
+fn set_up(mut link: LinkMessage) -> LinkMessage {
+    link.header.flags = LinkFlags::Up;
+    link.header.change_mask = LinkFlags::Up;
+    link
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Mode;
+    use crate::netlink::message::tests::with_foreign_attributes;
+
+    const IFINFOMSG_LEN: usize = 16;
+    const IFLA_LINKINFO: u16 = 18;
+    const IFLA_INFO_KIND: u16 = 1;
+    const IFLA_INFO_DATA: u16 = 2;
+    const IFLA_VXLAN_PORT_RANGE: u16 = 10;
+    const IFLA_VXLAN_PORT: u16 = 15;
+    const MAC: Mac = [2, 0x42, 10, 99, 1, 254];
 
     #[test]
-    fn the_device_has_its_socket_on_the_host() {
+    fn vxlan_socket_is_in_the_host_namespace() {
         let device = Device {
             vni: 99,
             port: 4793,
             mtu: 1450,
             mode: Mode::Host,
         };
-        let leg = Leg {
-            index: 7,
-            mac: [2, 0x42, 10, 99, 1, 254],
-            host: Some(3),
-        };
-        let host = vxlan("vx", &device, &leg, leg.mac);
-        let value = |content: &Content, kind| {
-            attribute(content.bytes(), LINK_STRUCTURE, kind).map(<[u8]>::to_vec)
-        };
-        assert_eq!(
-            value(&host, OTHER_NAMESPACE),
-            Some(3i32.to_ne_bytes().to_vec())
-        );
-        assert_eq!(value(&host, HARDWARE_ADDRESS), Some(leg.mac.to_vec()));
-        let info = value(&host, INFO).expect("the kind of device");
-        assert_eq!(attribute(&info, 0, INFO_KIND), Some(&b"vxlan"[..]));
-        let data = attribute(&info, 0, INFO_DATA).expect("its settings");
+        let link = Payload::encode(&vxlan("vx", &device, 3, MAC));
+        let value = |kind| attribute(link.bytes(), IFINFOMSG_LEN, kind);
+        assert_eq!(value(IFLA_LINK_NETNSID), Some(&3i32.to_ne_bytes()[..]));
+        assert_eq!(value(IFLA_ADDRESS), Some(&MAC[..]));
+        let info = value(IFLA_LINKINFO).expect("link info");
+        assert_eq!(attribute(info, 0, IFLA_INFO_KIND), Some(&b"vxlan\0"[..]));
+        let data = attribute(info, 0, IFLA_INFO_DATA).expect("VXLAN settings");
         let ports = [0x12, 0xb9, 0x12, 0xba];
-        assert_eq!(attribute(data, 0, VXLAN_SOURCE_PORTS), Some(&ports[..]));
-        assert_eq!(attribute(data, 0, VXLAN_PORT), Some(&ports[..2]));
+        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT_RANGE), Some(&ports[..]));
+        assert_eq!(attribute(data, 0, IFLA_VXLAN_PORT), Some(&ports[..2]));
+    }
+
+    #[test]
+    fn unknown_attributes_are_ignored() {
+        let header = LinkHeader {
+            index: 7,
+            ..Default::default()
+        };
+        let link = with_foreign_attributes(
+            &header,
+            &[
+                (IFLA_ADDRESS, &MAC),
+                (IFLA_LINK_NETNSID, &3i32.to_ne_bytes()),
+            ],
+        );
+        let veth = parse_veth(link.bytes()).expect("a veth");
+        assert_eq!((veth.index, veth.mac, veth.host_netns), (7, MAC, Some(3)));
+
+        let header = AddressHeader {
+            index: 7,
+            ..Default::default()
+        };
+        let address = with_foreign_attributes(&header, &[(IFA_LOCAL, &[10, 99, 1, 254])]);
+        assert_eq!(owner(address.bytes(), [10, 99, 1, 254].into()), Some(7));
+        assert_eq!(owner(address.bytes(), [10, 99, 1, 253].into()), None);
     }
 }

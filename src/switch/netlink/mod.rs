@@ -1,16 +1,18 @@
-//! What the switch needs of the kernel's netlink interface: [`message`] has bytes, [`socket`] sends them, the others say
-//! what one object looks like. Numbers and layouts are those of Linux's `include/uapi/linux`.
+//! The switch's netlink client.
 //!
-//! **Invariant**: every request waits for the kernel's acknowledgement, so an error belongs to its request.
+//! [`link`], [`route`], [`neighbour`], [`fdb`] and [`tc`] build rtnetlink requests with `netlink-packet-route`.
+//! [`nftables`] and [`expressions`] encode theirs with [`message`], following Linux's `include/uapi/linux`.
+//!
+//! **Invariant**: every request waits for the kernel's acknowledgement, so an error is attributed to the right request.
 
 pub mod expressions;
-pub mod forwarding;
+pub mod fdb;
 pub mod link;
 pub mod message;
 pub mod neighbour;
+pub mod nftables;
 pub mod route;
 pub mod socket;
-pub mod traffic;
-pub mod translation;
+pub mod tc;
 
 pub use socket::Socket;

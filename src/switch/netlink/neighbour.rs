@@ -1,52 +1,46 @@
-//! The hardware addresses of other switches. They follow from their IP addresses, so nobody has to ask for them.
+//! Static neighbour entries for peer switches, whose MAC addresses are derived from their IP addresses.
 //!
-//! To ask takes both directions. If only one is closed, its switch could send nothing in the other one either, and no probe
-//! would tell which it is.
+//! ARP needs both directions of a path. With one blocked, a switch could not send in the other either, and probes could
+//! not show which direction is broken.
 //!
-//! **Invariant**: a switch's VXLAN device has the address that [`mac_of`] says, on all nodes.
+//! **Invariant**: on every node, the VXLAN device has the address that [`mac_of`] returns.
 
 use std::io;
 use std::net::Ipv4Addr;
 
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
+use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
+
 use super::Socket;
-use super::message::Content;
-use super::socket::{CREATE, REPLACE};
 use crate::rules::Mac;
 
-const NEW: u16 = 28;
-const DELETE: u16 = 29;
-
-const IPV4: u8 = 2;
-/// `NUD_PERMANENT`
-const PERMANENT: u16 = 0x80;
-const DESTINATION: u16 = 1;
-const HARDWARE_ADDRESS: u16 = 2;
-
-/// The hardware address of a switch's VXLAN device. Engines make those of containers in the same way.
+/// Returns the MAC address of a switch's VXLAN device. Engines derive container MAC addresses in the same way.
 #[must_use]
 pub const fn mac_of(switch: Ipv4Addr) -> Mac {
     let [a, b, c, d] = switch.octets();
     [2, 0x42, a, b, c, d]
 }
 
-/// Makes another switch known on a device.
+/// Adds the entry for a peer switch.
 pub fn add(socket: &mut Socket, switch: Ipv4Addr, device: u32) -> io::Result<()> {
-    let entry = entry(switch, device).with(HARDWARE_ADDRESS, &mac_of(switch));
-    socket.change(NEW, CREATE | REPLACE, &entry)
+    let mut entry = entry(switch, device);
+    let mac = NeighbourAttribute::LinkLayerAddress(mac_of(switch).to_vec());
+    entry.attributes.push(mac);
+    socket.execute(&NewNeighbour(entry), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
-/// Forgets another switch.
+/// Removes the entry for a peer switch.
 pub fn remove(socket: &mut Socket, switch: Ipv4Addr, device: u32) -> io::Result<()> {
-    socket.change(DELETE, 0, &entry(switch, device))
+    socket.execute(&DelNeighbour(entry(switch, device)), 0)
 }
 
-/// `struct ndmsg` with the address.
-fn entry(switch: Ipv4Addr, device: u32) -> Content {
-    let structure: [&[u8]; 4] = [
-        &[IPV4, 0, 0, 0],
-        &device.to_ne_bytes(),
-        &PERMANENT.to_ne_bytes(),
-        &[0, 0],
-    ];
-    Content::new(&structure).with(DESTINATION, &switch.octets())
+fn entry(switch: Ipv4Addr, device: u32) -> NeighbourMessage {
+    let mut entry = NeighbourMessage::default();
+    entry.header.family = AddressFamily::Inet;
+    entry.header.ifindex = device;
+    entry.header.state = NeighbourState::Permanent;
+    entry.attributes = vec![NeighbourAttribute::Destination(switch.into())];
+    entry
 }

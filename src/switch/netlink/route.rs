@@ -1,77 +1,68 @@
-//! The switch's own routes: to what is behind the VXLAN device, and to itself for addresses that no interface has.
+//! The switch's routes: link routes through its interfaces, and local routes for addresses that no interface has.
 
 use std::io;
 use std::net::Ipv4Addr;
 
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{DelRoute, NewRoute};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
 use rustix::io::Errno;
 
 use super::Socket;
-use super::message::Content;
-use super::socket::{CREATE, REPLACE};
 use crate::Subnet;
 
-const NEW: u16 = 24;
-const DELETE: u16 = 25;
+const RT_TABLE_LOCAL: u8 = 255;
+const LOOPBACK_IFINDEX: u32 = 1;
 
-const IPV4: u8 = 2;
-/// `RTPROT_STATIC`
-const BY_HAND: u8 = 4;
-
-/// What makes routes differ: `struct rtmsg` has it.
-#[derive(Clone, Copy)]
-struct Kind {
-    table: u8,
-    scope: u8,
-    kind: u8,
-}
-
-const ON_THE_LINK: Kind = Kind {
-    table: 254,
-    scope: 253,
-    kind: 1,
-};
-const TO_THE_SWITCH: Kind = Kind {
-    table: 255,
-    scope: 254,
-    kind: 2,
-};
-/// The number of the loopback device.
-const LOOPBACK: u32 = 1;
-
-const DESTINATION: u16 = 1;
-const DEVICE: u16 = 4;
-const SOURCE: u16 = 7;
-
-/// Sends what goes to a block through a device, from the address `from`.
+/// Routes a subnet through a device, with the preferred source address `from`.
 pub fn add(socket: &mut Socket, to: Subnet, device: u32, from: Ipv4Addr) -> io::Result<()> {
-    let route = route(ON_THE_LINK, to, device).with(SOURCE, &from.octets());
-    socket.change(NEW, CREATE | REPLACE, &route)
+    let mut route = link_route(to, device);
+    let source = RouteAttribute::PrefSource(RouteAddress::Inet(from));
+    route.attributes.push(source);
+    socket.execute(&NewRoute(route), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
-/// Removes the route to a block.
+/// Removes the route to a subnet.
 pub fn remove(socket: &mut Socket, to: Subnet, device: u32) -> io::Result<()> {
-    socket.change(DELETE, 0, &route(ON_THE_LINK, to, device))
+    socket.execute(&DelRoute(link_route(to, device)), 0)
 }
 
-/// Has the switch answer for an address.
-pub fn answer_for(socket: &mut Socket, address: Ipv4Addr) -> io::Result<()> {
-    let route = route(TO_THE_SWITCH, Subnet::of_one(address), LOOPBACK);
-    socket.change(NEW, CREATE | REPLACE, &route)
+/// Adds a local route, so that the switch accepts packets and answers ARP for `address`.
+pub fn add_local(socket: &mut Socket, address: Ipv4Addr) -> io::Result<()> {
+    let route = local_route(address);
+    socket.execute(&NewRoute(route), NLM_F_CREATE | NLM_F_REPLACE)
 }
 
-/// Has the switch answer for an address no more. It is no error if it does not.
-pub fn answer_no_more(socket: &mut Socket, address: Ipv4Addr) -> io::Result<()> {
-    let route = route(TO_THE_SWITCH, Subnet::of_one(address), LOOPBACK);
-    match socket.change(DELETE, 0, &route) {
+/// Removes a local route if it exists.
+pub fn remove_local(socket: &mut Socket, address: Ipv4Addr) -> io::Result<()> {
+    match socket.execute(&DelRoute(local_route(address)), 0) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(()),
         removed => removed,
     }
 }
 
-fn route(kind: Kind, to: Subnet, device: u32) -> Content {
-    let Kind { table, scope, kind } = kind;
-    let structure = [IPV4, to.bits(), 0, 0, table, BY_HAND, scope, kind];
-    Content::new(&[&structure, &[0; 4]])
-        .with(DESTINATION, &to.first().octets())
-        .with_u32(DEVICE, device)
+fn link_route(to: Subnet, device: u32) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header.address_family = AddressFamily::Inet;
+    route.header.destination_prefix_length = to.bits();
+    route.header.protocol = RouteProtocol::Static;
+    route.header.table = RouteHeader::RT_TABLE_MAIN;
+    route.header.scope = RouteScope::Link;
+    route.header.kind = RouteType::Unicast;
+    route.attributes = vec![
+        RouteAttribute::Destination(RouteAddress::Inet(to.first())),
+        RouteAttribute::Oif(device),
+    ];
+    route
+}
+
+fn local_route(address: Ipv4Addr) -> RouteMessage {
+    let mut route = link_route(Subnet::of_one(address), LOOPBACK_IFINDEX);
+    route.header.table = RT_TABLE_LOCAL;
+    route.header.scope = RouteScope::Host;
+    route.header.kind = RouteType::Local;
+    route
 }

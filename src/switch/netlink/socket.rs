@@ -1,38 +1,22 @@
-//! Sends requests to the kernel and collects its replies.
+//! A blocking netlink socket.
 //!
-//! **Invariant**: one request at a time, and all of its replies are read before the next one.
+//! **Invariant**: one request is in flight at a time, and all its replies are read before the next is sent.
 
 use std::io;
 use std::os::fd::OwnedFd;
 
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_route::RouteNetlinkMessage;
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType, netlink,
 };
 
-use super::message::{Content, array, messages, request};
-
-const ERROR: u16 = 2;
-const DONE: u16 = 3;
-
-/// Every message to the kernel has it.
-pub const REQUEST: u16 = 0x1;
-/// Asks for an answer also if all went well.
-pub const ACKNOWLEDGE: u16 = 0x4;
-/// Asks for all objects.
-const DUMP: u16 = 0x300;
-/// Makes the object if it is missing.
-pub const CREATE: u16 = 0x400;
-/// With [`CREATE`]: fails if it exists.
-pub const EXCLUSIVE: u16 = 0x200;
-/// With [`CREATE`]: replaces it if it exists.
-pub const REPLACE: u16 = 0x100;
-/// With [`CREATE`]: adds one more.
-pub const APPEND: u16 = 0x800;
+use super::message::{Payload, array, messages, request};
 
 /// The largest datagram that the kernel sends.
 const BUFFER: usize = 32 * 1024;
 
-/// A connection to the kernel's routing interface, or to its packet filter.
+/// An rtnetlink or netfilter socket.
 #[derive(Debug)]
 pub struct Socket {
     socket: OwnedFd,
@@ -40,18 +24,18 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Opens a connection to the routing interface.
+    /// Opens an rtnetlink socket.
     pub fn open() -> io::Result<Self> {
-        // No protocol means the first one, which is routing.
-        Self::open_to(None)
+        // The default protocol is `NETLINK_ROUTE`.
+        Self::open_protocol(None)
     }
 
-    /// Opens a connection to the packet filter.
-    pub fn open_filter() -> io::Result<Self> {
-        Self::open_to(Some(netlink::NETFILTER))
+    /// Opens a netfilter socket.
+    pub fn open_netfilter() -> io::Result<Self> {
+        Self::open_protocol(Some(netlink::NETFILTER))
     }
 
-    fn open_to(protocol: Option<Protocol>) -> io::Result<Self> {
+    fn open_protocol(protocol: Option<Protocol>) -> io::Result<Self> {
         let socket = rustix::net::socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
@@ -64,30 +48,32 @@ impl Socket {
         })
     }
 
-    /// Has the kernel do something.
-    pub fn change(&mut self, kind: u16, flags: u16, content: &Content) -> io::Result<()> {
-        self.exchange(kind, flags | ACKNOWLEDGE, content).map(drop)
+    /// Sends a request and waits for its acknowledgement.
+    pub fn execute(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<()> {
+        self.exchange(message, flags | NLM_F_ACK).map(drop)
     }
 
-    /// Has the kernel do several things together. After an error, several answers may follow, so this ends the connection.
-    pub fn change_together(mut self, requests: &[u8]) -> io::Result<()> {
+    /// Sends encoded requests and waits for one acknowledgement. Consumes the socket, because more replies may follow
+    /// an error.
+    pub fn execute_raw(mut self, requests: &[u8]) -> io::Result<()> {
         self.send(requests)?;
         self.replies().map(drop)
     }
 
-    /// Asks for one object.
-    pub fn one(&mut self, kind: u16, content: &Content) -> io::Result<Vec<u8>> {
-        let mut found = self.exchange(kind, ACKNOWLEDGE, content)?;
+    /// Returns the payload that describes one object.
+    pub fn get(&mut self, message: &RouteNetlinkMessage) -> io::Result<Vec<u8>> {
+        let mut found = self.exchange(message, NLM_F_ACK)?;
         found.pop().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Asks for all objects.
-    pub fn all(&mut self, kind: u16, content: &Content) -> io::Result<Vec<Vec<u8>>> {
-        self.exchange(kind, DUMP, content)
+    /// Returns the payloads that describe all objects of a kind.
+    pub fn dump(&mut self, message: &RouteNetlinkMessage) -> io::Result<Vec<Vec<u8>>> {
+        self.exchange(message, NLM_F_DUMP)
     }
 
-    fn exchange(&mut self, kind: u16, flags: u16, content: &Content) -> io::Result<Vec<Vec<u8>>> {
-        self.send(&request(kind, flags | REQUEST, content))?;
+    fn exchange(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<Vec<u8>>> {
+        let (kind, payload) = (message.message_type(), Payload::encode(message));
+        self.send(&request(kind, flags | NLM_F_REQUEST, &payload))?;
         self.replies()
     }
 
@@ -101,17 +87,17 @@ impl Socket {
         loop {
             let (length, _) =
                 rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::empty())?;
-            for (kind, content) in messages(&self.buffer[..length]) {
+            for (kind, payload) in messages(&self.buffer[..length]) {
                 match kind {
-                    ERROR => {
-                        let code = array(content, 0).map_or(0, i32::from_ne_bytes);
+                    NLMSG_ERROR => {
+                        let code = array(payload, 0).map_or(0, i32::from_ne_bytes);
                         return match code {
                             0 => Ok(replies),
                             code => Err(io::Error::from_raw_os_error(-code)),
                         };
                     }
-                    DONE => return Ok(replies),
-                    _ => replies.push(content.to_vec()),
+                    NLMSG_DONE => return Ok(replies),
+                    _ => replies.push(payload.to_vec()),
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! What a switch needs in order to be the only resolver of a container: the container's networks, their names, and where
-//! its other queries go.
+//! The DNS settings that let a switch act as a container's only resolver: the container's networks, their names, and
+//! its upstream servers.
 //!
-//! **Invariant**: a client resolves the names of its own networks only, whatever else the switch knows.
+//! **Invariant**: a client resolves names only in the networks that it is connected to.
 
 use std::net::Ipv4Addr;
 

@@ -1,10 +1,10 @@
-//! What a manager tells a switch, and what the switch says: one JSON value a line, over the standard input and output of
-//! its container. A manager begins with an empty line, since the one before it may have gone in the midst of a line.
+//! The messages between a manager and a switch: one JSON value per line, on the container's standard input and output.
+//! A manager sends an empty line first, because its predecessor may have disconnected mid-line.
 //!
-//! Managers and switches may be of different versions. Unknown fields are ignored, new ones need a default. [`FORMAT`] rises
-//! only if an older switch must not act on a configuration.
+//! Managers and switches may run different versions. Unknown fields are ignored, and new fields need a default.
+//! Increment [`FORMAT`] only if older switches must reject a configuration.
 //!
-//! **Invariant**: a [`Configuration`] is complete. A switch needs nothing else, and forgets the one before.
+//! **Invariant**: a [`Configuration`] is self-contained and replaces the previous one.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -15,53 +15,53 @@ use crate::{Resolution, Subnet};
 
 /// The newest format of [`Configuration`] that this version understands.
 pub const FORMAT: u32 = 1;
-/// The environment variable with the first configuration.
+/// The environment variable that holds the initial configuration.
 pub const VARIABLE: &str = "FLOTILLA_SWITCH";
-/// The largest number of addresses outside its node's block that a switch takes: the kernel's filter has room for some
-/// 2,000 rules.
+/// The maximum number of guest and departed addresses. The kernel's classifier holds about 2,000 rules.
 pub const MAX_SINGLE_ADDRESSES: usize = 400;
 
-/// All that a switch has to know.
+/// The desired state of a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The format of this value.
+    /// The format version.
     pub format: u32,
-    /// Rises with each change. A switch ignores a configuration with a lower revision than the one it has, so that a
-    /// manager that no longer leads does no harm.
+    /// Increases with each change. A switch ignores revisions older than its current one, which fences off a deposed
+    /// leader.
     pub revision: u64,
-    /// The network's name. Containers are known as `NAME` and as `NAME.NETWORK`.
+    /// The network's name. Containers resolve as `NAME` and as `NAME.NETWORK`.
     pub network: String,
-    /// The node's block of the network's subnet. It also says the switch's own address.
+    /// The node's block of the network's subnet. It also determines the switch's address.
     pub block: Subnet,
-    /// The device between the nodes.
+    /// The VXLAN settings.
     pub device: Device,
     /// The other nodes of the network.
     #[serde(default)]
     pub peers: Vec<Peer>,
-    /// The blocks of nodes that have left the cluster. Frames from there reach no container, though what ran there may run still.
+    /// The blocks of nodes that have left the cluster. Their frames are dropped, since their containers may still be
+    /// running.
     #[serde(default)]
     pub former: Vec<Subnet>,
-    /// Addresses outside the node's block that its containers have.
+    /// Addresses of local containers that lie outside the node's block.
     #[serde(default)]
     pub guests: Vec<Ipv4Addr>,
-    /// Addresses of the node's block that containers of other nodes have.
+    /// Addresses in the node's block that belong to containers on other nodes.
     #[serde(default)]
     pub departed: Vec<Ipv4Addr>,
-    /// The containers of the network that run, on all nodes.
+    /// The network's running containers, on all nodes.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// Addresses of containers with name servers of their own. Used only for containers that [`Self::resolution`] lacks, and
-    /// by switches that do not know that field.
+    /// Addresses of containers with custom name servers. Used only for containers missing from [`Self::resolution`],
+    /// and by switches that predate that field.
     #[serde(default)]
     pub own_servers: Vec<Ipv4Addr>,
-    /// Set for an internal network: the addresses of containers that reach the outside through another network. Only they resolve
-    /// external names. Used like [`Self::own_servers`].
+    /// For an internal network, the addresses of containers with external access through another network. Only they
+    /// resolve external names. Used like [`Self::own_servers`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with_way_out: Option<Vec<Ipv4Addr>>,
-    /// The block of the network's subnet that the addresses of services are in. Each node's switch answers for them.
+    /// The block from which virtual IPs are allocated. Every switch serves them for its own node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_block: Option<Subnet>,
-    /// The services with an address of their own.
+    /// The services with a virtual IP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub virtual_addresses: Vec<VirtualAddress>,
     /// How to resolve names for each container of this node. An older manager does not send it.
@@ -70,38 +70,38 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// The reason why a switch must not act on this configuration, if there is one.
+    /// Returns an error if this version of the switch cannot apply the configuration.
     pub fn check(&self) -> Result<(), String> {
         if self.format > FORMAT {
             return Err(format!(
-                "the configuration has format {}, and this switch knows {FORMAT}: make the switch anew",
+                "the configuration has format {}, but this switch supports {FORMAT}: recreate the switch",
                 self.format
             ));
         }
         let singles = self.guests.len() + self.departed.len();
         if singles > MAX_SINGLE_ADDRESSES {
             return Err(format!(
-                "{singles} addresses are not in the block of their node, and a switch takes {MAX_SINGLE_ADDRESSES}"
+                "{singles} addresses are outside their node's block; the limit per switch is {MAX_SINGLE_ADDRESSES}"
             ));
         }
         Ok(())
     }
 }
 
-/// The VXLAN device. Equal on all nodes of a network.
+/// The settings of the VXLAN device, identical on all nodes of a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// The network's number on the wire, below 2²⁴. Frames of other numbers are not received.
+    /// The VXLAN network identifier, below 2²⁴.
     pub vni: u32,
-    /// The UDP port, for both directions.
+    /// The UDP source and destination port.
     pub port: u16,
-    /// The largest packet of a container, in bytes: 50 less than the hosts can send to each other.
+    /// The containers' MTU in bytes: 50 less than the path MTU between the hosts.
     pub mtu: u32,
-    /// Where the UDP socket is. Switches of earlier releases require this field.
+    /// The location of the UDP socket. Older switches require this field.
     pub mode: Mode,
 }
 
-/// Where a switch has its UDP socket.
+/// The location of a switch's UDP socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
@@ -118,8 +118,8 @@ pub struct Peer {
     pub address: Ipv4Addr,
     /// Its block of the subnet.
     pub block: Subnet,
-    /// True if the cluster has given the node up. Nothing is sent to it, and frames from it reach no container: what runs
-    /// there still may have been started elsewhere.
+    /// Whether the cluster considers the node lost. Traffic to and from it is dropped, because containers that still
+    /// run there may have been rescheduled.
     #[serde(default)]
     pub down: bool,
 }
@@ -129,22 +129,21 @@ pub struct Peer {
 pub struct Member {
     /// Its address.
     pub address: Ipv4Addr,
-    /// Its names, the container's own first, then aliases. Members may share aliases.
+    /// The container's name, followed by its aliases. Members may share aliases.
     pub names: Vec<String>,
-    /// False if it has a health check that does not pass.
+    /// False if the container has a health check and is not healthy.
     #[serde(default = "healthy", skip_serializing_if = "is_true")]
     pub healthy: bool,
 }
 
-/// A service of the network with an address of its own. New connections to it are spread over its members, and connections that
-/// exist stay where they are.
+/// A service's virtual IP. New connections are balanced across its members; established ones keep their backend.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VirtualAddress {
-    /// The address, one of [`Configuration::service_block`].
+    /// The virtual IP, within [`Configuration::service_block`].
     pub address: Ipv4Addr,
-    /// The service's name and its aliases. Each means this address, and with `tasks.` before it those of the members.
+    /// The service's name and aliases. `NAME` resolves to the virtual IP, and `tasks.NAME` to the members.
     pub names: Vec<String>,
-    /// Addresses of the containers that take new connections, on all nodes.
+    /// Addresses of the backends that accept new connections, on all nodes.
     pub members: Vec<Ipv4Addr>,
 }
 
@@ -156,64 +155,64 @@ const fn is_true(value: &bool) -> bool {
     *value
 }
 
-/// A line to a switch.
+/// A request from a manager to a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Order {
-    /// Act on this configuration.
+    /// Applies a configuration.
     Configure(Box<Configuration>),
-    /// Say how things are: one [`Report::Path`] for each peer, [`Report::Trouble`] if there is any, and [`Report::State`] as the end.
+    /// Requests the status: one [`Report::Path`] per peer, then any [`Report::Trouble`], and finally [`Report::State`].
     Report,
 }
 
-/// A line from a switch.
+/// A message from a switch to a manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Report {
-    /// The configuration in force. Said when it changes.
+    /// The active configuration. Sent on every change.
     State {
         /// Its revision.
         revision: u64,
-        /// False while the kernel does not carry the network. [`Report::Trouble`] says why.
+        /// False while the data plane is not set up. [`Report::Trouble`] gives the reason.
         connected: bool,
     },
-    /// Something does not work.
+    /// An error.
     Trouble {
-        /// What a manager can act on.
+        /// The machine-readable cause.
         trouble: Trouble,
-        /// The same for people.
+        /// The human-readable description.
         message: String,
     },
-    /// The way to a peer. Said when its condition changes.
+    /// The path to a peer. Sent when its condition changes.
     Path(Path),
 }
 
-/// What is wrong with a switch.
+/// The kind of error that a switch reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
-    /// Something else on the host uses this number on the wire. The switch goes on trying until it is given another one.
+    /// This VNI is already in use on the host. The switch retries until it is assigned another one.
     VniInUse(u32),
-    /// The engine keeps containers out of the host's network.
+    /// The engine denies containers access to the host's network namespace.
     HostIsClosed,
-    /// The last line was no valid order, and had no effect.
+    /// The last line was not a valid request and was ignored.
     BadOrder,
-    /// Anything else. The switch goes on trying.
+    /// Any other error. The switch keeps retrying.
     Other,
 }
 
-/// The way from one node to another, as the last probes found it.
+/// The network path to another node, as measured by recent probes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Path {
     /// The other node's name.
     pub peer: String,
-    /// The condition in a word.
+    /// The overall condition.
     pub condition: Condition,
-    /// Lost probes of the last ones, in percent.
+    /// The percentage of recent probes that were lost.
     pub loss_percent: u8,
-    /// The median round trip, if there is one.
+    /// The median round-trip time, if any probe was answered.
     pub round_trip_micros: Option<u64>,
-    /// True if the other node's own probes arrive here. With what that node says, it tells which direction is closed.
+    /// Whether the peer's probes arrive here. Together with the peer's report, this shows which direction is blocked.
     #[serde(default)]
     pub hears: bool,
     /// The time since the last probe or reply from the other node arrived, if any has.
@@ -221,19 +220,19 @@ pub struct Path {
     pub silent_millis: Option<u64>,
 }
 
-/// The condition of a way.
+/// The condition of a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Condition {
     /// Not measured yet.
     Unknown,
-    /// Probes of all sizes come back.
+    /// Probes of all sizes are answered.
     Good,
-    /// Some are lost.
+    /// Some probes are lost.
     Lossy,
-    /// Small probes come back, and none as large as the MTU allows: some link between the hosts takes less.
+    /// Small probes are answered but MTU-sized ones are not: the path MTU is too low.
     SmallOnly,
-    /// None comes back.
+    /// No probes are answered.
     Silent,
 }
 
@@ -253,41 +252,41 @@ impl fmt::Display for Condition {
 mod tests {
     use super::*;
 
-    const LEAST: &str = r#"{"configure":{"format":1,"revision":7,"network":"ov","block":"10.99.1.0/24",
+    const MINIMAL: &str = r#"{"configure":{"format":1,"revision":7,"network":"ov","block":"10.99.1.0/24",
         "device":{"vni":99,"port":4793,"mtu":1450,"mode":"host"},"members":[{"address":"10.99.1.2","names":["web"]}],
         "later":true}}"#;
 
-    fn least() -> Configuration {
-        match serde_json::from_str(LEAST).expect("an order") {
+    fn minimal() -> Configuration {
+        match serde_json::from_str(MINIMAL).expect("an order") {
             Order::Configure(configuration) => *configuration,
-            Order::Report => panic!("another order"),
+            Order::Report => panic!("unexpected request"),
         }
     }
 
     #[test]
-    fn what_is_missing_has_a_default_and_what_is_unknown_does_no_harm() {
-        let configuration = least();
+    fn missing_fields_default_and_unknown_fields_are_ignored() {
+        let configuration = minimal();
         assert!(configuration.peers.is_empty());
         assert!(configuration.members[0].healthy);
         assert_eq!(configuration.check(), Ok(()));
     }
 
     #[test]
-    fn a_configuration_that_is_too_new_or_too_large_is_refused() {
+    fn newer_or_oversized_configuration_is_rejected() {
         let newer = Configuration {
             format: FORMAT + 1,
-            ..least()
+            ..minimal()
         };
         assert!(newer.check().is_err());
         let large = Configuration {
             guests: vec![Ipv4Addr::LOCALHOST; MAX_SINGLE_ADDRESSES + 1],
-            ..least()
+            ..minimal()
         };
         assert!(large.check().is_err());
     }
 
     #[test]
-    fn lines_have_a_fixed_form() {
+    fn wire_format_is_stable() {
         let check = |report: Report, expected: &str| {
             assert_eq!(serde_json::to_string(&report).expect("JSON"), expected);
         };

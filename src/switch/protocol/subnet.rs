@@ -1,110 +1,99 @@
-//! IPv4 address blocks, and the addresses with a fixed role in a node's block.
+//! IPv4 subnets, and the reserved addresses in a node's block.
 //!
-//! **Invariant**: the first address has no bits outside the mask, so equal blocks are equal values.
+//! **Invariant**: the host bits are zero, so equal subnets compare equal.
 
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// An IPv4 address block, such as `10.99.1.0/24`.
+/// An IPv4 subnet, such as `10.99.1.0/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Subnet {
-    first: Ipv4Addr,
-    bits: u8,
-}
+pub struct Subnet(Ipv4Net);
 
 impl Subnet {
-    /// The block of this length that contains an address. `None` if `bits` is over 32.
+    /// Returns the subnet with prefix length `bits` that contains `address`, or `None` if `bits` exceeds 32.
     #[must_use]
     pub fn around(address: Ipv4Addr, bits: u8) -> Option<Self> {
-        let first = Ipv4Addr::from(u32::from(address) & mask(bits)?);
-        Some(Self { first, bits })
+        Some(Self(Ipv4Net::new(address, bits).ok()?.trunc()))
     }
 
-    /// The block of one address.
+    /// Returns the `/32` subnet of an address.
     #[must_use]
     pub const fn of_one(address: Ipv4Addr) -> Self {
-        Self {
-            first: address,
-            bits: 32,
-        }
+        Self(Ipv4Net::new_assert(address, 32))
     }
 
-    /// The first address.
+    /// Returns the network address.
     #[must_use]
     pub const fn first(self) -> Ipv4Addr {
-        self.first
+        self.0.addr()
     }
 
-    /// The last address.
+    /// Returns the broadcast address.
     #[must_use]
     pub fn last(self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.first) | !self.mask())
+        self.0.broadcast()
     }
 
-    /// The length of the common prefix.
+    /// Returns the prefix length.
     #[must_use]
     pub const fn bits(self) -> u8 {
-        self.bits
+        self.0.prefix_len()
     }
 
-    /// The mask, as a number.
+    /// Returns the netmask.
     #[must_use]
     pub fn mask(self) -> u32 {
-        mask(self.bits).unwrap_or(u32::MAX)
+        self.0.netmask().into()
     }
 
-    /// Returns true if the address is in the block.
+    /// Returns true if the subnet contains `address`.
     #[must_use]
     pub fn contains(self, address: Ipv4Addr) -> bool {
-        u32::from(address) & self.mask() == u32::from(self.first)
+        self.0.contains(&address)
     }
 
-    /// Returns true if the blocks have an address in common.
+    /// Returns true if the subnets have an address in common.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
-        self.contains(other.first) || other.contains(self.first)
+        self.contains(other.first()) || other.contains(self.first())
     }
 
-    /// In a node's block: the gateway, which is the bridge on the node.
+    /// Returns the gateway address of a node's block, which belongs to the node's bridge.
     #[must_use]
     pub fn gateway(self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.first).saturating_add(1))
+        Ipv4Addr::from(u32::from(self.first()).saturating_add(1))
     }
 
-    /// In a node's block: the switch.
+    /// Returns the switch's address in a node's block.
     #[must_use]
     pub fn switch(self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.last()).saturating_sub(1))
     }
 
-    /// In a node's block: the second address of the switch. Kept free for connections to services, which will come
-    /// from it.
+    /// Returns the switch's second address in a node's block: the SNAT source of connections to services.
     #[must_use]
     pub fn service_source(self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.last()).saturating_sub(2))
     }
 }
 
-fn mask(bits: u8) -> Option<u32> {
-    (bits <= 32).then(|| u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0))
-}
-
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.bits)
+        write!(f, "{}", self.0)
     }
 }
 
-/// The error for a text that is no IPv4 address block.
+/// The error returned when a string is not an IPv4 subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadSubnet(String);
 
 impl fmt::Display for BadSubnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is no IPv4 subnet such as 10.99.0.0/16", self.0)
+        write!(f, "`{}` is not an IPv4 subnet such as 10.99.0.0/16", self.0)
     }
 }
 
@@ -114,6 +103,7 @@ impl FromStr for Subnet {
     type Err = BadSubnet;
 
     fn from_str(text: &str) -> Result<Self, BadSubnet> {
+        // `Ipv4Net::from_str` would reject prefix lengths such as `/024`, which are valid here.
         let parsed = text.split_once('/').and_then(|(address, bits)| {
             let address = address.parse().ok()?;
             Self::around(address, bits.parse().ok()?)
@@ -144,11 +134,14 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_read_as_the_block_around_its_address() {
+    fn parsing_clears_host_bits() {
         for (text, expected) in [
             ("10.99.1.7/24", Some("10.99.1.0/24")),
             ("10.99.1.7/32", Some("10.99.1.7/32")),
             ("10.99.1.7/0", Some("0.0.0.0/0")),
+            ("10.99.1.7/024", Some("10.99.1.0/24")),
+            ("10.99.1.7/+24", Some("10.99.1.0/24")),
+            ("10.099.1.7/24", None),
             ("10.99.1.7/33", None),
             ("10.99.1.7", None),
             ("10.99.1/24", None),
@@ -160,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_block_has_addresses_with_a_role() {
+    fn node_block_has_reserved_addresses() {
         for (block, gateway, source, switch) in [
             ("10.99.1.0/24", "10.99.1.1", "10.99.1.253", "10.99.1.254"),
             ("10.99.0.16/28", "10.99.0.17", "10.99.0.29", "10.99.0.30"),
@@ -173,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_overlap_if_one_holds_the_other() {
+    fn subnets_overlap_if_one_contains_the_other() {
         for (one, other, expected) in [
             ("10.99.0.0/16", "10.99.1.0/24", true),
             ("10.99.1.0/24", "10.99.0.0/16", true),

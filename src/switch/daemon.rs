@@ -1,0 +1,313 @@
+//! The switch's event loop: reads requests, applies configurations and reports changes.
+//!
+//! The latest configuration is saved in the container's file system, so a restarted switch resumes without a manager.
+//!
+//! **Invariant**: standard input and output never block. A hung manager does not stall DNS.
+
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+
+use crate::configuration::VARIABLE;
+use crate::data_plane::{ApplyError, DataPlane};
+use crate::names::Names;
+use crate::prober::Prober;
+use crate::resolver::Resolver;
+use crate::{Configuration, Order, Report, Trouble};
+
+/// The file in which the configuration survives a restart.
+const CONFIGURATION_PATH: &str = "/configuration.json";
+/// The maximum length of a request line.
+const MAX_LINE_BYTES: usize = 4 << 20;
+/// How often the kernel's state is reconciled with the configuration.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+/// The initial retry delay. It is short because the device of a killed predecessor disappears quickly.
+const FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long the initial retry delay applies.
+const FAST_RETRY_PERIOD: Duration = Duration::from_secs(5);
+/// The retry delay after that.
+const SLOW_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs the switch until it receives SIGTERM.
+pub fn run() -> Result<(), String> {
+    let configuration = initial_configuration()?;
+    let own = configuration.block.switch();
+    let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
+    let (terminated, signal) =
+        UnixStream::pair().map_err(failed("cannot create the signal pipe"))?;
+    signal_hook::low_level::pipe::register(signal_hook::consts::SIGTERM, signal)
+        .map_err(failed("cannot register the signal handler"))?;
+    let output = io::stdout();
+    set_nonblocking(output.as_fd()).map_err(failed("cannot prepare the standard output"))?;
+    set_nonblocking(io::stdin().as_fd()).map_err(failed("cannot prepare the standard input"))?;
+    let bind_error = |what: &str| format!("cannot bind the socket for {what} to {own}");
+    let mut switch = Switch {
+        started: now(),
+        data_plane: DataPlane::open().map_err(failed("cannot open the netlink socket"))?,
+        resolver: Resolver::open(own).map_err(|error| format!("{}: {error}", bind_error("DNS")))?,
+        prober: Prober::open(own).map_err(|error| format!("{}: {error}", bind_error("probes")))?,
+        configuration,
+        requests: Some(Vec::new()),
+        reported: None,
+        trouble: None,
+        next_reconcile: Duration::ZERO,
+    };
+    switch.configure();
+    switch.run(&terminated);
+    switch.data_plane.remove();
+    Ok(())
+}
+
+struct Switch {
+    started: Instant,
+    configuration: Configuration,
+    data_plane: DataPlane,
+    resolver: Resolver,
+    prober: Prober,
+    /// The incomplete line read so far, or `None` once standard input is closed.
+    requests: Option<Vec<u8>>,
+    /// The revision and connection state that were last reported.
+    reported: Option<(u64, bool)>,
+    /// When the current failure began, and the error that was last reported.
+    trouble: Option<(Duration, Option<Report>)>,
+    /// When to reconcile next.
+    next_reconcile: Duration,
+}
+
+impl Switch {
+    fn run(&mut self, terminated: &UnixStream) {
+        loop {
+            let now = self.now();
+            if now >= self.next_reconcile {
+                self.apply(now);
+            }
+            self.prober.send(now);
+            for path in self.prober.report(now, false) {
+                send_report(&Report::Path(path));
+            }
+            let due = self
+                .next_reconcile
+                .min(self.prober.due())
+                .min(self.resolver.due());
+            let (ready, resolver_ready) = self.wait(terminated, due.saturating_sub(self.now()));
+            let [is_terminated, probes, requests] = ready;
+            if is_terminated {
+                return;
+            }
+            if probes {
+                let now = self.now();
+                self.prober.receive(now);
+            }
+            let now = self.now();
+            self.resolver.serve(&resolver_ready, now);
+            if requests {
+                self.read_requests();
+            }
+        }
+    }
+
+    fn now(&self) -> Duration {
+        now().saturating_duration_since(self.started)
+    }
+
+    /// Polls for input. Returns the readiness of the signal pipe, the probe socket and standard input, and that of the
+    /// resolver's sockets.
+    fn wait(&self, terminated: &UnixStream, timeout: Duration) -> ([bool; 3], Vec<bool>) {
+        let input = io::stdin();
+        // A closed input is always readable, so it is not polled.
+        let requests = self.requests.is_some().then(|| input.as_fd());
+        let own = [terminated.as_fd(), self.prober.as_fd()];
+        let own: Vec<_> = own.into_iter().chain(requests).collect();
+        let all = own.iter().copied().chain(self.resolver.sockets());
+        let mut sources: Vec<_> = all
+            .map(|source| PollFd::from_borrowed_fd(source, PollFlags::IN))
+            .collect();
+        let timeout = Timespec::try_from(timeout).ok();
+        // If a signal interrupts the call, nothing counts as ready and the loop polls again.
+        let outcome = poll(&mut sources, timeout.as_ref());
+        let is_ready = |source: &PollFd<'_>| outcome.is_ok() && !source.revents().is_empty();
+        let (own, resolver_ready) = sources.split_at(own.len());
+        (
+            std::array::from_fn(|index| own.get(index).is_some_and(is_ready)),
+            resolver_ready.iter().map(is_ready).collect(),
+        )
+    }
+
+    /// Reconciles the data plane and reports the result.
+    fn apply(&mut self, now: Duration) {
+        let applied = self.data_plane.apply(&self.configuration);
+        let state = (self.configuration.revision, applied.is_ok());
+        match applied.and_then(|()| self.data_plane.apply_services(&self.configuration)) {
+            Ok(()) => {
+                self.trouble = None;
+                self.next_reconcile = now + RECONCILE_INTERVAL;
+            }
+            Err(problem) => self.record_failure(problem, now),
+        }
+        if self.reported.replace(state) != Some(state) {
+            let (revision, connected) = state;
+            send_report(&Report::State {
+                revision,
+                connected,
+            });
+        }
+    }
+
+    fn record_failure(&mut self, problem: ApplyError, now: Duration) {
+        let ApplyError { trouble, message } = problem;
+        let report = Report::Trouble { trouble, message };
+        let (since, reported) = self.trouble.take().unwrap_or((now, None));
+        let is_recent = now.saturating_sub(since) < FAST_RETRY_PERIOD;
+        self.next_reconcile = now
+            + if is_recent {
+                FAST_RETRY_DELAY
+            } else {
+                SLOW_RETRY_DELAY
+            };
+        // The VNI is expected to stay in use for a moment after a restart.
+        let is_vni_in_use = matches!(trouble, Trouble::VniInUse(_));
+        let is_suppressed = reported.as_ref() == Some(&report) || (is_recent && is_vni_in_use);
+        if !is_suppressed {
+            send_report(&report);
+        }
+        self.trouble = Some((
+            since,
+            if is_suppressed {
+                reported
+            } else {
+                Some(report)
+            },
+        ));
+    }
+
+    fn configure(&mut self) {
+        let now = self.now();
+        self.resolver
+            .configure(Names::new(&self.configuration), now);
+        self.prober.configure(&self.configuration);
+        self.next_reconcile = Duration::ZERO;
+    }
+
+    fn read_requests(&mut self) {
+        let Some(mut line) = self.requests.take() else {
+            return;
+        };
+        let mut buffer = [0; 4096];
+        loop {
+            match io::stdin().lock().read(&mut buffer) {
+                Ok(0) => return,
+                Ok(length) => {
+                    for part in buffer[..length].split_inclusive(|byte| *byte == b'\n') {
+                        line.extend_from_slice(part);
+                        if part.ends_with(b"\n") {
+                            self.handle_request(&line);
+                            line.clear();
+                        }
+                    }
+                    // The remainder of an overlong line will fail to parse.
+                    if line.len() > MAX_LINE_BYTES {
+                        line.clear();
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(_) => return,
+            }
+        }
+        self.requests = Some(line);
+    }
+
+    fn handle_request(&mut self, line: &[u8]) {
+        let reject = |message: String| {
+            send_report(&Report::Trouble {
+                trouble: Trouble::BadOrder,
+                message,
+            });
+        };
+        // A manager sends an empty line to terminate any partial line from its predecessor.
+        if line.trim_ascii().is_empty() {
+            return;
+        }
+        match serde_json::from_slice(line) {
+            Ok(Order::Configure(new)) => match new.check() {
+                Ok(()) if new.revision < self.configuration.revision => self.report_status(),
+                Ok(()) => {
+                    save(&new);
+                    self.configuration = *new;
+                    self.configure();
+                }
+                Err(message) => reject(message),
+            },
+            Ok(Order::Report) => self.report_status(),
+            Err(error) => reject(format!("invalid request: {error}")),
+        }
+    }
+
+    fn report_status(&mut self) {
+        let now = self.now();
+        for path in self.prober.report(now, true) {
+            send_report(&Report::Path(path));
+        }
+        if let Some((_, Some(trouble))) = &self.trouble {
+            send_report(trouble);
+        }
+        if let Some((revision, connected)) = self.reported {
+            send_report(&Report::State {
+                revision,
+                connected,
+            });
+        }
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the switch is a separate process and is never simulated"
+)]
+fn now() -> Instant {
+    Instant::now()
+}
+
+/// Returns the saved configuration, or else the one that the container was created with.
+fn initial_configuration() -> Result<Configuration, String> {
+    let saved = std::fs::read(CONFIGURATION_PATH).ok();
+    let saved = saved.and_then(|text| serde_json::from_slice::<Configuration>(&text).ok());
+    if let Some(saved) = saved.filter(|saved| saved.check().is_ok()) {
+        return Ok(saved);
+    }
+    let text =
+        std::env::var(VARIABLE).map_err(|_| format!("the variable {VARIABLE} is not set"))?;
+    let configuration: Configuration =
+        serde_json::from_str(&text).map_err(|error| format!("{VARIABLE}: {error}"))?;
+    configuration.check()?;
+    Ok(configuration)
+}
+
+/// Saves a configuration for the next start. If this fails, that start uses an older one.
+fn save(configuration: &Configuration) {
+    let new = Path::new(CONFIGURATION_PATH).with_extension("new");
+    if let Ok(text) = serde_json::to_vec(configuration)
+        && std::fs::write(&new, text).is_ok()
+    {
+        drop(std::fs::rename(&new, CONFIGURATION_PATH));
+    }
+}
+
+/// Writes a report to standard output, ignoring errors. Short lines are written atomically.
+fn send_report(report: &Report) {
+    if let Ok(mut line) = serde_json::to_vec(report) {
+        line.push(b'\n');
+        let mut output = io::stdout().lock();
+        drop(output.write_all(&line).and_then(|()| output.flush()));
+    }
+}
+
+fn set_nonblocking(stream: BorrowedFd<'_>) -> io::Result<()> {
+    let flags = fcntl_getfl(stream)?;
+    Ok(fcntl_setfl(stream, flags | OFlags::NONBLOCK)?)
+}

@@ -1,0 +1,236 @@
+//! Reconciles the kernel's devices, tc filters, FDB entries and routes with a configuration.
+//!
+//! **Invariant**: [`DataPlane::apply`] is level-triggered. After an error it starts over with a new device.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::Ipv4Addr;
+
+use rustix::io::Errno;
+
+use crate::netlink::link::{self, Veth};
+use crate::netlink::tc::Filters;
+use crate::netlink::{Socket, fdb, neighbour, route};
+use crate::routes::{Interface, routes};
+use crate::services::Services;
+use crate::{Configuration, Device, Subnet, Trouble, rules};
+
+/// The name of the VXLAN device, in the container.
+const DEVICE: &str = "overlay0";
+
+/// The kernel state that the switch manages.
+#[derive(Debug)]
+pub struct DataPlane {
+    socket: Socket,
+    tunnel: Option<Tunnel>,
+    services: Services,
+}
+
+/// A VXLAN device and the state attached to it.
+#[derive(Debug)]
+struct Tunnel {
+    veth: Veth,
+    device: Device,
+    index: u32,
+    from_veth: Filters,
+    from_peers: Filters,
+    hosts: BTreeSet<Ipv4Addr>,
+    routes: BTreeMap<Subnet, Interface>,
+    /// The peer switches that have a static neighbour entry.
+    switches: BTreeSet<Ipv4Addr>,
+    /// The addresses of all containers and hosts. When they change, learned FDB entries may be stale.
+    endpoints: BTreeSet<Ipv4Addr>,
+}
+
+/// A failure to configure the data plane.
+#[derive(Debug)]
+pub struct ApplyError {
+    /// The machine-readable cause.
+    pub trouble: Trouble,
+    /// The human-readable description.
+    pub message: String,
+}
+
+impl DataPlane {
+    /// Opens the netlink socket.
+    pub fn open() -> io::Result<Self> {
+        Ok(Self {
+            socket: Socket::open()?,
+            tunnel: None,
+            services: Services::default(),
+        })
+    }
+
+    /// Reconciles the kernel's state with the configuration.
+    pub fn apply(&mut self, configuration: &Configuration) -> Result<(), ApplyError> {
+        let applied = self.try_apply(configuration);
+        applied.map_err(|error| {
+            self.remove();
+            classify(&error, &configuration.device)
+        })
+    }
+
+    /// Sets up the virtual IPs of services. The rest of the network works even if this fails.
+    pub fn apply_services(&mut self, configuration: &Configuration) -> Result<(), ApplyError> {
+        let Some(tunnel) = &self.tunnel else {
+            return Ok(());
+        };
+        let devices = [tunnel.veth.index, tunnel.index];
+        let socket = &mut self.socket;
+        let applied = self.services.configure(socket, devices, configuration);
+        applied.map_err(|error| ApplyError {
+            trouble: Trouble::Other,
+            message: format!("cannot set up the virtual IPs of services: {error}"),
+        })
+    }
+
+    /// Removes the device. The kernel would only do so some time after the container exits, and the VNI stays in use
+    /// until then.
+    pub fn remove(&mut self) {
+        self.tunnel = None;
+        // Best effort.
+        drop(link::remove(&mut self.socket, DEVICE));
+    }
+
+    fn try_apply(&mut self, configuration: &Configuration) -> io::Result<()> {
+        let socket = &mut self.socket;
+        let own = configuration.block.switch();
+        let veth = link::find_veth(socket, own)?;
+        let current = self.tunnel.take();
+        let current =
+            current.filter(|tunnel| tunnel.veth == veth && tunnel.device == configuration.device);
+        let mut tunnel = match current {
+            Some(tunnel) => tunnel,
+            None => Tunnel::new(socket, veth, configuration.device, own)?,
+        };
+        tunnel.configure(socket, configuration, own)?;
+        self.tunnel = Some(tunnel);
+        Ok(())
+    }
+}
+
+impl Tunnel {
+    fn new(socket: &mut Socket, veth: Veth, device: Device, own: Ipv4Addr) -> io::Result<Self> {
+        link::remove(socket, DEVICE)?;
+        let mac = neighbour::mac_of(own);
+        let index = link::create_vxlan(socket, DEVICE, &device, &veth, mac)?;
+        Ok(Self {
+            veth,
+            device,
+            index,
+            from_veth: Filters::new(socket, veth.index, index)?,
+            from_peers: Filters::new(socket, index, veth.index)?,
+            hosts: BTreeSet::new(),
+            routes: BTreeMap::new(),
+            switches: BTreeSet::new(),
+            endpoints: BTreeSet::new(),
+        })
+    }
+
+    fn configure(
+        &mut self,
+        socket: &mut Socket,
+        configuration: &Configuration,
+        own: Ipv4Addr,
+    ) -> io::Result<()> {
+        // Install the filters before adding the peers whose frames they may have to drop.
+        let from_peers = rules::from_peers(configuration, neighbour::mac_of(own));
+        self.from_peers.replace(socket, from_peers)?;
+        let from_veth = rules::from_veth(configuration, self.veth.mac);
+        self.from_veth.replace(socket, from_veth)?;
+        let peers = &configuration.peers;
+        let up = peers.iter().filter(|peer| !peer.down);
+        let hosts: BTreeSet<_> = up.map(|peer| peer.address).collect();
+        for removed in self.hosts.difference(&hosts) {
+            fdb::remove_peer(socket, self.index, *removed)?;
+        }
+        for new in hosts.difference(&self.hosts) {
+            fdb::add_peer(socket, self.index, *new)?;
+        }
+        let switches: BTreeSet<_> = peers.iter().map(|peer| peer.block.switch()).collect();
+        for removed in self.switches.difference(&switches) {
+            neighbour::remove(socket, *removed, self.index)?;
+        }
+        let routes = routes(configuration);
+        let ifindex = |interface: &Interface| match interface {
+            Interface::Veth => self.veth.index,
+            Interface::Vxlan => self.index,
+        };
+        for (block, interface) in &self.routes {
+            if routes.get(block) != Some(interface) {
+                route::remove(socket, *block, ifindex(interface))?;
+            }
+        }
+        for (block, interface) in &routes {
+            if self.routes.get(block) != Some(interface) {
+                route::add(socket, *block, ifindex(interface), own)?;
+            }
+        }
+        for new in switches.difference(&self.switches) {
+            neighbour::add(socket, *new, self.index)?;
+        }
+        let members = configuration.members.iter().map(|member| member.address);
+        let endpoints: BTreeSet<_> = members.chain(hosts.iter().copied()).collect();
+        // The kernel learns addresses from a down host too, although its frames are dropped.
+        let down = peers.iter().filter(|peer| peer.down);
+        let down: BTreeSet<_> = down.map(|peer| peer.address).collect();
+        let has_moved = self.endpoints != endpoints;
+        if has_moved || !down.is_empty() {
+            fdb::flush_learned(socket, self.index, |host| has_moved || down.contains(&host))?;
+        }
+        (self.hosts, self.routes) = (hosts, routes);
+        (self.switches, self.endpoints) = (switches, endpoints);
+        Ok(())
+    }
+}
+
+fn classify(error: &io::Error, device: &Device) -> ApplyError {
+    let Device { vni, port, .. } = device;
+    let (trouble, message) = match Errno::from_io_error(error) {
+        Some(Errno::EXIST) => (
+            Trouble::VniInUse(*vni),
+            format!("VXLAN ID {vni} is already in use on this host"),
+        ),
+        Some(Errno::ADDRINUSE) => (
+            Trouble::Other,
+            format!("UDP port {port} is already in use on this host"),
+        ),
+        Some(Errno::PERM) => (
+            Trouble::HostIsClosed,
+            "the engine denies containers access to the host's network (user namespaces)"
+                .to_owned(),
+        ),
+        _ => (
+            Trouble::Other,
+            format!("cannot configure the network: {error}"),
+        ),
+    };
+    ApplyError { trouble, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Mode;
+
+    #[test]
+    fn kernel_errors_are_classified() {
+        let check = |errno: Errno, expected| {
+            let device = Device {
+                vni: 99,
+                port: 4793,
+                mtu: 1450,
+                mode: Mode::Host,
+            };
+            assert_eq!(
+                classify(&errno.into(), &device).trouble,
+                expected,
+                "{errno}"
+            );
+        };
+        check(Errno::EXIST, Trouble::VniInUse(99));
+        check(Errno::ADDRINUSE, Trouble::Other);
+        check(Errno::PERM, Trouble::HostIsClosed);
+        check(Errno::NODEV, Trouble::Other);
+    }
+}

@@ -1,0 +1,27 @@
+//! The messages and constants that a manager shares with the overlay switch. Start at [`configuration`].
+
+pub mod clients;
+pub mod configuration;
+pub mod subnet;
+
+pub use clients::{Client, Resolution, SingleLabels, Upstream, Zone};
+pub use configuration::{
+    Configuration, Device, Member, Mode, Order, Peer, Report, Trouble, VirtualAddress,
+};
+pub use subnet::Subnet;
+
+/// Well-known DNS addresses.
+pub mod dns {
+    use std::net::Ipv4Addr;
+
+    /// The engine's embedded DNS server, which every container in a user-defined network has.
+    pub const EMBEDDED_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+}
+
+/// The switch's subcommand that replaces the name servers of a running container.
+pub mod resolv_conf {
+    /// The name of the subcommand. Its arguments are the servers' addresses.
+    pub const COMMAND: &str = "set-name-servers";
+    /// The file that it rewrites.
+    pub const PATH: &str = "/etc/resolv.conf";
+}
