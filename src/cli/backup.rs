@@ -10,7 +10,7 @@ use flotilla_peers::storage::backup::Reader;
 use tempfile::{NamedTempFile, PersistError};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
+use crate::command::{Error, ask};
 
 /// The arguments of `flotilla backup`.
 #[derive(Debug, Args)]

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::{self, Address};
-use crate::asking::Error as AskError;
+use crate::command::Error as AskError;
 
 /// Time limit for a connection. A running manager accepts at once.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);

@@ -12,9 +12,9 @@ use flotilla_transport::certificates::{Request, TlsFiles};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
 use crate::client_cert_text::{how_to_use, table};
+use crate::command::{Error, ask};
 
 /// The arguments of `flotilla client-cert`.
 #[derive(Debug, Args)]

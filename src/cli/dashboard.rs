@@ -12,9 +12,9 @@ use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
-use crate::dashboard_port::Port;
+use crate::command::{Error, ask};
+use crate::dashboard_proxy::Port;
 
 /// The arguments of `flotilla dashboard`.
 #[derive(Debug, Args)]

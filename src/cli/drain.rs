@@ -11,8 +11,8 @@ use flotilla_model::Availability;
 use flotilla_model::admin_api::{self, AskPlan, Loss, PLAN, Plan};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::asking::Error;
 use crate::client::Client;
+use crate::command::Error;
 use crate::node::{drain, path, set_availability};
 use crate::plan_text::text;
 

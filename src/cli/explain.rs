@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
+use crate::command::{Error, ask};
 use crate::decision_text::text;
 use crate::keywords::one_of;
 

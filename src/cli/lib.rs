@@ -4,13 +4,13 @@
 //! managers that do not run; all other commands are clients of a running manager.
 
 mod address;
-mod asking;
 mod backup;
 mod client;
 mod client_cert;
 mod client_cert_text;
+mod command;
 mod dashboard;
-mod dashboard_port;
+mod dashboard_proxy;
 mod decision_text;
 mod docker_contexts;
 mod drain;
@@ -36,8 +36,8 @@ mod superseded;
 mod volume;
 mod volume_text;
 
+pub use crate::command::Error;
 pub use address::{Address, Error as AddressError, Origin, Target};
-pub use asking::Error;
 pub use backup::Backup;
 pub use client::Error as ClientError;
 pub use client_cert::ClientCert;

@@ -7,8 +7,8 @@ use flotilla_model::admin_api::{AskToken, JoinToken, MANAGERS, Manager as Shown,
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use crate::node_table::aligned;
 
 /// Characters of an id in the list. They are enough to tell managers apart.

@@ -7,8 +7,8 @@ use flotilla_model::admin_api::{NETWORKS, NetworkCheck};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use crate::keywords::one_of;
 use crate::network_text::text;
 

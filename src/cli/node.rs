@@ -12,8 +12,8 @@ use flotilla_runtime::clock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use crate::drain::{Drain, Undrain, before_removal};
 use crate::keywords::one_of;
 use crate::node_table::{Filter, is_wanted, table};

@@ -8,7 +8,7 @@ use flotilla_model::admin_api::{AskPlan, PLAN, Plan as Answer};
 use flotilla_model::parse::{read_cpus, read_size};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
+use crate::command::{Error, ask};
 use crate::keywords::one_of;
 use crate::plan_text::text;
 

@@ -11,8 +11,8 @@ use flotilla_model::admin_api::{AskRebalance, REBALANCE, Rebalance as Answer};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use crate::rebalance_text::{finished, moves, plan};
 
 /// The pause between two questions to the manager.

@@ -10,7 +10,7 @@ use flotilla_model::admin_api::{AskRotation, RotatedBy, RotatedService, Rotation
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
+use crate::command::{Error, ask};
 
 /// The arguments of `flotilla secret` and `flotilla config`.
 #[derive(Debug, Args)]

@@ -7,7 +7,7 @@ use clap::Args;
 use flotilla_model::admin_api::SETTINGS;
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
+use crate::command::{Error, ask};
 use crate::node_table::aligned;
 
 /// The arguments of `flotilla settings`.

@@ -12,8 +12,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use crate::volume_text::{beginning, progress};
 
 /// The pause between two looks at the move.

@@ -8,7 +8,8 @@
 
 mod dashboard;
 mod engines;
-mod ineffective;
+#[cfg(test)]
+mod lenient_input_tests;
 mod listen;
 mod load;
 mod policy;
@@ -16,9 +17,8 @@ mod settings;
 mod switch_images;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod typed_input_tests;
 mod values;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -250,9 +250,9 @@ impl Config {
                 .one("max-body", |from| &from.max_body, read_size)?
                 .unwrap_or(16 << 20),
             api_advertise: sources.one("api-advertise", |from| &from.api_advertise, api_version)?,
-            warnings: ineffective::variables(surroundings),
+            warnings: crate::config::warnings::variables(surroundings),
         };
-        let unused = ineffective::settings(&config, &sources);
+        let unused = crate::config::warnings::settings(&config, &sources);
         config.warnings.extend(unused);
         Ok(config)
     }

@@ -15,8 +15,8 @@ use flotilla_model::Endpoint;
 use serde_json::Value;
 
 use crate::address::Target;
-use crate::asking::{Error, ask};
 use crate::client::Client;
+use crate::command::{Error, ask};
 use source::Swarm;
 use translate::{Ids, id_of, items, name_of, text};
 

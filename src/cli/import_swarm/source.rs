@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::Kind;
 use super::translate::{id_of, items, name_of, secret_path, text};
 use crate::address::{Address, Origin};
-use crate::asking::Error;
 use crate::client::{self, Client};
+use crate::command::Error;
 
 /// The objects of a swarm, as its API shows them.
 pub(super) struct Swarm {
