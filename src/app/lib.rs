@@ -4,7 +4,10 @@ pub mod config;
 
 mod command_line;
 mod completions;
+mod log_filter;
 mod manager;
+#[cfg(test)]
+mod reference;
 mod serve;
 mod switch_image;
 mod systemd;
@@ -74,7 +77,7 @@ fn serve(config: Config) -> anyhow::Result<()> {
 }
 
 fn log_to_stderr(log: &Log) -> anyhow::Result<()> {
-    let filter = EnvFilter::builder().parse(&log.filter)?;
+    let filter = EnvFilter::builder().parse(log_filter::translate(&log.filter))?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())

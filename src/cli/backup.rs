@@ -11,6 +11,7 @@ use tempfile::{NamedTempFile, PersistError};
 
 use crate::address::Target;
 use crate::command::{Error, ask};
+use crate::progress::count_bytes;
 
 /// The arguments of `flotilla backup`.
 #[derive(Debug, Args)]
@@ -46,6 +47,7 @@ impl Backup {
                 return Err(io::Error::other("a backup is no text: give a file, or a pipe").into());
             }
             return ask(&self.target, async |client| {
+                let out = &mut count_bytes("Backing up", out);
                 client.download(BACKUP, out).await?;
                 Ok(out.flush()?)
             });
@@ -64,7 +66,8 @@ impl Backup {
         // Only its owner can read it, and it is gone if this fails.
         let mut draft = NamedTempFile::new_in(folder).map_err(named)?;
         ask(&self.target, async |client| {
-            client.download(BACKUP, draft.as_file_mut()).await
+            let out = &mut count_bytes("Backing up", draft.as_file_mut());
+            client.download(BACKUP, out).await
         })?;
         draft.as_file().sync_all().map_err(named)?;
         let written = Reader::new(draft.reopen().map_err(named)?);

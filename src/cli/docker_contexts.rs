@@ -61,7 +61,7 @@ fn of_context(name: String, surroundings: &Surroundings) -> Result<Address, Erro
     let folder = docker_folder(surroundings).map(|folder| folder.join("contexts"));
     // Docker names a context's files by the digest of its name.
     let digest = digest(&SHA256, name.as_bytes());
-    let digits: String = digest.as_ref().iter().map(|b| format!("{b:02x}")).collect();
+    let digits = hex::encode(digest);
     let read = |folder: &PathBuf| {
         let path = folder.join("meta").join(&digits).join("meta.json");
         read_json::<Context>(&path).transpose()

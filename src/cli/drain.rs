@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::command::Error;
 use crate::node::{drain, path, set_availability};
 use crate::plan_text::text;
+use crate::progress::Progress;
 
 /// The pause between two looks at the node.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -136,6 +137,7 @@ async fn empty(
     jobs: Jobs,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
+    let out = &mut Progress::new(format!("Draining {node}"), out);
     let mut leaving = BTreeMap::new();
     let mut told = String::new();
     let mut seen_empty = 0;
@@ -152,6 +154,7 @@ async fn empty(
         leaving = now;
         let running = loss.stranded.iter().filter(|one| one.is_job);
         let running: Vec<_> = running.filter(|_| jobs != Jobs::Leave).collect();
+        out.set_status(format!("{} remaining", leaving.len() + running.len()));
         for job in running.iter().filter(|_| jobs == Jobs::Stop) {
             let stop = format!("/containers/{}/stop", job.container);
             client.tell(&stop).await?;

@@ -26,6 +26,7 @@ mod node_table;
 mod paths;
 mod plan;
 mod plan_text;
+mod progress;
 mod rebalance;
 mod rebalance_text;
 mod recover;

@@ -13,6 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::address::Target;
 use crate::client::Client;
 use crate::command::{Error, ask};
+use crate::progress::Progress;
 use crate::rebalance_text::{finished, moves, plan};
 
 /// The pause between two questions to the manager.
@@ -76,6 +77,7 @@ async fn move_all(
     max_moves: Option<u32>,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
+    let out = &mut Progress::new("Rebalancing".to_owned(), out);
     let mut begun = 0;
     let mut moving = BTreeMap::new();
     let mut told = String::new();
@@ -97,6 +99,10 @@ async fn move_all(
             let containers = one.containers.iter();
             moving.extend(containers.map(|container| (container.clone(), one.to.clone())));
         }
+        out.set_status(format!(
+            "moves started: {begun}, containers moving: {}",
+            moving.len()
+        ));
         if moving.is_empty() {
             match (&step.not_now, step.wait_seconds) {
                 (Some(why), None) => return Err(Error::NotNow(why.clone())),

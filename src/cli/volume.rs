@@ -14,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::address::Target;
 use crate::client::Client;
 use crate::command::{Error, ask};
+use crate::progress::Progress;
 use crate::volume_text::{beginning, progress};
 
 /// The pause between two looks at the move.
@@ -117,6 +118,7 @@ impl Move {
 
 /// Shows a move until it is over. Fails if it was given up.
 async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), Error> {
+    let out = &mut Progress::new("Moving volume".to_owned(), out);
     let mut told = String::new();
     let mut tell_bytes = clock::instant();
     let mut since_moved = None;
@@ -148,6 +150,7 @@ async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), E
             VolumeMoveState::Returning => format!("given up: {}", now.message),
             VolumeMoveState::Planned | VolumeMoveState::Copying => progress(&now),
         };
+        out.set_status(line.clone());
         let is_number = line.starts_with(char::is_numeric);
         if line != told && (!is_number || clock::instant() >= tell_bytes) {
             writeln!(out, "{line}")?;

@@ -43,6 +43,8 @@ pub use listen::Listen;
 pub use settings::{Origin, Settings};
 
 use settings::Sources;
+#[cfg(test)]
+pub(crate) use settings::variable;
 use values::{
     api_version, cluster_name, entry_point, ip_address, log_filter, log_format, manager_address,
     names, pull_to, services, token, yes_or_no,

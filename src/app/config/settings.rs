@@ -386,7 +386,7 @@ fn with_plain_keys(content: &str) -> String {
 }
 
 /// The environment variable of a setting.
-pub(super) fn variable(key: &str) -> String {
+pub(crate) fn variable(key: &str) -> String {
     format!("FLOTILLA_{}", key.to_uppercase().replace('-', "_"))
 }
 
