@@ -1,19 +1,20 @@
 // Keeps an open page up to date. The server renders everything; all links and forms work without this.
+/* global patch */
 "use strict";
 
 const main = document.querySelector("main");
 const notice = document.getElementById("notice");
 
-/** Milliseconds after the last key before a form is previewed, and before a refused stream is asked for again. */
-const TYPING = 250;
-const RETRY = 2000;
+/** Delays before previewing a form after a keystroke, and before reconnecting. */
+const DEBOUNCE_MS = 250;
+const RETRY_MS = 2000;
 
 /** @type {EventSource | undefined} */
 let stream;
 let timer;
 
 /** Opens the stream of changes. A hidden tab has none, since browsers allow only six connections to one host. */
-function follow() {
+function connect() {
   clearTimeout(timer);
   stream?.close();
   if (document.hidden || !main.dataset.live) return;
@@ -21,14 +22,14 @@ function follow() {
   stream.onmessage = (event) => show(JSON.parse(event.data));
   stream.onerror = () => {
     notice.textContent = "The manager does not answer, so this page may be out of date. Trying again.";
-    followIn(RETRY);
+    reconnectAfter(RETRY_MS);
   };
 }
 
-/** @param {number} pause */
-function followIn(pause) {
+/** @param {number} delay */
+function reconnectAfter(delay) {
   clearTimeout(timer);
-  timer = setTimeout(follow, pause);
+  timer = setTimeout(connect, delay);
 }
 
 /** @param {{notice: string, parts: Record<string, string>}} change */
@@ -36,34 +37,25 @@ function show(change) {
   notice.textContent = change.notice;
   for (const [id, html] of Object.entries(change.parts)) {
     const part = document.getElementById(id);
-    if (part) Idiomorph.morph(part, html, { morphStyle: "innerHTML", ignoreActiveValue: true, callbacks: { beforeAttributeUpdated } });
+    if (part) patch(part, html);
   }
-}
-
-/**
- * Keeps what the visitor has unfolded or typed.
- * @param {string} name
- * @param {HTMLInputElement} element
- */
-function beforeAttributeUpdated(name, element) {
-  return name !== "open" && !(name === "value" && element.value !== element.defaultValue);
 }
 
 document.addEventListener("input", ({ target: { form } }) => {
   if (!form?.dataset.preview) return;
   clearTimeout(timer);
-  timer = setTimeout(preview, TYPING, form);
+  timer = setTimeout(preview, DEBOUNCE_MS, form);
 });
 
 /**
- * Shows what a form would do. It is posted, since it may hold passwords and addresses get into logs.
+ * Previews a form. Uses POST, because fields may contain passwords and URLs are logged.
  * @param {HTMLFormElement} form
  */
 async function preview(form) {
-  const asked = timer;
+  const request = timer;
   const body = new URLSearchParams([...new FormData(form), ["preview", "1"]]);
-  const html = await fetch(form.action, { method: "POST", body }).then((reply) => reply.text()).catch(() => "");
-  if (asked !== timer) return;
+  const html = await fetch(form.action, { method: "POST", body }).then((response) => response.text()).catch(() => "");
+  if (request !== timer) return;
   const parts = [...new DOMParser().parseFromString(html, "text/html").querySelectorAll(form.dataset.preview)];
   show({
     notice: parts.length ? "" : "The manager does not say where this would go. Load the page again.",
@@ -71,7 +63,7 @@ async function preview(form) {
   });
 }
 
-// An image may take a while to arrive, and a second click must not make a second container.
+// An image pull can be slow, and a second click must not create a second container.
 document.addEventListener("submit", (event) => {
   if (event.target.method !== "post") return;
   if (event.target.hasAttribute("aria-busy")) event.preventDefault();
@@ -88,10 +80,10 @@ document.addEventListener("click", ({ target }) => {
   );
 });
 
-document.addEventListener("visibilitychange", follow);
+document.addEventListener("visibilitychange", connect);
 addEventListener("pagehide", () => stream?.close());
 addEventListener("pageshow", () => {
   document.querySelector("form[aria-busy]")?.removeAttribute("aria-busy");
-  follow();
+  connect();
 });
 document.documentElement.classList.add("script");
