@@ -1,8 +1,8 @@
-//! Builds the switch (`src/switch`), which `switch_image.rs` puts into the program.
+//! Builds the switch (`src/switch`) for `switch_image.rs` to embed.
 //!
-//! The switch runs in a container without any other file, so it is linked statically, and as small as can be. That needs a
-//! target and a profile of its own: flags for static linking would break procedural macros of the same build. It takes the
-//! target of this build, so nothing has to be installed for it.
+//! The switch runs in an otherwise empty container, so it is linked statically and optimised for size. That takes a
+//! separate profile and an explicit `--target`, because static linking flags would break procedural macros. The target
+//! is that of the outer build, so no extra toolchain is needed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,19 +22,19 @@ fn main() {
     }
     let out = PathBuf::from(variable("OUT_DIR"));
     // `target/PROFILE/build/PACKAGE/out`: all profiles share one copy.
-    let target_folder = out
+    let target_dir = out
         .ancestors()
         .nth(4)
-        .expect("a target folder")
+        .expect("a target directory")
         .join("switch");
     let target = variable("TARGET");
     let mut cargo = Command::new(variable("CARGO"));
     cargo
         .args(["build", "--quiet", "--package", PACKAGE, "--bin", PACKAGE])
         .args(["--profile", PROFILE, "--target", &target, "--target-dir"])
-        .arg(&target_folder)
+        .arg(&target_dir)
         .env("CARGO_ENCODED_RUSTFLAGS", "-Ctarget-feature=+crt-static")
-        // `cargo clippy` would have it checked and not built.
+        // Clippy's wrapper would only check the switch, not build it.
         .env_remove("RUSTC_WORKSPACE_WRAPPER");
     let status = cargo.status().expect("cargo starts");
     assert!(
@@ -42,7 +42,7 @@ fn main() {
         "the switch cannot be built: see above. If libraries are missing, install the static C library \
          (Debian: libc6-dev, Fedora: glibc-static)"
     );
-    let built = target_folder.join(target).join(PROFILE).join(PACKAGE);
+    let built = target_dir.join(target).join(PROFILE).join(PACKAGE);
     copy(&built, &out.join(PACKAGE));
 }
 

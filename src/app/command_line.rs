@@ -11,9 +11,8 @@ use crate::serve::Serve;
 
 /// A cluster of Docker hosts that answers as one Docker Engine
 ///
-/// Point it at some engines and your Docker client at it: `docker run`, `docker compose` and every
-/// SDK then work on all of them as if they were one. After `docker swarm init`, so do services and
-/// stacks.
+/// Point Flotilla at your engines and your Docker client at Flotilla: `docker run`, `docker compose` and the SDKs then
+/// work across all hosts. `docker swarm init` enables services and stacks.
 #[derive(Debug, Parser)]
 #[command(name = "flotilla", version, after_help = EXAMPLES, arg_required_else_help = true)]
 pub(crate) struct Cli {
@@ -25,46 +24,46 @@ pub(crate) struct Cli {
 /// The commands of `flotilla`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Pool engines and serve Docker clients until told to stop
+    /// Run a manager
     ///
-    /// Without settings it pools the engine of this machine, if there is one. Each flag is also an environment
-    /// variable (--node-timeout: FLOTILLA_NODE_TIMEOUT; lists are separated by commas) and a key of the file given
-    /// with --config (node-timeout = "3s"). A flag overrides a variable, and a variable overrides the file.
+    /// By default, the manager uses the local engine, if there is one. Each flag is also an environment variable
+    /// (--node-timeout: FLOTILLA_NODE_TIMEOUT; lists are comma-separated) and a key in the --config file (node-timeout
+    /// = "3s"). Flags override variables, which override the file.
     Serve(Box<Serve>),
-    /// Open the dashboard in a browser, or make a link to it for somebody else
+    /// Open the dashboard in a browser, or create a sign-in link
     Dashboard(Dashboard),
-    /// List, add, remove and change the nodes of a running manager
+    /// Manage nodes
     Node(Node),
     /// Move volumes between nodes
     Volume(Volume),
-    /// Check the networks that cross hosts
+    /// Diagnose overlay networks
     Network(Network),
-    /// Give a secret new data under the same name
+    /// Rotate secrets
     Secret(Files),
-    /// Give a config new data under the same name
+    /// Rotate configs
     Config(Files),
-    /// Copy the services of a swarm with their networks, configs and secrets, and start none of them
+    /// Import a swarm's services, networks, configs and secrets without starting any tasks
     ImportSwarm(ImportSwarm),
-    /// List, add and remove the managers of the cluster
+    /// List, add and remove managers
     Manager(Manager),
-    /// Show or change the settings by which the cluster places containers
+    /// Show or change cluster settings
     Settings(Settings),
-    /// Make a certificate for a client on another machine, list them, or revoke them
+    /// Issue, list or revoke certificates for remote clients
     ClientCert(ClientCert),
     /// Show why a container runs on its node, or why no node can run it
     Explain(Explain),
-    /// Dry run: show whether containers would fit, and which ones could not run without a certain node
+    /// Simulate placing containers or losing a node
     ///
-    /// Nothing is created or reserved. For a lost node, the plan counts all containers that run on it or were created
-    /// and have not run yet, even those that would not be restarted elsewhere automatically.
+    /// Nothing is created or reserved. For a lost node, the plan includes all running and newly created containers,
+    /// even those that would not be rescheduled automatically.
     Plan(Plan),
-    /// Move containers so that nodes are as full as the strategy wants them, with few moves
+    /// Rebalance containers according to the placement strategy, with few moves
     Rebalance(Rebalance),
-    /// Write the cluster into a file, from which it can begin anew. The file is as secret as root on every node
+    /// Back up the cluster state. The backup grants root access to every node
     Backup(Backup),
-    /// Make the data directory of a new manager from a backup
+    /// Create a manager's data directory from a backup
     Restore(Restore),
-    /// Have the one manager that is left go on alone, after most others are lost for good
+    /// Make a surviving manager the only manager after a permanent loss of quorum
     Recover(Recover),
     /// Print the completion script for a shell
     Completions(Completions),
@@ -139,17 +138,17 @@ mod tests {
     }
 
     #[test]
-    fn help_shows_how_to_begin() {
+    fn help_includes_examples() {
         let serve = Cli::command()
             .find_subcommand("serve")
-            .expect("there")
+            .expect("serve exists")
             .clone();
         for help in [Cli::command().render_help(), { serve }.render_long_help()] {
             assert!(help.to_string().contains("DOCKER_HOST="), "{help}");
         }
         let mut serve = Cli::command()
             .find_subcommand("serve")
-            .expect("there")
+            .expect("serve exists")
             .clone();
         assert!(
             serve

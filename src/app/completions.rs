@@ -11,7 +11,7 @@ use crate::Cli;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Completions {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 
@@ -44,11 +44,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_shell_is_told_of_options() {
+    fn completions_include_options() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let mut script = Vec::new();
-            let told = Completions { shell }.run(&mut script);
-            told.expect("memory takes all");
+            let result = Completions { shell }.run(&mut script);
+            result.expect("writing to memory succeeds");
             let script = String::from_utf8(script).expect("text");
             assert!(script.contains("availability"), "{shell}");
         }

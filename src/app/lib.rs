@@ -28,30 +28,30 @@ pub use switch_image::built_in_switch_image;
 ///
 /// It is neither generic nor `async`, so that none of the program is compiled again in the binary crate.
 pub fn main() -> ExitCode {
-    let done = match Cli::parse().command {
+    let result = match Cli::parse().command {
         Command::Serve(flags) => flags.resolve().map_err(Into::into).and_then(serve),
-        Command::Dashboard(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Dashboard(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Node(node) => node.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Manager(manager) => manager.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Settings(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Volume(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Network(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Secret(asked) => asked.run(SECRETS, &mut io::stdout()).map_err(Into::into),
-        Command::Config(asked) => asked.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
-        Command::ImportSwarm(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::ClientCert(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Settings(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Volume(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Network(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Secret(args) => args.run(SECRETS, &mut io::stdout()).map_err(Into::into),
+        Command::Config(args) => args.run(CONFIGS, &mut io::stdout()).map_err(Into::into),
+        Command::ImportSwarm(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::ClientCert(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Explain(explain) => explain.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Plan(plan) => plan.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Rebalance(rebalance) => {
             rebalance.run(&mut io::stdout().lock()).map_err(Into::into)
         }
-        Command::Backup(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
-        Command::Restore(asked) => asked.run(&mut io::stdout().lock()),
-        Command::Recover(asked) => asked.run(&mut io::stdout().lock()),
-        Command::Completions(asked) => asked.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Backup(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
+        Command::Restore(args) => args.run(&mut io::stdout().lock()),
+        Command::Recover(args) => args.run(&mut io::stdout().lock()),
+        Command::Completions(args) => args.run(&mut io::stdout().lock()).map_err(Into::into),
         Command::Version => writeln!(io::stdout(), "{}", version()).map_err(Into::into),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // If standard error is closed, nobody can read the message anyway.
@@ -66,7 +66,7 @@ fn serve(config: Config) -> anyhow::Result<()> {
     for warning in &config.warnings {
         tracing::warn!(%warning, "a setting is ignored");
     }
-    // Huge pages are never quite full, which counts with many engines. A kernel without them refuses, and that is fine.
+    // Partly filled huge pages waste memory with many engines. The call fails harmlessly on kernels without them.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()

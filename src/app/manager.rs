@@ -1,4 +1,4 @@
-//! Connects the parts of a manager, starts the tasks, and drains them at the end.
+//! Wires a manager together, starts its tasks and shuts them down.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::config::{Config, Dashboard, Listen, Names};
 use crate::systemd;
 
-/// The reason why a manager could not start, or had to stop.
+/// A fatal error of a manager.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The data directory is unusable, or its contents are damaged.
@@ -35,7 +35,7 @@ pub(crate) enum Error {
     /// The manager cannot listen on an address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address as the configuration has it.
+        /// The configured address.
         address: String,
         /// The error of the operating system.
         source: io::Error,
@@ -43,22 +43,22 @@ pub(crate) enum Error {
     /// The cluster could not be created.
     #[error(transparent)]
     Manager(#[from] flotilla_control::Error),
-    /// The manager does not become one of the cluster that it is to join.
+    /// Joining the cluster failed.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// The manager does not get the cluster's state.
+    /// The manager could not obtain the cluster state.
     #[error(transparent)]
     Ready(#[from] ReadyError),
-    /// Clients cannot come in by TLS.
+    /// TLS setup failed.
     #[error(transparent)]
     Tls(#[from] ServerError),
-    /// A setting cannot be taken over.
+    /// A setting cannot be applied.
     #[error("{0}")]
     Setting(String),
     /// The store has failed, so nothing can be committed any more.
     #[error("the store has failed: {0}")]
     Store(String),
-    /// The process cannot receive signals.
+    /// Installing a signal handler failed.
     #[error("signals cannot be received: {0}")]
     Signal(io::Error),
 }
@@ -66,30 +66,30 @@ pub(crate) enum Error {
 /// Runs a manager until a signal stops it or its store fails.
 pub(crate) async fn run(config: Config) -> Result<(), Error> {
     flotilla_runtime::fd_budget::raise_limit();
-    let folder = Folder::lock(&config.data)?;
+    let dir = Folder::lock(&config.data)?;
     let mut listeners = Vec::new();
     for listen in &config.listen {
         listeners.push(bind(listen).await?);
     }
-    let for_browsers = bind_dashboard(&config).await?;
-    // A name for clients may lead to any manager.
+    let dashboard_listener = bind_dashboard(&config).await?;
+    // A `--tls-name` may resolve to any manager, so peers cannot use it.
     let own_address = tls_address(&[], &listeners);
     let tls_address = tls_address(&config.tls_names, &listeners);
     let address = config.advertise.clone().or(own_address);
     let invitation = config.invitation();
     if let (Some(invitation), Some(address)) = (&invitation, &address) {
-        flotilla_peers::prepare(&folder, invitation, address).await?;
+        flotilla_peers::prepare(&dir, invitation, address).await?;
     }
-    let data = open(folder).await?;
-    systemd::started();
+    let data = open(dir).await?;
+    systemd::notify_ready();
     let reachable = listeners.iter().any(|it| matches!(it, Listener::Tls(_)));
     let address = address.filter(|_| reachable);
     let managers = Managers::start(data.links, data.store.clone(), address);
     let tls_listeners = listeners.iter().filter_map(Listener::tls);
     let tls_listeners: Vec<_> = tls_listeners.collect();
     managers.ready(&tls_listeners, invitation.as_ref()).await?;
-    let founded = data.store.view().settings().map(|it| it.name.clone());
-    let cluster_name = config.cluster_name.clone().or(founded);
+    let stored_name = data.store.view().settings().map(|it| it.name.clone());
+    let cluster_name = config.cluster_name.clone().or(stored_name);
     let cluster_name = cluster_name.unwrap_or_else(|| "flotilla".to_owned());
     let tasks = Tasks::new();
     let transports = Transports::with_shared(Arc::new(FilesInState {
@@ -119,9 +119,9 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("history"),
         Arc::clone(&manager).keep_history(),
     );
-    take_over(&config, &manager).await?;
-    take_services(&config, &manager).await;
-    let entry = EntryPoint::new(
+    apply_config(&config, &manager).await?;
+    enable_services(&config, &manager).await;
+    let ingress = EntryPoint::new(
         config.entry_point,
         config.entry_point_address,
         Arc::clone(&manager),
@@ -130,18 +130,18 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     );
     tasks.spawn(
         tracing::info_span!("entry point"),
-        Arc::clone(&entry).run(tasks.stopping()),
+        Arc::clone(&ingress).run(tasks.stopping()),
     );
     tasks.spawn(
         tracing::info_span!("taken ports"),
-        Arc::clone(&entry).follow_taken_ports(tasks.stopping()),
+        Arc::clone(&ingress).follow_taken_ports(tasks.stopping()),
     );
     let socket = config.listen.iter().find_map(|listen| match listen {
         Listen::Unix(path) => Some(path.clone()),
         Listen::Tcp(_) | Listen::Tls(_) => None,
     });
     let tls = tls(&config, &manager).await?;
-    let team = match &for_browsers {
+    let team = match &dashboard_listener {
         Some((dashboard, _)) => {
             Some(team(dashboard, &config.tls_names, &manager, data.seal).await?)
         }
@@ -150,7 +150,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     let proxy = Arc::new(Proxy::new(
         Arc::clone(&manager),
         fleet,
-        entry,
+        ingress,
         flotilla_proxy::Settings {
             max_body: config.max_body,
             cluster_name,
@@ -172,7 +172,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
         tracing::info_span!("service events"),
         flotilla_proxy::follow_services(Arc::clone(&proxy), tasks.stopping()),
     );
-    if let Some((team, (dashboard, listener))) = team.zip(for_browsers) {
+    if let Some((team, (dashboard, listener))) = team.zip(dashboard_listener) {
         tracing::info!(address = %dashboard.address, "serving the dashboard");
         tasks.spawn(
             tracing::info_span!("dashboard"),
@@ -196,7 +196,7 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
             flotilla_proxy::serve_nodes(socket, Arc::clone(&proxy), tasks.stopping()),
         );
     }
-    let outcome = until_told(&managers).await;
+    let outcome = wait_for_shutdown(&managers).await;
     tracing::info!(
         open = proxy.open().count(),
         "stopping: what is under way may finish"
@@ -207,10 +207,10 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     {
         tracing::warn!(%error, "this manager leads until it has stopped");
     }
-    let left = tasks.stop_and_wait(proxy.open().none(), config.drain).await;
-    if left > 0 {
+    let unfinished = tasks.stop_and_wait(proxy.open().none(), config.drain).await;
+    if unfinished > 0 {
         tracing::warn!(
-            tasks = left,
+            tasks = unfinished,
             connections = proxy.open().count(),
             "stopped with work under way"
         );
@@ -219,9 +219,9 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     outcome
 }
 
-/// Has a cluster with one manager take over the settings and engines of the configuration. With several, the configurations
-/// may differ, so the state counts.
-async fn take_over(config: &Config, manager: &Arc<Manager>) -> Result<(), Error> {
+/// Applies the configured settings and engines if this is the only manager. Several managers may be configured
+/// differently, so the replicated state wins.
+async fn apply_config(config: &Config, manager: &Arc<Manager>) -> Result<(), Error> {
     let before = manager.cluster().policy();
     let mut policy = before;
     for (key, text) in &config.policy {
@@ -255,13 +255,13 @@ async fn take_over(config: &Config, manager: &Arc<Manager>) -> Result<(), Error>
             "the cluster has several managers, so this engine is not added: `flotilla node add` adds it"
         );
     }
-    // The settings say where this machine has the TLS files for these engines.
+    // The configuration has this machine's TLS paths for these engines.
     manager.pool(known).await;
     Ok(())
 }
 
-/// Has the cluster take services from the start, if the configuration says so.
-async fn take_services(config: &Config, manager: &Manager) {
+/// Enables services at startup, if configured.
+async fn enable_services(config: &Config, manager: &Manager) {
     if !config.services || manager.cluster().swarm().is_some() {
         return;
     }
@@ -272,15 +272,15 @@ async fn take_services(config: &Config, manager: &Manager) {
 }
 
 /// Opens the data directory on a blocking thread, since reading a long log takes time.
-async fn open(folder: Folder) -> Result<Data, Error> {
-    let opening = tokio::task::spawn_blocking(move || Data::open_in(folder));
+async fn open(dir: Folder) -> Result<Data, Error> {
+    let opening = tokio::task::spawn_blocking(move || Data::open_in(dir));
     let opened = opening
         .await
         .map_err(|panic| Error::Store(panic.to_string()))?;
     Ok(opened?)
 }
 
-async fn until_told(managers: &Managers) -> Result<(), Error> {
+async fn wait_for_shutdown(managers: &Managers) -> Result<(), Error> {
     let mut terminate = signal(SignalKind::terminate()).map_err(Error::Signal)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::Signal)?;
     tokio::select! {
@@ -290,7 +290,7 @@ async fn until_told(managers: &Managers) -> Result<(), Error> {
     }
 }
 
-/// The engines in the configuration.
+/// Returns the configured engines.
 fn members(config: &Config, is_new: bool) -> Vec<Member> {
     config
         .engines
@@ -328,7 +328,7 @@ async fn bind(listen: &Listen) -> Result<Listener, Error> {
     }
 }
 
-/// Listens for browsers, if the configuration says so. The settings that come back have the port that it got.
+/// Binds the dashboard listener, if configured. The returned settings contain the actual port.
 async fn bind_dashboard(config: &Config) -> Result<Option<(Dashboard, TcpListener)>, Error> {
     let Some(dashboard) = config.dashboard.clone() else {
         return Ok(None);
@@ -348,7 +348,7 @@ async fn bind_dashboard(config: &Config) -> Result<Option<(Dashboard, TcpListene
     )))
 }
 
-/// The way in for a team's browsers.
+/// Sets up TLS and authentication for the shared dashboard.
 async fn team(
     dashboard: &Dashboard,
     names: &[String],
@@ -364,15 +364,18 @@ async fn team(
             BrowserServer::of_cluster(&authority, names, address.ip(), serial, clock::now())?
         }
     };
-    let told = advertised(&[address], names, &HostNames::of_this_machine());
+    let public_address = advertised(&[address], names, &HostNames::of_this_machine());
     Ok(Arc::new(match &dashboard.proxy {
         Some(file) => Team::by_proxy(tls, file)?,
-        None => Team::by_links(tls, seal, told.unwrap_or_else(|| address.to_string())),
+        None => Team::by_links(
+            tls,
+            seal,
+            public_address.unwrap_or_else(|| address.to_string()),
+        ),
     }))
 }
 
-/// The manager's side of TLS. Opens the cluster's certificate authority in any case, so that it exists from the first
-/// start on.
+/// Sets up the TLS server. Always opens the cluster CA, so that it is created on the first start.
 async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Server>>, Error> {
     let authority = manager.authority().await?;
     if !config.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {
@@ -389,7 +392,7 @@ async fn tls(config: &Config, manager: &Arc<Manager>) -> Result<Option<Arc<Serve
     Ok(Some(Arc::new(server)))
 }
 
-/// The address that clients on other machines are told: the first of these names, or that of this machine.
+/// Returns the address advertised to remote clients: the first of `names`, or the machine's own.
 fn tls_address(names: &[String], listeners: &[Listener]) -> Option<String> {
     let addresses = listeners.iter().filter_map(|listener| match listener {
         Listener::Tls(listener) => listener.local_addr().ok(),

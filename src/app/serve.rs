@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use flotilla_cli::Surroundings;
+use flotilla_cli::Environment;
 
 use crate::config::{Config, Error, Settings};
 
@@ -23,7 +23,7 @@ pub(crate) struct Serve {
 impl Serve {
     /// Reads and checks all settings.
     pub(crate) fn resolve(self) -> Result<Config, Error> {
-        Config::load(self.settings, self.config, &Surroundings::of_this_process())
+        Config::load(self.settings, self.config, &Environment::of_this_process())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use flotilla_planner::overlay::SwitchImage;
 
-/// The program, linked statically for the machine that this one was built for.
+/// The statically linked switch for the manager's target.
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flotilla-switch"));
 
 /// Returns the switch image for the manager's own architecture.
@@ -15,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_small_and_needs_no_other_file() {
+    fn switch_is_small_and_static() {
         assert_eq!(&PROGRAM[..4], b"\x7fELF");
         assert!(PROGRAM.len() < 2 << 20, "{} bytes", PROGRAM.len());
         let interpreter = b"/ld-linux";

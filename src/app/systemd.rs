@@ -1,6 +1,4 @@
-//! Tells systemd that the manager has started.
-//!
-//! **Invariant**: without systemd nothing happens, and nothing here can stop a manager.
+//! Readiness notification for systemd. Does nothing outside systemd, and failures are only logged.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -8,23 +6,23 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable with the socket on which systemd waits for the word.
+/// The variable that names systemd's notification socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Lets `systemctl start` return. From now on a client that connects gets an answer, if not at once.
-pub(crate) fn started() {
+/// Lets `systemctl start` return. Clients can connect from now on, though responses may be delayed.
+pub(crate) fn notify_ready() {
     let socket: Option<OsString> = std::env::var_os(SOCKET);
-    if let Some(Err(error)) = socket.map(|socket| tell(&socket, b"READY=1")) {
+    if let Some(Err(error)) = socket.map(|socket| notify(&socket, b"READY=1")) {
         tracing::warn!(%error, "systemd cannot be told that the manager has started");
     }
 }
 
-fn tell(socket: &OsStr, what: &[u8]) -> io::Result<()> {
+fn notify(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
-    UnixDatagram::unbound()?.send_to_addr(what, &address)?;
+    UnixDatagram::unbound()?.send_to_addr(message, &address)?;
     Ok(())
 }
 
@@ -33,16 +31,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_is_told_by_a_path_or_a_name() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("notify");
+    fn notifies_path_and_abstract_sockets() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("notify");
         let name = format!("flotilla-{}", path.display());
         let by_name = SocketAddr::from_abstract_name(&name).expect("a name");
         let check = |listener: UnixDatagram, socket: &OsStr| {
-            tell(socket, b"READY=1").expect("tells");
-            let mut heard = [0; 20];
-            let length = listener.recv(&mut heard).expect("hears");
-            assert_eq!(&heard[..length], b"READY=1");
+            notify(socket, b"READY=1").expect("sends");
+            let mut received = [0; 20];
+            let length = listener.recv(&mut received).expect("receives");
+            assert_eq!(&received[..length], b"READY=1");
         };
         let by_path = UnixDatagram::bind(&path).expect("binds");
         check(by_path, path.as_os_str());

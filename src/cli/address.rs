@@ -1,17 +1,14 @@
-//! Finds the manager's address in the same way as the docker CLI finds its engine, with `FLOTILLA_HOST` before
-//! `DOCKER_HOST`.
+//! Resolves the manager's address as the Docker CLI resolves its engine's. In order of precedence:
 //!
-//! | first wins | |
-//! | --- | --- |
-//! | `--host`, `--context` | on the command line |
-//! | `FLOTILLA_HOST` | for this program alone |
-//! | `DOCKER_HOST`, `DOCKER_CONTEXT` | as for `docker` |
-//! | the context that `docker context use` chose | in `~/.docker/config.json`, or in the folder `DOCKER_CONFIG` |
-//! | the socket of `flotilla serve` without `--listen` | |
+//! 1. `--host` or `--context`
+//! 2. `FLOTILLA_HOST`
+//! 3. `DOCKER_HOST`, then `DOCKER_CONTEXT`
+//! 4. the current context in `config.json`, in `DOCKER_CONFIG` or `~/.docker`
+//! 5. the default socket of `flotilla serve`
 //!
-//! `DOCKER_TLS_VERIFY` and `DOCKER_CERT_PATH` mean what they mean for `docker`.
+//! `DOCKER_TLS_VERIFY` and `DOCKER_CERT_PATH` work as in Docker.
 //!
-//! **Invariant**: nothing here reads a file. [`crate::docker_contexts`] does, when nothing with a higher priority is set.
+//! **Invariant**: nothing here reads a file; [`crate::docker_contexts`] does that.
 
 use std::path::PathBuf;
 use std::{fmt, io};
@@ -19,7 +16,7 @@ use std::{fmt, io};
 use clap::Args;
 use flotilla_model::{BadEndpoint, Endpoint};
 
-use crate::{Base, Surroundings, default_socket};
+use crate::{Base, Environment, default_socket};
 
 /// The options that select a running manager.
 #[derive(Debug, Args)]
@@ -29,7 +26,7 @@ pub struct Target {
     #[arg(short = 'H', long, global = true, value_name = "ADDRESS")]
     host: Option<String>,
 
-    /// The docker context with the manager's address [env: DOCKER_CONTEXT] [default: that of `docker context use`]
+    /// Docker context to connect to [env: DOCKER_CONTEXT] [default: the current context]
     #[arg(
         short = 'c',
         long,
@@ -50,7 +47,7 @@ pub enum Error {
         origin: Origin,
         /// The text.
         text: String,
-        /// The problem, and a correct form.
+        /// The problem and the expected form.
         source: BadEndpoint,
     },
     /// Docker has no such context.
@@ -117,67 +114,67 @@ impl fmt::Display for Address {
     }
 }
 
-/// The source that has the manager's address.
+/// The selected source of the manager's address.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// An option or a variable has the address itself.
+    /// An explicit address from an option or variable.
     Address(Address),
-    /// This docker context has it.
+    /// A named Docker context.
     Context(String),
-    /// The context that `docker context use` chose has it, if there is one.
+    /// The current Docker context, if any.
     CurrentContext,
 }
 
 impl Choice {
     /// Chooses the source with the highest priority.
-    pub(super) fn new(target: &Target, surroundings: &Surroundings) -> Result<Self, Error> {
+    pub(super) fn new(target: &Target, environment: &Environment) -> Result<Self, Error> {
         if let Some(text) = &target.host {
             let address = Address::read(Origin::Flag, text)?;
-            return Ok(Self::Address(address.with_tls(surroundings)));
+            return Ok(Self::Address(address.with_tls(environment)));
         }
         if let Some(context) = &target.context {
             return Ok(Self::Context(context.clone()));
         }
         let mut hosts = ["FLOTILLA_HOST", "DOCKER_HOST"].into_iter();
         if let Some((name, text)) =
-            hosts.find_map(|name| Some((name, variable(surroundings, name)?)))
+            hosts.find_map(|name| Some((name, variable(environment, name)?)))
         {
             let address = Address::read(Origin::Variable(name), text)?;
-            return Ok(Self::Address(address.with_tls(surroundings)));
+            return Ok(Self::Address(address.with_tls(environment)));
         }
-        let context = variable(surroundings, "DOCKER_CONTEXT");
+        let context = variable(environment, "DOCKER_CONTEXT");
         Ok(context.map_or(Self::CurrentContext, |name| Self::Context(name.to_owned())))
     }
 }
 
 impl Address {
-    /// The address that applies without a context. Docker's own `default` context refers to DOCKER_HOST.
-    pub(super) fn without_context(surroundings: &Surroundings) -> Result<Self, Error> {
-        if let Some(text) = variable(surroundings, "DOCKER_HOST") {
+    /// Returns the address to use without a context. Docker's `default` context refers to `DOCKER_HOST`.
+    pub(super) fn without_context(environment: &Environment) -> Result<Self, Error> {
+        if let Some(text) = variable(environment, "DOCKER_HOST") {
             let address = Self::read(Origin::Variable("DOCKER_HOST"), text)?;
-            return Ok(address.with_tls(surroundings));
+            return Ok(address.with_tls(environment));
         }
         Ok(Self {
-            endpoint: Endpoint::Unix(default_socket(surroundings).ok_or(Error::Unknown)?),
+            endpoint: Endpoint::Unix(default_socket(environment).ok_or(Error::Unknown)?),
             origin: Origin::Default,
         })
     }
 
-    /// Adds the folder with TLS files, if the variables ask for TLS as they do for `docker`.
-    fn with_tls(mut self, surroundings: &Surroundings) -> Self {
-        let is_asked = variable(surroundings, "DOCKER_TLS_VERIFY").is_some();
+    /// Adds the certificate directory if `DOCKER_TLS_VERIFY` is set.
+    fn with_tls(mut self, environment: &Environment) -> Self {
+        let tls_verify = variable(environment, "DOCKER_TLS_VERIFY").is_some();
         if let Endpoint::Tcp {
             tls: tls @ None, ..
         } = &mut self.endpoint
-            && is_asked
+            && tls_verify
         {
-            let given = variable(surroundings, "DOCKER_CERT_PATH").map(PathBuf::from);
-            *tls = given.or_else(|| docker_folder(surroundings));
+            let given = variable(environment, "DOCKER_CERT_PATH").map(PathBuf::from);
+            *tls = given.or_else(|| docker_config_dir(environment));
         }
         self
     }
 
-    /// Reads an address.
+    /// Parses an address.
     pub(super) fn read(origin: Origin, text: &str) -> Result<Self, Error> {
         let given = api_compat::lenient::trim(text);
         let absolute = Base::working_directory(None).address(given);
@@ -192,15 +189,15 @@ impl Address {
     }
 }
 
-/// The folder with docker's settings.
-pub(super) fn docker_folder(surroundings: &Surroundings) -> Option<PathBuf> {
-    let folder = |name: &str| variable(surroundings, name).map(PathBuf::from);
-    folder("DOCKER_CONFIG").or_else(|| Some(folder("HOME")?.join(".docker")))
+/// Returns Docker's configuration directory.
+pub(super) fn docker_config_dir(environment: &Environment) -> Option<PathBuf> {
+    let dir = |name: &str| variable(environment, name).map(PathBuf::from);
+    dir("DOCKER_CONFIG").or_else(|| Some(dir("HOME")?.join(".docker")))
 }
 
-/// The variable, if it is set and not empty.
-pub(super) fn variable<'a>(surroundings: &'a Surroundings, name: &str) -> Option<&'a str> {
-    let text = surroundings.variables.get(name)?;
+/// Returns a variable's value unless it is unset or empty.
+pub(super) fn variable<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
+    let text = environment.variables.get(name)?;
     (!text.is_empty()).then_some(text)
 }
 
@@ -209,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_word_counts() {
+    fn sources_follow_precedence() {
         let check = |host: Option<&str>, context: Option<&str>, set: &str, expected: &str| {
             let target = Target {
                 host: host.map(str::to_owned),
@@ -223,11 +220,11 @@ mod tests {
                 };
                 (name.to_owned(), value.to_owned())
             });
-            let surroundings = Surroundings {
+            let environment = Environment {
                 root: false,
                 variables: variables.collect(),
             };
-            let chosen = match Choice::new(&target, &surroundings).expect("an address") {
+            let chosen = match Choice::new(&target, &environment).expect("an address") {
                 Choice::Address(address) => address.to_string(),
                 Choice::Context(name) => format!("context {name}"),
                 Choice::CurrentContext => "current context".to_owned(),
@@ -247,7 +244,7 @@ mod tests {
     fn tls_is_used_as_docker_uses_it() {
         let check = |host: &str, set: &[(&str, &str)], expected: &str| {
             let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-            let surroundings = Surroundings {
+            let environment = Environment {
                 root: false,
                 variables: set.iter().map(pair).collect(),
             };
@@ -255,7 +252,7 @@ mod tests {
                 host: Some(host.to_owned()),
                 context: None,
             };
-            match Choice::new(&target, &surroundings).expect("an address") {
+            match Choice::new(&target, &environment).expect("an address") {
                 Choice::Address(address) => assert_eq!(address.endpoint.to_string(), expected),
                 other => panic!("{other:?}"),
             }

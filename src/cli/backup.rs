@@ -1,4 +1,4 @@
-//! `flotilla backup`: writes a cluster into a file.
+//! `flotilla backup`: saves the cluster state.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
@@ -10,7 +10,7 @@ use flotilla_peers::storage::backup::Reader;
 use tempfile::{NamedTempFile, PersistError};
 
 use crate::address::Target;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::progress::count_bytes;
 
 /// The arguments of `flotilla backup`.
@@ -20,7 +20,7 @@ pub struct Backup {
     #[command(flatten)]
     target: Target,
 
-    /// The file to write, which must not exist; - for standard output
+    /// Output file, which must not exist, or - for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -39,53 +39,53 @@ Examples:
     flotilla restore /root/flotilla-2027-01-31 --data /var/lib/flotilla";
 
 impl Backup {
-    /// Writes the file, or the backup itself to `out`.
+    /// Writes the backup to the file, or to `out` if the file is `-`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let file = &self.file;
         if file == Path::new("-") {
             if io::stdout().is_terminal() {
                 return Err(io::Error::other("a backup is no text: give a file, or a pipe").into());
             }
-            return ask(&self.target, async |client| {
+            return with_client(&self.target, async |client| {
                 let out = &mut count_bytes("Backing up", out);
                 client.download(BACKUP, out).await?;
                 Ok(out.flush()?)
             });
         }
         if file.exists() {
-            return Err(there(file).into());
+            return Err(already_exists(file).into());
         }
-        let folder = match file.parent() {
-            Some(folder) if folder != Path::new("") => folder,
+        let dir = match file.parent() {
+            Some(dir) if dir != Path::new("") => dir,
             _ => Path::new("."),
         };
-        let named = |error: io::Error| {
+        let with_path = |error: io::Error| {
             let text = format!("cannot write {}: {error}", file.display());
             io::Error::new(error.kind(), text)
         };
-        // Only its owner can read it, and it is gone if this fails.
-        let mut draft = NamedTempFile::new_in(folder).map_err(named)?;
-        ask(&self.target, async |client| {
-            let out = &mut count_bytes("Backing up", draft.as_file_mut());
+        // The temporary file is readable only by its owner, and is deleted on failure.
+        let mut temporary = NamedTempFile::new_in(dir).map_err(with_path)?;
+        with_client(&self.target, async |client| {
+            let out = &mut count_bytes("Backing up", temporary.as_file_mut());
             client.download(BACKUP, out).await
         })?;
-        draft.as_file().sync_all().map_err(named)?;
-        let written = Reader::new(draft.reopen().map_err(named)?);
+        temporary.as_file().sync_all().map_err(with_path)?;
+        let written = Reader::new(temporary.reopen().map_err(with_path)?);
         let checked = written.and_then(Reader::check);
-        checked.map_err(|error| named(io::Error::other(error.to_string())))?;
-        match draft.persist_noclobber(file) {
+        checked.map_err(|error| with_path(io::Error::other(error.to_string())))?;
+        match temporary.persist_noclobber(file) {
             Ok(_) => {}
             Err(PersistError { error, .. }) if error.kind() == io::ErrorKind::AlreadyExists => {
-                return Err(there(file).into());
+                return Err(already_exists(file).into());
             }
-            Err(PersistError { error, .. }) => return Err(named(error).into()),
+            Err(PersistError { error, .. }) => return Err(with_path(error).into()),
         }
-        File::open(folder).and_then(|folder| folder.sync_all())?;
+        File::open(dir).and_then(|dir| dir.sync_all())?;
         Ok(())
     }
 }
 
-fn there(file: &Path) -> io::Error {
+fn already_exists(file: &Path) -> io::Error {
     let text = format!(
         "{} exists, and nothing is overwritten: give another name",
         file.display()

@@ -1,6 +1,6 @@
-//! A client for a running manager: one request, one answer.
+//! An HTTP client for a running manager.
 //!
-//! **Invariant**: every wait has a deadline. Every error names the address and says how to give another one.
+//! **Invariant**: every wait has a timeout. Connection errors name the address and explain how to change it.
 
 use std::future::Future;
 use std::io::{self, Write};
@@ -24,26 +24,26 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::address::{self, Address};
-use crate::command::Error as AskError;
+use crate::command::Error as CommandError;
 
-/// Time limit for a connection. A running manager accepts at once.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
-/// Time limit for an ssh login, which may be slow on a distant host.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(20);
-/// Time limit for an answer. Adding an engine includes waiting for that engine.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
-/// Time limit for the answer to a browser. Creating a container includes pulling its image.
-const PAGE_PATIENCE: Duration = Duration::from_secs(600);
-/// Size limit of an answer. Thousands of nodes need a few megabytes.
-const ANSWER_MAX_BYTES: usize = 64 << 20;
+/// A running manager accepts connections immediately.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// An SSH login to a distant host can be slow.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Allows for adding a node, which waits for its engine.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// For dashboard requests and rotations. Creating a container can include an image pull.
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
+/// A list of thousands of nodes takes a few megabytes.
+const RESPONSE_MAX_BYTES: usize = 64 << 20;
 
-/// The error when a manager does not carry out a request.
+/// A failed request to a manager.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The manager's address is unknown.
     #[error(transparent)]
     Address(#[from] address::Error),
-    /// No manager answers at the address.
+    /// The manager is unreachable.
     #[error(
         "no manager answers at {address}: {source} (is `flotilla serve` running? --host or FLOTILLA_HOST say where it \
          listens)"
@@ -54,7 +54,7 @@ pub enum Error {
         /// The operating system's error.
         source: io::Error,
     },
-    /// Something answers, but not a manager that knows the request.
+    /// The server is not a manager, or does not support the request.
     #[error(
         "what answers at {address} is no Flotilla manager, or an older one: give --host or set FLOTILLA_HOST to the \
          manager's address"
@@ -63,7 +63,7 @@ pub enum Error {
         /// The address.
         address: Address,
     },
-    /// The manager refused the request. The message is its own.
+    /// The manager rejected the request with this message.
     #[error("{0}")]
     Refused(String),
 }
@@ -72,10 +72,10 @@ pub enum Error {
 #[derive(Debug, Clone)]
 pub(super) struct Client {
     address: Address,
-    /// Kept, so that all connections share one ssh login.
+    /// Cached so that all connections share one SSH login.
     dialler: Arc<OnceLock<Arc<dyn Dial>>>,
-    /// Time limit for an answer.
-    patience: Duration,
+    /// The response timeout.
+    timeout: Duration,
 }
 
 impl Client {
@@ -84,24 +84,24 @@ impl Client {
         Self {
             address,
             dialler: Arc::default(),
-            patience: ANSWER_PATIENCE,
+            timeout: RESPONSE_TIMEOUT,
         }
     }
 
-    /// The same client for requests that may take minutes.
-    pub(super) fn patient(&self) -> Self {
+    /// Returns a client for requests that may take minutes.
+    pub(super) fn with_long_timeout(&self) -> Self {
         Self {
-            patience: PAGE_PATIENCE,
+            timeout: LONG_TIMEOUT,
             ..self.clone()
         }
     }
 
     /// Gets the value at a path.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.ask(Method::GET, path, Bytes::new()).await
+        self.fetch_json(Method::GET, path, Bytes::new()).await
     }
 
-    /// Posts a value and returns the answer.
+    /// Posts JSON and decodes the response.
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -109,11 +109,11 @@ impl Client {
     ) -> Result<T, Error> {
         let body = serde_json::to_vec(body)
             .map_err(|error| Error::Refused(format!("the request cannot be written: {error}")))?;
-        self.ask(Method::POST, path, body.into()).await
+        self.fetch_json(Method::POST, path, body.into()).await
     }
 
-    /// Posts a request that has neither a body nor an answer.
-    pub(super) async fn tell(&self, path: &str) -> Result<(), Error> {
+    /// Posts an empty request and discards the response body.
+    pub(super) async fn post_empty(&self, path: &str) -> Result<(), Error> {
         self.send(Method::POST, path, Bytes::new()).await.map(drop)
     }
 
@@ -124,26 +124,30 @@ impl Client {
             .map(drop)
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn fetch_json<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
     ) -> Result<T, Error> {
-        let answer = self.send(method, path, body).await?;
-        serde_json::from_slice(&answer).map_err(|_| self.not_a_manager())
+        let result = self.send(method, path, body).await?;
+        serde_json::from_slice(&result).map_err(|_| self.not_a_manager())
     }
 
-    /// Gets a large answer, and writes it as it comes.
-    pub(super) async fn download(&self, path: &str, to: &mut dyn Write) -> Result<(), AskError> {
+    /// Streams a response body to a writer.
+    pub(super) async fn download(
+        &self,
+        path: &str,
+        to: &mut dyn Write,
+    ) -> Result<(), CommandError> {
         let request = self.request(Method::GET, path, Bytes::new())?;
         let mut failed = None;
-        let read = async |reply: Response<Incoming>| {
-            let (parts, mut body) = reply.into_parts();
+        let read = async |response: Response<Incoming>| {
+            let (parts, mut body) = response.into_parts();
             if !parts.status.is_success() {
-                return Ok((parts.status, whole(body).await?));
+                return Ok((parts.status, read_body(body).await?));
             }
-            while let Some(frame) = in_time(ANSWER_PATIENCE, next_frame(&mut body)).await? {
+            while let Some(frame) = with_timeout(RESPONSE_TIMEOUT, next_frame(&mut body)).await? {
                 if let Err(error) = to.write_all(&frame) {
                     failed = Some(error);
                     break;
@@ -151,41 +155,41 @@ impl Client {
             }
             Ok((parts.status, Bytes::new()))
         };
-        let answer = match self.connect().await {
-            Ok(stream) => exchange(stream, request, self.patience, read).await,
+        let result = match self.connect().await {
+            Ok(stream) => exchange(stream, request, self.timeout, read).await,
             Err(error) => Err(error),
         };
-        self.successful(answer)?;
+        self.check_status(result)?;
         match failed {
             Some(error) => Err(error.into()),
             None => Ok(()),
         }
     }
 
-    /// Passes a browser's request on. The answer's body comes for as long as it is read.
-    pub(super) async fn pass_on(
+    /// Forwards a browser's request and returns the streaming response.
+    pub(super) async fn forward(
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Incoming>, Error> {
-        let asking = async {
+        let round_trip = async {
             let stream = TokioIo::new(self.connect().await?);
-            let met = hyper::client::conn::http1::handshake(stream).await;
-            let (mut sender, connection) = met.map_err(|error| io_cause(&error))?;
-            // Its errors show in the answer.
+            let handshake = hyper::client::conn::http1::handshake(stream).await;
+            let (mut sender, connection) = handshake.map_err(|error| io_cause(&error))?;
+            // Connection errors surface in the response.
             spawn_stream(tracing::Span::none(), async { drop(connection.await) });
             sender
                 .send_request(request)
                 .await
                 .map_err(|error| io_cause(&error))
         };
-        let reply = in_time(PAGE_PATIENCE, asking).await;
-        reply.map_err(|source| Error::Unreachable {
+        let response = with_timeout(LONG_TIMEOUT, round_trip).await;
+        response.map_err(|source| Error::Unreachable {
             address: self.address.clone(),
             source,
         })
     }
 
-    /// Sends a request and returns the body of a successful answer.
+    /// Sends a request and returns the body of a successful response.
     pub(super) async fn send(
         &self,
         method: Method,
@@ -193,21 +197,17 @@ impl Client {
         body: Bytes,
     ) -> Result<Bytes, Error> {
         let request = self.request(method, path, body)?;
-        let read = async |reply: Response<Incoming>| {
-            let status = reply.status();
-            Ok((status, whole(reply.into_body()).await?))
+        let read = async |response: Response<Incoming>| {
+            let status = response.status();
+            Ok((status, read_body(response.into_body()).await?))
         };
-        let answer = match self.connect().await {
+        let result = match self.connect().await {
             Ok(stream) => {
-                in_time(
-                    self.patience,
-                    exchange(stream, request, self.patience, read),
-                )
-                .await
+                with_timeout(self.timeout, exchange(stream, request, self.timeout, read)).await
             }
             Err(error) => Err(error),
         };
-        self.successful(answer)
+        self.check_status(result)
     }
 
     fn request(
@@ -225,9 +225,9 @@ impl Client {
         Ok(request)
     }
 
-    /// The body of an answer if the manager has done what was asked.
-    fn successful(&self, answer: io::Result<(StatusCode, Bytes)>) -> Result<Bytes, Error> {
-        let (status, body) = answer.map_err(|source| Error::Unreachable {
+    /// Returns the body of a successful response, or converts the failure to an error.
+    fn check_status(&self, result: io::Result<(StatusCode, Bytes)>) -> Result<Bytes, Error> {
+        let (status, body) = result.map_err(|source| Error::Unreachable {
             address: self.address.clone(),
             source,
         })?;
@@ -244,7 +244,7 @@ impl Client {
     async fn connect(&self) -> io::Result<Connection> {
         match &self.address.endpoint {
             Endpoint::Unix(path) => {
-                let stream = in_time(CONNECT_PATIENCE, UnixStream::connect(path)).await;
+                let stream = with_timeout(CONNECT_TIMEOUT, UnixStream::connect(path)).await;
                 Ok(Box::new(stream?))
             }
             Endpoint::Tcp {
@@ -252,20 +252,20 @@ impl Client {
                 port,
                 tls: None,
             } => {
-                let place = (host.as_str(), *port);
-                let stream = in_time(CONNECT_PATIENCE, TcpStream::connect(place)).await;
+                let address = (host.as_str(), *port);
+                let stream = with_timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
                 Ok(Box::new(stream?))
             }
             Endpoint::Tcp { tls: Some(_), .. } => self.dialler().dial().await,
             Endpoint::Ssh { .. } => {
                 let dialler = self.dialler();
-                let begun = clock::instant();
+                let started = clock::instant();
                 loop {
                     match dialler.dial().await {
                         // The login continues, and the next dial waits for it.
                         Err(error)
                             if error.kind() == io::ErrorKind::TimedOut
-                                && clock::instant() < begun + LOGIN_PATIENCE => {}
+                                && clock::instant() < started + LOGIN_TIMEOUT => {}
                         done => return done,
                     }
                 }
@@ -285,7 +285,7 @@ impl Client {
     }
 }
 
-/// The message of an error in Docker's format.
+/// Extracts the message from a Docker error body.
 fn message(body: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Refusal {
@@ -295,8 +295,8 @@ fn message(body: &[u8]) -> Option<String> {
     Some(refusal.message)
 }
 
-async fn whole(body: Incoming) -> io::Result<Bytes> {
-    let body = Limited::new(body, ANSWER_MAX_BYTES).collect().await;
+async fn read_body(body: Incoming) -> io::Result<Bytes> {
+    let body = Limited::new(body, RESPONSE_MAX_BYTES).collect().await;
     Ok(body.map_err(|error| io_cause(error.as_ref()))?.to_bytes())
 }
 
@@ -308,43 +308,43 @@ async fn next_frame(body: &mut Incoming) -> io::Result<Option<Bytes>> {
     Ok(Some(frame.into_data().unwrap_or_default()))
 }
 
-/// Sends a request, and has `read` take the answer.
+/// Sends a request and passes the response to `read`.
 async fn exchange<T>(
     stream: Connection,
     request: Request<Full<Bytes>>,
-    patience: Duration,
+    timeout: Duration,
     read: impl AsyncFnOnce(Response<Incoming>) -> io::Result<T>,
 ) -> io::Result<T> {
     let stream = TokioIo::new(stream);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
         .await
         .map_err(|error| io_cause(&error))?;
-    let asking = pin!(async move {
-        let reply = in_time(patience, async {
-            let reply = sender.send_request(request).await;
-            reply.map_err(|error| io_cause(&error))
+    let round_trip = pin!(async move {
+        let response = with_timeout(timeout, async {
+            let response = sender.send_request(request).await;
+            response.map_err(|error| io_cause(&error))
         });
-        read(reply.await?).await
+        read(response.await?).await
     });
     // The connection makes progress only while it is polled.
-    match select(asking, pin!(connection)).await {
-        Either::Left((answer, _)) => answer,
-        Either::Right((_, asking)) => asking.await,
+    match select(round_trip, pin!(connection)).await {
+        Either::Left((result, _)) => result,
+        Either::Right((_, round_trip)) => round_trip.await,
     }
 }
 
-async fn in_time<T>(
-    patience: Duration,
+async fn with_timeout<T>(
+    timeout: Duration,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    let late = |_| {
-        let seconds = patience.as_secs();
+    let timed_out = |_| {
+        let seconds = timeout.as_secs();
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
             format!("no answer within {seconds}s"),
         ))
     };
-    tokio::time::timeout(patience, work)
+    tokio::time::timeout(timeout, work)
         .await
-        .unwrap_or_else(late)
+        .unwrap_or_else(timed_out)
 }

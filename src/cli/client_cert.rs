@@ -1,4 +1,4 @@
-//! `flotilla client-cert …`: the certificates with which clients on other machines come in.
+//! `flotilla client-cert`: manages certificates for remote clients.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -13,8 +13,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::client_cert_text::{how_to_use, table};
-use crate::command::{Error, ask};
+use crate::client_cert_text::{instructions, table};
+use crate::command::{Error, with_client};
 
 /// The arguments of `flotilla client-cert`.
 #[derive(Debug, Args)]
@@ -32,35 +32,35 @@ pub struct ClientCert {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the certificates that were made
+    /// List issued certificates
     #[command(visible_alias = "list")]
     Ls,
-    /// Revoke certificates: their clients are cut off at once, and do not come in again
+    /// Revoke certificates and disconnect their clients immediately
     Revoke(Revoke),
 }
 
 #[derive(Debug, Args)]
 struct Create {
-    /// Name of the client, such as alice or ci@build-1: the log has it, and `revoke` takes it
+    /// Client name, such as alice or ci@build-1, used in logs and by `revoke`
     #[arg(required = true)]
     name: Option<String>,
 
-    /// Folder for the files [default: NAME]
+    /// Output directory [default: NAME]
     #[arg(short, long, value_name = "DIR")]
     out: Option<PathBuf>,
 
-    /// Number of days for which the certificate is valid [default: 365]
+    /// Validity in days [default: 365]
     #[arg(long)]
     days: Option<u32>,
 
-    /// Replace files that exist
+    /// Overwrite existing files
     #[arg(short, long)]
     force: bool,
 }
 
 #[derive(Debug, Args)]
 struct Revoke {
-    /// The clients, by name; a single certificate by its id
+    /// Client names or certificate IDs
     #[arg(required = true, value_name = "CLIENT")]
     clients: Vec<String>,
 }
@@ -79,7 +79,7 @@ Examples:
 impl ClientCert {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| match self.command {
+        with_client(&self.target, async |client| match self.command {
             None => self.create.run(client, out).await,
             Some(Command::Ls) => {
                 let all: Vec<Certificate> = client.get(CERTIFICATES).await?;
@@ -94,28 +94,28 @@ impl ClientCert {
 impl Create {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let name = self.name.unwrap_or_default();
-        let folder = self.out.unwrap_or_else(|| PathBuf::from(&name));
-        let files = TlsFiles::within(&folder);
+        let dir = self.out.unwrap_or_else(|| PathBuf::from(&name));
+        let files = TlsFiles::within(&dir);
         let mut all = [&files.ca, &files.certificate, &files.key].into_iter();
-        if let Some(there) = all.find(|file| file.exists()).filter(|_| !self.force) {
-            return Err(Error::FileExists(there.clone()));
+        if let Some(existing) = all.find(|file| file.exists()).filter(|_| !self.force) {
+            return Err(Error::FileExists(existing.clone()));
         }
         let new = Request::new(&name).map_err(io::Error::other)?;
-        let asked = AskCertificate {
+        let request = AskCertificate {
             name: name.clone(),
             request: new.request,
             days: self.days,
         };
-        let signed: SignedCertificate = client.post(CERTIFICATES, &asked).await?;
+        let signed: SignedCertificate = client.post(CERTIFICATES, &request).await?;
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&folder)
-            .map_err(|error| cannot_write(&folder, &error))?;
+            .create(&dir)
+            .map_err(|error| cannot_write(&dir, &error))?;
         write(&files.ca, &signed.authority)?;
         write(&files.certificate, &signed.certificate)?;
         write(&files.key, &new.key)?;
-        write!(out, "{}", how_to_use(&name, &files, &signed))?;
+        write!(out, "{}", instructions(&name, &files, &signed))?;
         Ok(())
     }
 }
@@ -138,7 +138,7 @@ impl Revoke {
     }
 }
 
-/// Writes a file that only this user can read. The private key is one.
+/// Writes a file that only its owner can read, since it may be a private key.
 fn write(path: &Path, content: &str) -> io::Result<()> {
     let written = OpenOptions::new()
         .create(true)

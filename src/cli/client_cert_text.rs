@@ -1,4 +1,4 @@
-//! What `flotilla client-cert` prints: the certificates, and how a client uses its own.
+//! Text output of `flotilla client-cert`.
 
 use flotilla_model::admin_api::{Certificate, SignedCertificate};
 use flotilla_transport::certificates::TlsFiles;
@@ -6,9 +6,9 @@ use jiff::Timestamp;
 
 use crate::node_table::aligned;
 
-/// The text after the files are written: where they are, and the commands for the client's machine.
-pub(super) fn how_to_use(name: &str, files: &TlsFiles, signed: &SignedCertificate) -> String {
-    let folder = files.ca.parent().unwrap_or(&files.ca).display();
+/// Formats the location of new certificate files and the commands to use them.
+pub(super) fn instructions(name: &str, files: &TlsFiles, signed: &SignedCertificate) -> String {
+    let dir = files.ca.parent().unwrap_or(&files.ca).display();
     let [ca, cert, key] = [&files.ca, &files.certificate, &files.key].map(|file| file.display());
     let cluster = context_name(&signed.cluster);
     let until = signed.expires.strftime("%Y-%m-%d");
@@ -20,14 +20,14 @@ pub(super) fn how_to_use(name: &str, files: &TlsFiles, signed: &SignedCertificat
         ),
     };
     format!(
-        "The certificate of {name} is in {folder}, and valid until {until}.\n{hint}\n\
+        "The certificate of {name} is in {dir}, and valid until {until}.\n{hint}\n\
          Move the folder to the client's machine, and there:\n  \
          docker context create {cluster} --docker \"host=tcp://{address},ca={ca},cert={cert},key={key}\"\n  \
          docker --context {cluster} ps\n"
     )
 }
 
-/// The cluster's name with the characters that docker takes for a context.
+/// Converts a cluster name to a valid Docker context name.
 fn context_name(cluster: &str) -> String {
     let fits = |c: char| c.is_ascii_alphanumeric() || "_.+-".contains(c);
     let name = cluster.chars().map(|c| if fits(c) { c } else { '-' });
@@ -39,7 +39,7 @@ fn context_name(cluster: &str) -> String {
     }
 }
 
-/// All certificates, with what has become of them.
+/// Formats certificates and their status.
 pub(super) fn table(all: &[Certificate], now: Timestamp) -> String {
     let mut rows = vec![["CLIENT", "STATUS", "ISSUED", "ISSUED BY", "ID"].map(str::to_owned)];
     rows.extend(all.iter().map(|one| {
@@ -75,7 +75,7 @@ mod tests {
             cluster: "shop".to_owned(),
         };
         let files = TlsFiles::within(Path::new("a b"));
-        let text = how_to_use("alice", &files, &signed(Some("10.0.0.1:2376")));
+        let text = instructions("alice", &files, &signed(Some("10.0.0.1:2376")));
         let expected = "\
 The certificate of alice is in a b, and valid until 1971-01-01.
 
@@ -84,13 +84,13 @@ Move the folder to the client's machine, and there:
   docker --context shop ps
 ";
         assert_eq!(text, expected);
-        let text = how_to_use("alice", &files, &signed(None));
+        let text = instructions("alice", &files, &signed(None));
         assert!(text.contains("start it with `--listen"), "{text}");
         assert!(text.contains("host=tcp://MANAGER:2376,"), "{text}");
     }
 
     #[test]
-    fn a_context_has_a_name_that_docker_takes() {
+    fn context_names_are_valid_for_docker() {
         for (cluster, expected) in [
             ("harbour", "harbour"),
             ("my cluster", "my-cluster"),
@@ -102,7 +102,7 @@ Move the folder to the client's machine, and there:
     }
 
     #[test]
-    fn the_table_says_who_may_come_in() {
+    fn table_shows_certificate_status() {
         let one = |name: &str, expires: i64, revoked: Option<i64>| Certificate {
             id: "7a".to_owned(),
             name: name.to_owned(),

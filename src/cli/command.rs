@@ -1,12 +1,11 @@
-//! Shared by all commands that ask a running manager: they find it, wait for its answer, and stop when nobody reads
-//! their output.
+//! The error type and runner shared by commands that connect to a manager.
 //!
 //! **Invariant**: only the commands themselves print.
 
 use std::io;
 use std::path::PathBuf;
 
-use crate::Surroundings;
+use crate::Environment;
 use crate::address::Target;
 use crate::client::{self, Client};
 use crate::docker_contexts::find;
@@ -14,7 +13,7 @@ use crate::docker_contexts::find;
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An error from the manager, or on the way to it.
+    /// A request to the manager failed.
     #[error(transparent)]
     Client(#[from] client::Error),
     /// Some of several requests failed.
@@ -34,16 +33,16 @@ pub enum Error {
         /// A line for each container.
         why: String,
     },
-    /// Somebody stopped the removal of a node while its containers were leaving.
+    /// The user cancelled a node's removal during its drain.
     #[error("{0} was not removed, and takes containers as before")]
     NotRemoved(String),
     /// Networks have problems, which were printed.
     #[error("not all is well with {0}")]
     Networks(String),
-    /// Containers should not move now.
+    /// Rebalancing is currently blocked.
     #[error("nothing moves now: {0}")]
-    NotNow(String),
-    /// A volume stays where it was.
+    RebalanceBlocked(String),
+    /// A volume move failed or was cancelled.
     #[error("not moved: {volumes} stays on {node}: {why}")]
     NotMoved {
         /// The volumes.
@@ -53,7 +52,7 @@ pub enum Error {
         /// The reason.
         why: String,
     },
-    /// Containers do not run on their new node.
+    /// Containers did not start on their new node in time.
     #[error(
         "the data is on {node}, and these containers do not run there yet: {containers}; `docker ps -a` says more"
     )]
@@ -63,10 +62,10 @@ pub enum Error {
         /// The containers' names.
         containers: String,
     },
-    /// A rotation by signal has missed tasks.
+    /// A rotation by signal did not reach all tasks.
     #[error("these tasks may still use the old data; run the same command again:\n{0}")]
     NotReloaded(String),
-    /// An engine of a swarm does not say what an import needs.
+    /// Reading from a swarm's engine failed.
     #[error("cannot read the swarm at {address}: {why}")]
     Swarm {
         /// The engine's address.
@@ -74,7 +73,7 @@ pub enum Error {
         /// The reason.
         why: String,
     },
-    /// An import has left out so many objects, which were printed.
+    /// This many objects were not imported. The details were printed.
     #[error("{0} not imported: see above, then run the same command again")]
     NotImported(usize),
     /// The command would replace a file.
@@ -85,19 +84,19 @@ pub enum Error {
     System(#[from] io::Error),
 }
 
-/// Runs `work` with the manager that the command line selects, or else the environment.
-pub(super) fn ask(
+/// Runs `work` with a client for the manager selected by the command line or the environment.
+pub(super) fn with_client(
     target: &Target,
     work: impl AsyncFnOnce(&Client) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let surroundings = Surroundings::of_this_process();
-    let address = find(target, &surroundings).map_err(client::Error::from)?;
+    let environment = Environment::of_this_process();
+    let address = find(target, &environment).map_err(client::Error::from)?;
     let client = Client::new(address);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     match runtime.block_on(work(&client)) {
-        // The reader of the output has closed it, as `head` does.
+        // The reader of the output has closed it, as `parts` does.
         Err(Error::System(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         done => done,
     }

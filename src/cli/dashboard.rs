@@ -1,6 +1,6 @@
-//! `flotilla dashboard`: opens the dashboard in a browser, or makes a link for somebody else.
+//! `flotilla dashboard`: opens the dashboard in a browser, or creates a sign-in link.
 //!
-//! **Invariant**: the link is in no program's arguments, which all users of a machine can read.
+//! **Invariant**: the link never appears in process arguments, which all local users can read.
 
 use std::io::{self, Write};
 use std::process::Stdio;
@@ -13,38 +13,38 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
-use crate::dashboard_proxy::Port;
+use crate::command::{Error, with_client};
+use crate::dashboard_proxy::LocalProxy;
 
 /// The arguments of `flotilla dashboard`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Dashboard {
-    /// Print a link that signs one browser in at the manager's --dashboard address; it works once, within 15 minutes
+    /// Print a one-time sign-in link for the manager's --dashboard address, valid for 15 minutes
     #[arg(long)]
     link: bool,
 
-    /// The rights that the link gives: `look`, `operate` (scale, restart, roll back) or `all` [default: all]
+    /// Role that the link grants: `look` (read-only), `operate` (scale, restart, roll back) or `all` [default: all]
     #[arg(long, value_name = "ROLE", requires = "link", value_parser = role)]
     role: Option<Role>,
 
-    /// The same as --role look
+    /// Shorthand for --role look
     #[arg(long, requires = "link", conflicts_with = "role")]
     read_only: bool,
 
     /// Listen on this port of 127.0.0.1 [default: a random one]
-    #[arg(long, conflicts_with_all = FOR_LINKS)]
+    #[arg(long, conflicts_with_all = LINK_OPTIONS)]
     port: Option<u16>,
 
-    /// Only print the link; otherwise $BROWSER or xdg-open opens it
-    #[arg(long, conflicts_with_all = FOR_LINKS)]
+    /// Print the link without opening it with $BROWSER or xdg-open
+    #[arg(long, conflicts_with_all = LINK_OPTIONS)]
     no_open: bool,
 
     #[command(flatten)]
     target: Target,
 }
 
-const FOR_LINKS: [&str; 3] = ["link", "role", "read_only"];
+const LINK_OPTIONS: [&str; 3] = ["link", "role", "read_only"];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,7 +57,7 @@ Examples:
 impl Dashboard {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| match self.link {
+        with_client(&self.target, async |client| match self.link {
             true => self.print_link(client, out).await,
             false => self.serve(client, out).await,
         })
@@ -77,7 +77,7 @@ impl Dashboard {
         client.download(DASHBOARD, &mut io::sink()).await?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
-        let port = Port::bind(client.clone(), self.port.unwrap_or(0)).await?;
+        let port = LocalProxy::bind(client.clone(), self.port.unwrap_or(0)).await?;
         let link = port.link()?;
         writeln!(
             out,
@@ -99,7 +99,7 @@ impl Dashboard {
     }
 }
 
-/// Hands a link to the user's browser, in a file that only the user can read.
+/// Opens a link in the browser through a file that only the user can read.
 fn open(link: &str) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new()
         .prefix("flotilla-")

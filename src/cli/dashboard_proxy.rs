@@ -1,6 +1,6 @@
-//! The loopback port of `flotilla dashboard`, which passes a browser's requests on to the manager.
+//! The loopback proxy of `flotilla dashboard`, which forwards browser requests to the manager.
 //!
-//! **Invariant**: the key of the cookie lives in this process only.
+//! **Invariant**: the cookie key never leaves this process.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,18 +24,18 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::client::Client;
 
-/// Pause after a failed accept, which mostly means too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Delay after a failed accept, usually caused by too many open files.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A port for the user's browser.
-pub(super) struct Port {
+/// An authenticating proxy for the user's browser.
+pub(super) struct LocalProxy {
     listener: TcpListener,
     client: Client,
     gate: Mutex<Gate>,
 }
 
-impl Port {
-    /// Listens on a port; 0 takes a free one.
+impl LocalProxy {
+    /// Binds a port; 0 selects a free one.
     pub(super) async fn bind(client: Client, port: u16) -> io::Result<Arc<Self>> {
         let failed =
             |error| io::Error::other(format!("cannot listen on 127.0.0.1:{port}: {error}"));
@@ -51,7 +51,7 @@ impl Port {
         }))
     }
 
-    /// Makes a link that signs one browser in. The manager knows its user as it knows the command line.
+    /// Creates a one-time sign-in link. The manager sees the browser under the CLI's identity.
     pub(super) fn link(&self) -> io::Result<String> {
         let visitor = Visitor {
             name: String::new(),
@@ -62,16 +62,16 @@ impl Port {
             visitor,
             expires: Timestamp::MAX,
         };
-        let dice = Dice {
+        let random = Dice {
             token: clock::random_bytes(),
             path: clock::random_bytes(),
             nonce: clock::random_bytes(),
         };
-        let path = self.gate.lock().link(&session, &dice, clock::now());
+        let path = self.gate.lock().link(&session, &random, clock::now());
         Ok(format!("http://{}{path}", self.listener.local_addr()?))
     }
 
-    /// Serves browsers for ever.
+    /// Accepts connections until dropped.
     pub(super) async fn serve(self: Arc<Self>) {
         loop {
             match self.listener.accept().await {
@@ -79,17 +79,17 @@ impl Port {
                     tracing::Span::none(),
                     Arc::clone(&self).serve_connection(stream),
                 ),
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
             }
         }
     }
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let service = hyper::service::service_fn(|request| async {
-            let reply = self.answer(request).await;
+            let reply = self.handle(request).await;
             Ok::<_, Infallible>(reply.unwrap_or_else(|notice| notice.reply().map(full)))
         });
-        // Both fail only if the browser has left.
+        // Both calls fail only if the browser has disconnected.
         let _ = stream.set_nodelay(true);
         let _ = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
@@ -97,10 +97,10 @@ impl Port {
             .await;
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Body>, Notice> {
-        let (mut head, body) = request.into_parts();
-        self.gate.lock().admit(&mut head, clock::now())?;
-        let reply = self.client.pass_on(Request::from_parts(head, body)).await;
+    async fn handle(&self, request: Request<Incoming>) -> Result<Response<Body>, Notice> {
+        let (mut parts, body) = request.into_parts();
+        self.gate.lock().admit(&mut parts, clock::now())?;
+        let reply = self.client.forward(Request::from_parts(parts, body)).await;
         let reply = reply.map_err(|error| Notice::NoManager(error.to_string()))?;
         Ok(reply.map(|body| body.map_err(Into::into).boxed_unsync()))
     }

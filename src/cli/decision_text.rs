@@ -1,15 +1,13 @@
-//! Formats a decision of the scheduler for people.
-//!
-//! **Invariant**: the text depends only on the decision.
+//! Text output of `flotilla explain`.
 
 use flotilla_model::Resources;
 use flotilla_model::admin_api::{Decision, Standing};
 
-/// Formats a decision for people.
+/// Formats a scheduling decision.
 pub(super) fn text(decision: &Decision) -> String {
     let mut text = String::new();
     let claim = Resources::new(decision.claim.cpu_nanos, decision.claim.memory_bytes);
-    let went = match &decision.node {
+    let outcome = match &decision.node {
         Some(node) => format!("goes to {node}"),
         None if decision.fit > 0 => "was refused".to_owned(),
         None => "fits nowhere".to_owned(),
@@ -19,7 +17,7 @@ pub(super) fn text(decision: &Decision) -> String {
         text.push('\n');
     };
     line(format!(
-        "{} {went}, decided {} by {} among {} nodes",
+        "{} {outcome}, decided {} by {} among {} nodes",
         decision.container,
         decision.at.strftime("%Y-%m-%d %H:%M:%S UTC"),
         decision.strategy,
@@ -28,23 +26,23 @@ pub(super) fn text(decision: &Decision) -> String {
     if let Some(since) = &decision.since {
         line(since.clone());
     }
-    let mut claims: Vec<_> = (claim != Resources::ZERO)
+    let mut requests: Vec<_> = (claim != Resources::ZERO)
         .then(|| claim.to_string())
         .into_iter()
         .collect();
     let generic = decision.generic.iter();
-    claims.extend(generic.map(|(name, amount)| format!("{amount} {name}")));
-    line(if claims.is_empty() {
+    requests.extend(generic.map(|(name, amount)| format!("{amount} {name}")));
+    line(if requests.is_empty() {
         "It claims nothing".to_owned()
     } else {
-        format!("It claims {}", claims.join(", "))
+        format!("It claims {}", requests.join(", "))
     });
-    for (kind, wishes) in [
+    for (kind, rules) in [
         ("constraint", &decision.constraints),
         ("affinity", &decision.affinities),
     ] {
-        for wish in wishes {
-            line(format!("It has the {kind} {wish}"));
+        for rule in rules {
+            line(format!("It has the {kind} {rule}"));
         }
     }
     if let Some(ports_taken) = &decision.ports_taken {
@@ -58,7 +56,7 @@ pub(super) fn text(decision: &Decision) -> String {
              all the same, for what is exposed is a hint: {exposed_taken}"
         ));
     }
-    // If no node fits, the reasons of the nodes already say everything.
+    // If no node fits, the per-node reasons are sufficient.
     if let Some(refusal) = decision.refusal.as_ref().filter(|_| decision.fit > 0) {
         line(format!("Refused: {refusal}"));
     }
@@ -66,7 +64,7 @@ pub(super) fn text(decision: &Decision) -> String {
         line(format!("{} fit, best first:", decision.fit));
     }
     for standing in &decision.best {
-        line(format!("  {}", about(standing)));
+        line(format!("  {}", describe_candidate(standing)));
     }
     let more = decision.fit.saturating_sub(decision.best.len());
     if more > 0 {
@@ -85,7 +83,7 @@ pub(super) fn text(decision: &Decision) -> String {
     text
 }
 
-fn about(standing: &Standing) -> String {
+fn describe_candidate(standing: &Standing) -> String {
     let Standing {
         node,
         left_per_mille,
@@ -100,13 +98,13 @@ fn about(standing: &Standing) -> String {
         "{node}: {}.{}% left after placing ({free} free before), {}",
         left_per_mille / 10,
         left_per_mille % 10,
-        several(*containers as usize, "container")
+        pluralize(*containers as usize, "container")
     );
     words.extend(standing.drawbacks().iter().map(|one| format!(", {one}")));
     words
 }
 
-fn several(count: usize, what: &str) -> String {
+fn pluralize(count: usize, what: &str) -> String {
     let ending = match count {
         1 => "",
         _ => "s",
@@ -121,7 +119,7 @@ mod tests {
     use flotilla_model::admin_api;
 
     #[test]
-    fn a_decision_reads_as_sentences() {
+    fn formats_a_decision() {
         let standing = |node: &str, soft_unmet| Standing {
             node: node.to_owned(),
             suspect: false,

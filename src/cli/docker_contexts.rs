@@ -1,6 +1,6 @@
-//! Finds the manager's address, in docker's contexts if need be.
+//! Resolves the manager's address, falling back to Docker contexts.
 //!
-//! **Invariant**: docker's files are read only when nothing with a higher priority is set, and never written.
+//! **Invariant**: Docker's files are never written, and are read only if no explicit address is set.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,40 +10,40 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::Surroundings;
-use crate::address::{Address, Choice, Error, Origin, Target, docker_folder};
+use crate::Environment;
+use crate::address::{Address, Choice, Error, Origin, Target, docker_config_dir};
 
 /// The context that always exists and has no files.
 const DEFAULT: &str = "default";
 
 /// Finds the manager's address.
-pub(super) fn find(target: &Target, surroundings: &Surroundings) -> Result<Address, Error> {
-    let context = match Choice::new(target, surroundings)? {
+pub(super) fn find(target: &Target, environment: &Environment) -> Result<Address, Error> {
+    let context = match Choice::new(target, environment)? {
         Choice::Address(address) => return Ok(address),
         Choice::Context(name) => Some(name),
-        Choice::CurrentContext => current_context(surroundings)?,
+        Choice::CurrentContext => current_context(environment)?,
     };
     match context.filter(|name| name != DEFAULT) {
-        Some(name) => of_context(name, surroundings),
-        None => Address::without_context(surroundings),
+        Some(name) => of_context(name, environment),
+        None => Address::without_context(environment),
     }
 }
 
-/// The context that `docker context use` chose.
-fn current_context(surroundings: &Surroundings) -> Result<Option<String>, Error> {
+/// Returns the context selected with `docker context use`.
+fn current_context(environment: &Environment) -> Result<Option<String>, Error> {
     #[derive(Default, Deserialize)]
     struct Settings {
         #[serde(rename = "currentContext", default)]
         current_context: String,
     }
-    let Some(folder) = docker_folder(surroundings) else {
+    let Some(dir) = docker_config_dir(environment) else {
         return Ok(None);
     };
-    let settings: Settings = read_json(&folder.join("config.json"))?.unwrap_or_default();
+    let settings: Settings = read_json(&dir.join("config.json"))?.unwrap_or_default();
     Ok(Some(settings.current_context).filter(|name| !name.is_empty()))
 }
 
-fn of_context(name: String, surroundings: &Surroundings) -> Result<Address, Error> {
+fn of_context(name: String, environment: &Environment) -> Result<Address, Error> {
     #[derive(Deserialize)]
     struct Context {
         #[serde(rename = "Endpoints")]
@@ -58,20 +58,20 @@ fn of_context(name: String, surroundings: &Surroundings) -> Result<Address, Erro
         #[serde(rename = "Host")]
         host: String,
     }
-    let folder = docker_folder(surroundings).map(|folder| folder.join("contexts"));
+    let dir = docker_config_dir(environment).map(|dir| dir.join("contexts"));
     // Docker names a context's files by the digest of its name.
     let digest = digest(&SHA256, name.as_bytes());
     let digits = hex::encode(digest);
-    let read = |folder: &PathBuf| {
-        let path = folder.join("meta").join(&digits).join("meta.json");
+    let read = |dir: &PathBuf| {
+        let path = dir.join("meta").join(&digits).join("meta.json");
         read_json::<Context>(&path).transpose()
     };
-    let Some(context) = folder.as_ref().and_then(read) else {
+    let Some(context) = dir.as_ref().and_then(read) else {
         return Err(Error::NoContext { name });
     };
     let mut address = Address::read(Origin::Context(name), &context?.endpoints.docker.host)?;
     if let Endpoint::Tcp { tls, .. } = &mut address.endpoint {
-        let files = folder.map(|folder| folder.join("tls").join(&digits).join("docker"));
+        let files = dir.map(|dir| dir.join("tls").join(&digits).join("docker"));
         *tls = files.filter(|files| files.is_dir());
     }
     Ok(address)
@@ -100,10 +100,10 @@ mod tests {
 
     /// Docker's files as `docker context create` and `docker context use` write them (28.5).
     fn docker_files(current: &str) -> TempDir {
-        let folder = TempDir::new().expect("a folder");
+        let dir = TempDir::new().expect("a directory");
         let write = |path: &str, text: &str| {
-            let path = folder.path().join(path);
-            fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+            let path = dir.path().join(path);
+            fs::create_dir_all(path.parent().expect("a directory")).expect("created");
             fs::write(path, text).expect("written");
         };
         write("config.json", current);
@@ -113,7 +113,7 @@ mod tests {
             &format!("contexts/meta/{pool}/meta.json"),
             r#"{"Name":"pool","Metadata":{},"Endpoints":{"docker":{"Host":"ssh://me@h/run/flotilla.sock","SkipTLSVerify":false}}}"#,
         );
-        folder
+        dir
     }
 
     /// Finds the address for the options in `line` and these variables.
@@ -126,18 +126,18 @@ mod tests {
         let words = std::iter::once("x").chain(line.split_whitespace());
         let line: Line = clap::Parser::parse_from(words);
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-        let surroundings = Surroundings {
+        let environment = Environment {
             root: false,
             variables: variables.iter().map(pair).collect(),
         };
-        match super::find(&line.target, &surroundings) {
+        match super::find(&line.target, &environment) {
             Ok(address) => address.to_string(),
             Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn the_nearest_word_says_where_the_manager_is() {
+    fn address_sources_follow_precedence() {
         let files = docker_files(r#"{"currentContext":"pool"}"#);
         let variables = [
             ("FLOTILLA_HOST", "tcp://127.0.0.1:2/"),
@@ -171,26 +171,32 @@ mod tests {
     }
 
     #[test]
-    fn a_context_that_nobody_chose_is_not_needed() {
+    fn unselected_contexts_are_ignored() {
         for settings in ["{}", r#"{"currentContext":"default"}"#] {
             let files = docker_files(settings);
-            let folder = files.path().to_str().expect("a plain name");
-            let variables = [("DOCKER_CONFIG", folder), ("XDG_RUNTIME_DIR", "/r")];
+            let dir = files.path().to_str().expect("a plain name");
+            let variables = [("DOCKER_CONFIG", dir), ("XDG_RUNTIME_DIR", "/r")];
             assert_eq!(find("", &variables), "unix:///r/flotilla.sock");
         }
         let files = docker_files("{");
-        let folder = files.path().to_str().expect("a plain name");
-        let said = find("", &[("DOCKER_CONFIG", folder), ("XDG_RUNTIME_DIR", "/r")]);
-        assert!(said.contains("config.json: EOF while parsing"), "{said}");
+        let dir = files.path().to_str().expect("a plain name");
+        let message = find("", &[("DOCKER_CONFIG", dir), ("XDG_RUNTIME_DIR", "/r")]);
+        assert!(
+            message.contains("config.json: EOF while parsing"),
+            "{message}"
+        );
     }
 
     #[test]
-    fn a_bad_address_says_who_gave_it() {
+    fn invalid_address_error_names_its_source() {
         assert_eq!(
             find("-H /x.sock", &[]),
             "--host: /x.sock is no address of a manager: it must begin with unix://, tcp:// or ssh://"
         );
-        let said = find("", &[("DOCKER_HOST", "tcp://host")]);
-        assert!(said.starts_with("DOCKER_HOST: tcp://host is no"), "{said}");
+        let message = find("", &[("DOCKER_HOST", "tcp://host")]);
+        assert!(
+            message.starts_with("DOCKER_HOST: tcp://host is no"),
+            "{message}"
+        );
     }
 }

@@ -1,6 +1,6 @@
-//! `flotilla node drain` and `undrain`: has the containers of a node go elsewhere, and shows how far that is.
+//! `flotilla node drain` and `undrain`.
 //!
-//! The manager moves them whether anybody watches or not. Ctrl-C stops it.
+//! The manager drains the node in the background; the command only polls. Ctrl-C cancels the drain.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -17,43 +17,42 @@ use crate::node::{drain, path, set_availability};
 use crate::plan_text::text;
 use crate::progress::Progress;
 
-/// The pause between two looks at the node.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// The number of looks that must find nothing, since a move that was just decided has to show first.
-const SEEN_TWICE: usize = 2;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Consecutive empty polls that end the wait. One is not enough: a move that was just decided may not be visible yet.
+const EMPTY_POLLS: usize = 2;
 
 #[derive(Debug, Args)]
 pub(super) struct Drain {
-    /// The node, by name or id
+    /// Node name or ID
     node: String,
 
-    /// Wait until nothing is left to leave, and show what leaves. Ctrl-C stops it: the node then takes containers again
+    /// Wait for the drain and show progress. Ctrl-C cancels it and reactivates the node
     #[arg(short, long)]
     wait: bool,
 
-    /// Stop what has no restart policy instead of waiting for its end
+    /// Stop containers without a restart policy instead of waiting for them to exit
     #[arg(short, long)]
     force: bool,
 
-    /// Move volumes too. Containers that mount them stop while their data is copied, one after the other
+    /// Also move volumes, one at a time. Their containers are stopped during the copy
     #[arg(long)]
     with_volumes: bool,
 
-    /// Only show what would leave, and what cannot
+    /// Only show which containers would move and which cannot
     #[arg(long, conflicts_with_all = ["wait", "force"])]
     dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Undrain {
-    /// The node, by name or id
+    /// Node name or ID
     node: String,
 }
 
 impl Drain {
     pub(super) async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         if self.dry_run {
-            let plan = ask(client, &self.node, self.with_volumes).await?;
+            let plan = plan_drain(client, &self.node, self.with_volumes).await?;
             write!(out, "{}", text(&plan, 0))?;
             return Ok(());
         }
@@ -68,7 +67,7 @@ impl Drain {
             false => Jobs::Await,
         };
         tokio::select! {
-            left = empty(client, &self.node, self.with_volumes, jobs, out) => left,
+            result = wait_until_drained(client, &self.node, self.with_volumes, jobs, out) => result,
             _ = interrupts.recv() => {
                 set_availability(client, &self.node, Availability::Active).await?;
                 writeln!(out, "stopped: {} takes containers again", self.node)?;
@@ -86,7 +85,7 @@ impl Undrain {
     }
 }
 
-/// What to do about containers that run and have no restart policy.
+/// How to handle running containers without a restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Jobs {
     Await,
@@ -94,14 +93,16 @@ enum Jobs {
     Leave,
 }
 
-/// Has everything leave a node that can, before the node is removed. Changes nothing if nothing can. Returns the availability that
-/// the node has again if it is not removed.
+/// Drains a node before removal, unless no container can move. Returns the availability to restore if removal fails.
 pub(super) async fn before_removal(
     client: &Client,
     node: &str,
     out: &mut dyn Write,
 ) -> Result<Option<Availability>, Error> {
-    let loss = ask(client, node, false).await?.loss.unwrap_or_default();
+    let loss = plan_drain(client, node, false)
+        .await?
+        .loss
+        .unwrap_or_default();
     if loss.movable.is_empty() {
         return Ok(None);
     }
@@ -110,8 +111,8 @@ pub(super) async fn before_removal(
     let mut interrupts = signal(SignalKind::interrupt())?;
     drain(client, node, false).await?;
     tokio::select! {
-        // The manager says what is left when it refuses the removal.
-        _ = empty(client, node, false, Jobs::Leave, out) => Ok(Some(before)),
+        // The manager lists the remaining containers when it rejects the removal.
+        _ = wait_until_drained(client, node, false, Jobs::Leave, out) => Ok(Some(before)),
         _ = interrupts.recv() => {
             set_availability(client, node, before).await?;
             Err(Error::NotRemoved(node.to_owned()))
@@ -119,18 +120,18 @@ pub(super) async fn before_removal(
     }
 }
 
-async fn ask(client: &Client, node: &str, with_volumes: bool) -> Result<Plan, Error> {
-    let asked = AskPlan {
+async fn plan_drain(client: &Client, node: &str, with_volumes: bool) -> Result<Plan, Error> {
+    let request = AskPlan {
         lose: Some(node.to_owned()),
         drain: true,
         with_volumes,
         ..AskPlan::default()
     };
-    Ok(client.post(PLAN, &asked).await?)
+    Ok(client.post(PLAN, &request).await?)
 }
 
-/// Waits until a drained node has nothing left that can leave or end. Fails if something stays.
-async fn empty(
+/// Waits until no container on the node can still move or exit. Fails if any remain.
+async fn wait_until_drained(
     client: &Client,
     node: &str,
     with_volumes: bool,
@@ -139,10 +140,10 @@ async fn empty(
 ) -> Result<(), Error> {
     let out = &mut Progress::new(format!("Draining {node}"), out);
     let mut leaving = BTreeMap::new();
-    let mut told = String::new();
-    let mut seen_empty = 0;
+    let mut last_printed = String::new();
+    let mut empty_polls = 0;
     loop {
-        let loss = ask(client, node, with_volumes).await?;
+        let loss = plan_drain(client, node, with_volumes).await?;
         let loss = loss.loss.unwrap_or_default();
         let now = loss.movable.iter();
         let now: BTreeMap<_, _> = now
@@ -157,7 +158,7 @@ async fn empty(
         out.set_status(format!("{} remaining", leaving.len() + running.len()));
         for job in running.iter().filter(|_| jobs == Jobs::Stop) {
             let stop = format!("/containers/{}/stop", job.container);
-            client.tell(&stop).await?;
+            client.post_empty(&stop).await?;
             writeln!(out, "{} was stopped", job.container)?;
         }
         let names: Vec<_> = running.iter().map(|job| job.container.as_str()).collect();
@@ -168,18 +169,18 @@ async fn empty(
                 names.join(", ")
             ),
         };
-        if jobs == Jobs::Await && waits != told {
-            told = waits;
-            writeln!(out, "{told}")?;
+        if jobs == Jobs::Await && waits != last_printed {
+            last_printed = waits;
+            writeln!(out, "{last_printed}")?;
         }
-        seen_empty = match leaving.is_empty() && running.is_empty() {
-            true => seen_empty + 1,
+        empty_polls = match leaving.is_empty() && running.is_empty() {
+            true => empty_polls + 1,
             false => 0,
         };
-        if seen_empty == SEEN_TWICE {
+        if empty_polls == EMPTY_POLLS {
             return finished(node, &loss, out);
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Facts about the machine and the user's session.
+/// The privileges and environment variables of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Surroundings {
+pub struct Environment {
     /// True if the process runs as root.
     pub root: bool,
     /// The environment.
     pub variables: BTreeMap<String, String>,
 }
 
-impl Surroundings {
-    /// Reads those of this process. Skips variables that are not valid UTF-8.
+impl Environment {
+    /// Captures the current process's environment, skipping variables that are not valid UTF-8.
     pub fn of_this_process() -> Self {
         let variables = std::env::vars_os()
             .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)));
@@ -24,19 +24,19 @@ impl Surroundings {
     }
 }
 
-/// A directory from an environment variable. As XDG demands, a relative path is ignored.
-pub fn directory(surroundings: &Surroundings, variable: &str) -> Option<PathBuf> {
-    surroundings
+/// Returns the directory in an environment variable. Ignores relative paths, as XDG requires.
+pub fn directory(environment: &Environment, variable: &str) -> Option<PathBuf> {
+    environment
         .variables
         .get(variable)
         .map(PathBuf::from)
         .filter(|path| path.is_absolute())
 }
 
-/// The default socket.
-pub fn default_socket(surroundings: &Surroundings) -> Option<PathBuf> {
-    if surroundings.root {
+/// Returns the manager's default socket path.
+pub fn default_socket(environment: &Environment) -> Option<PathBuf> {
+    if environment.root {
         return Some("/run/flotilla.sock".into());
     }
-    directory(surroundings, "XDG_RUNTIME_DIR").map(|dir| dir.join("flotilla.sock"))
+    directory(environment, "XDG_RUNTIME_DIR").map(|dir| dir.join("flotilla.sock"))
 }

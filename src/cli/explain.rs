@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::address::Target;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::decision_text::text;
 use crate::keywords::one_of;
 
@@ -16,13 +16,13 @@ use crate::keywords::one_of;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Explain {
-    /// The container, by name or id; for a refused one, the name that it should have had. Or the name of an autoscaled service
+    /// Container name or ID, the requested name of a rejected container, or the name of an autoscaled service
     container: String,
 
     #[command(flatten)]
     target: Target,
 
-    /// Print JSON instead of text
+    /// Output format
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["text", "json"]))]
     format: Option<String>,
 }
@@ -34,15 +34,15 @@ Examples:
   See why web is where it is:
     flotilla explain web";
 
-/// A decision of either kind.
+/// A placement or autoscaling decision.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Answer {
+enum Explanation {
     Placed(Box<Decision>),
     Scaled(ScaleDecision),
 }
 
-impl Answer {
+impl Explanation {
     fn text(&self) -> String {
         match self {
             Self::Placed(decision) => text(decision),
@@ -56,8 +56,8 @@ impl Explain {
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let container = utf8_percent_encode(&self.container, NON_ALPHANUMERIC);
         let path = format!("{DECISIONS}/{container}");
-        ask(&self.target, async |client| {
-            let decision: Answer = client.get(&path).await?;
+        with_client(&self.target, async |client| {
+            let decision: Explanation = client.get(&path).await?;
             if self.format.as_deref() == Some("json") {
                 let json = serde_json::to_string_pretty(&decision).map_err(io::Error::from)?;
                 writeln!(out, "{json}")?;

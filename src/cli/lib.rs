@@ -1,7 +1,7 @@
-//! The command line of `flotilla`.
+//! The administrative commands of `flotilla`, one file per command.
 //!
-//! **Invariant**: one file per command defines its arguments. `flotilla-app` runs `serve`, and `restore` and `recover` are for
-//! managers that do not run; all other commands are clients of a running manager.
+//! `restore` and `recover` work on a stopped manager's data; the others are clients of a running manager. `serve` is in
+//! `flotilla-app`.
 
 mod address;
 mod backup;
@@ -56,5 +56,5 @@ pub use rotate::Files;
 pub use settings::Settings;
 pub use volume::Volume;
 
-pub use environment::{Surroundings, default_socket, directory};
+pub use environment::{Environment, default_socket, directory};
 pub use paths::Base;

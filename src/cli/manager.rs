@@ -3,15 +3,17 @@
 use std::io::Write;
 
 use clap::{Args, Subcommand};
-use flotilla_model::admin_api::{AskToken, JoinToken, MANAGERS, Manager as Shown, ManagerRole};
+use flotilla_model::admin_api::{
+    AskToken, JoinToken, MANAGERS, Manager as ManagerInfo, ManagerRole,
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::node_table::aligned;
 
-/// Characters of an id in the list. They are enough to tell managers apart.
+/// Length of the abbreviated IDs in the list.
 const ID_DIGITS: usize = 12;
 
 /// The arguments of `flotilla manager`.
@@ -30,23 +32,23 @@ enum Command {
     /// List the managers
     #[command(visible_alias = "list")]
     Ls,
-    /// Print the command that makes another machine a manager
+    /// Print the command that joins another manager to the cluster
     Token {
-        /// Make the tokens worthless that were printed before
+        /// Invalidate all earlier tokens
         #[arg(long)]
         rotate: bool,
     },
-    /// Remove managers for good: one that is to come back joins again, with an empty data directory
+    /// Remove managers permanently. To rejoin, a manager needs an empty data directory
     #[command(visible_alias = "remove")]
     Rm {
-        /// The managers, by address or by the beginning of the id
+        /// Manager addresses or ID prefixes
         #[arg(required = true, value_name = "MANAGER")]
         managers: Vec<String>,
-        /// Remove them even if they still answer
+        /// Remove managers even if they are reachable
         #[arg(short, long)]
         force: bool,
     },
-    /// Have another manager lead
+    /// Transfer leadership to another manager
     StepDown,
 }
 
@@ -64,23 +66,23 @@ Examples:
 impl Manager {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| match self.command {
+        with_client(&self.target, async |client| match self.command {
             Command::Ls => {
-                let all: Vec<Shown> = client.get(MANAGERS).await?;
+                let all: Vec<ManagerInfo> = client.get(MANAGERS).await?;
                 write!(out, "{}", table(&all))?;
                 Ok(())
             }
             Command::Token { rotate } => {
-                let asked = AskToken { rotate };
+                let request = AskToken { rotate };
                 let JoinToken { address, token } =
-                    client.post(&format!("{MANAGERS}/token"), &asked).await?;
+                    client.post(&format!("{MANAGERS}/token"), &request).await?;
                 writeln!(out, "flotilla serve --join {address} --token {token}")?;
                 Ok(())
             }
             Command::Rm { managers, force } => remove(&managers, force, client, out).await,
             Command::StepDown => {
                 let path = format!("{MANAGERS}/step-down");
-                Ok(client.tell(&path).await?)
+                Ok(client.post_empty(&path).await?)
             }
         })
     }
@@ -107,7 +109,7 @@ async fn remove(
     }
 }
 
-fn table(all: &[Shown]) -> String {
+fn table(all: &[ManagerInfo]) -> String {
     let mut rows = vec![["ID", "ADDRESS", "ROLE", "REACHABLE", "BEHIND"].map(str::to_owned)];
     rows.extend(all.iter().map(|one| {
         let role = match one.role {
@@ -135,8 +137,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_says_who_leads_and_who_is_gone() {
-        let one = |digit: &str, role, reachable, behind| Shown {
+    fn table_shows_roles_and_reachability() {
+        let one = |digit: &str, role, reachable, behind| ManagerInfo {
             id: digit.repeat(32),
             address: (digit != "c").then(|| format!("10.0.0.{digit}:2376")),
             role,

@@ -1,4 +1,4 @@
-//! `flotilla network check`: how the hosts of a network reach each other, and what is wrong.
+//! `flotilla network check`: diagnoses connectivity in overlay networks.
 
 use std::io::Write;
 
@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::keywords::one_of;
 use crate::network_text::text;
 
@@ -25,20 +25,19 @@ pub struct Network {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show loss and round trip between the hosts of networks, and what is wrong
+    /// Show packet loss, round-trip times and problems between a network's nodes
     ///
-    /// For each host of a network there is a row: packets that were lost on the way to each other host, and the time
-    /// there and back. The last column has the small container that joins the host to the others, which no other list
-    /// shows. Fails if something is wrong.
+    /// Each row shows one node's links to the others. The last column shows the node's switch container, which is
+    /// hidden from other lists. Exits with an error if problems are found.
     Check(Check),
 }
 
 #[derive(Debug, Args)]
 struct Check {
-    /// The network, by name or id; default: all that cross hosts
+    /// Network name or ID [default: all overlay networks]
     network: Option<String>,
 
-    /// Print as JSON
+    /// Output format
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["json"]))]
     format: Option<String>,
 }
@@ -51,8 +50,8 @@ Examples:
 impl Network {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        let Command::Check(asked) = self.command;
-        ask(&self.target, async |client| asked.run(client, out).await)
+        let Command::Check(args) = self.command;
+        with_client(&self.target, async |client| args.run(client, out).await)
     }
 }
 
@@ -72,11 +71,11 @@ impl Check {
             }
             None => write!(out, "{}", text(&checks))?,
         }
-        let wrong = checks.iter().filter(|check| !check.problems.is_empty());
-        let wrong: Vec<_> = wrong.map(|check| &*check.name).collect();
-        match wrong.is_empty() {
+        let unhealthy = checks.iter().filter(|check| !check.problems.is_empty());
+        let unhealthy: Vec<_> = unhealthy.map(|check| &*check.name).collect();
+        match unhealthy.is_empty() {
             true => Ok(()),
-            false => Err(Error::Networks(wrong.join(", "))),
+            false => Err(Error::Networks(unhealthy.join(", "))),
         }
     }
 }

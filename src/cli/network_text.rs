@@ -1,13 +1,11 @@
-//! Formats the checks of networks for people.
-//!
-//! **Invariant**: the text depends only on the manager's answer.
+//! Text output of `flotilla network check`.
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkNode, NetworkPath, SwitchState};
 use flotilla_planner::overlay::protocol::configuration::Condition;
 
 use crate::node_table::aligned;
 
-/// Limit for the nodes that are columns. With more of them, only ways that are not good are shown.
+/// Maximum number of nodes in the matrix. Larger networks list only their unhealthy links.
 const COLUMNS: usize = 10;
 
 /// Formats all checks.
@@ -37,11 +35,11 @@ fn one(check: &NetworkCheck) -> String {
     text
 }
 
-/// A row and a column for each node.
+/// Formats a matrix with a row and a column per node.
 fn table(check: &NetworkCheck) -> String {
     let names = check.nodes.iter().map(|one| one.node.clone());
-    let head = std::iter::once("FROM \\ TO".to_owned()).chain(names);
-    let mut rows: Vec<Vec<String>> = vec![head.chain(["SWITCH".to_owned()]).collect()];
+    let header = std::iter::once("FROM \\ TO".to_owned()).chain(names);
+    let mut rows: Vec<Vec<String>> = vec![header.chain(["SWITCH".to_owned()]).collect()];
     for from in &check.nodes {
         let cells = check.nodes.iter().map(|to| {
             let mut paths = check.paths.iter();
@@ -55,7 +53,7 @@ fn table(check: &NetworkCheck) -> String {
     aligned(&rows, &columns)
 }
 
-/// A row for each way that is not good.
+/// Formats a summary and a row per unhealthy link.
 fn list(check: &NetworkCheck) -> String {
     let is_good = |path: &&NetworkPath| path.condition == Condition::Good;
     let (good, others): (Vec<_>, Vec<_>) = check.paths.iter().partition(is_good);
@@ -83,7 +81,7 @@ fn list(check: &NetworkCheck) -> String {
 fn cell(path: &NetworkPath) -> String {
     let loss = match path.condition {
         Condition::Unknown => return "?".to_owned(),
-        // The last ones count: what was lost before the cut says nothing.
+        // The link is down now, so its earlier loss rate is irrelevant.
         Condition::Silent => return "100%".to_owned(),
         Condition::Good | Condition::Lossy | Condition::SmallOnly => path.loss_percent,
     };
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_one_shows_what_is_not_good() {
+    fn large_network_lists_only_unhealthy_links() {
         assert_eq!(
             text(&[check(50)]),
             "shop: UDP port 4793, packets of up to 1450 bytes\n\

@@ -13,10 +13,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::drain::{Drain, Undrain, before_removal};
 use crate::keywords::one_of;
-use crate::node_table::{Filter, is_wanted, table};
+use crate::node_table::{Filter, matches_filters, table};
 use crate::superseded::about;
 
 /// The arguments of `flotilla node`.
@@ -32,58 +32,58 @@ pub struct Node {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the nodes, and the engines that have not joined yet
+    /// List nodes, including engines that have not joined yet
     ///
-    /// Placement uses the reserved amounts (`docker run --cpus --memory`), not the actual use. MEMORY USED is what
-    /// the node's running containers use now, as in `docker stats`.
+    /// Placement is based on reservations (`docker run --cpus --memory`), not usage. MEMORY USED is the current usage
+    /// of running containers, as in `docker stats`.
     #[command(visible_alias = "list")]
     Ls(Ls),
     /// Add an engine to the cluster
     ///
-    /// Prints the name of the new node. If its engine has containers of this cluster, they get their names back, so a
-    /// removed node can be added again. Former tasks of services are stopped first. Containers and volumes that were replaced in the meantime are kept apart, and
-    /// the command prints what can be done with them. The engine must answer now.
+    /// Prints the new node's name. The engine must be reachable. When a removed node is added again, its former service
+    /// tasks are stopped and its containers regain their names. Containers and volumes that were replaced in the
+    /// meantime are set aside, and the command prints your options.
     Add(Add),
     /// Remove nodes from the cluster
     ///
-    /// What can run elsewhere leaves them first, as with `drain`. What stays is not removed from their engines. If the removal is
-    /// refused, or stopped by Ctrl-C, the node takes containers as before.
+    /// Each node is drained first. Containers that cannot move are left on its engine. If the removal is rejected or
+    /// cancelled with Ctrl-C, the node's availability is restored.
     ///
-    /// The manager remembers the removal: an engine in its settings (--engine) does not join again at the next start, only with
-    /// `flotilla node add`. This also works for an engine that has not joined yet.
+    /// An engine configured with --engine does not rejoin on restart; use `flotilla node add`. Engines that have not
+    /// joined yet can also be removed.
     #[command(visible_alias = "remove")]
     Rm(Rm),
-    /// Move all containers away from a node, before it is switched off for long
+    /// Move all containers off a node
     ///
-    /// Containers with a restart policy are made anew on other nodes, and stop here once the new ones run. Volumes stay, and
-    /// with them what has data there, unless --with-volumes moves them too. The node takes nothing new until `undrain`.
+    /// Containers with a restart policy are recreated on other nodes, and stopped once their replacements run. Volumes
+    /// and their containers stay unless you pass --with-volumes. The node accepts no new containers until `undrain`.
     Drain(Drain),
-    /// Let a drained node take containers again
+    /// Make a drained node schedulable again
     Undrain(Undrain),
-    /// Say that a node will be away for a while, so that its containers wait for it
+    /// Suspend rescheduling for a node during planned downtime
     Maintenance(Maintenance),
-    /// Say that a node's machine is off, so that everything may leave it at once
+    /// Confirm that a node is powered off, so its containers are rescheduled immediately
     ///
-    /// Containers with the label com.flotilla.exclusive=true must not run twice, and leave a silent node only then. Say it only if
-    /// nothing runs on the machine any more. Refused if the node answers.
+    /// Containers labelled com.flotilla.exclusive=true must never run twice, so they leave an unreachable node only
+    /// after this. Make sure that nothing runs on the machine. Fails if the node responds.
     ConfirmLost(ConfirmLost),
-    /// Change labels, availability, address or endpoint of a node
+    /// Change a node's labels, availability, address or endpoint
     Update(Update),
-    /// Show all details of nodes, as JSON
+    /// Show node details as JSON
     Inspect(Inspect),
 }
 
 #[derive(Debug, Args)]
 struct Ls {
-    /// Print one JSON object a line instead of a table
+    /// Output format; json prints one object per line
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["table", "json"]))]
     format: Option<String>,
 
-    /// Print names only; engines that have not joined have none
+    /// Print only names, omitting engines that have not joined
     #[arg(short, long, conflicts_with = "format")]
     quiet: bool,
 
-    /// Show only nodes with this name=, status=, availability= or label=KEY[=VALUE]; may be given more than once
+    /// Filter by name=, status=, availability= or label=KEY[=VALUE] (repeatable)
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::read)]
     filter: Vec<Filter>,
 }
@@ -94,27 +94,26 @@ struct Add {
     /// ssh://USER@HOST, or unix:///PATH
     endpoint: String,
 
-    /// Name of the node [default: the name in the manager's settings, else its hostname]
+    /// Node name [default: the name in the manager's settings, else the hostname]
     #[arg(long)]
     name: Option<String>,
 
-    /// Show its published ports with this IP address [default: the host of its endpoint]
+    /// IP address reported for published ports [default: the endpoint's host]
     #[arg(long, value_name = "IP")]
     address: Option<String>,
 
-    /// Add a label; may be given more than once
+    /// Add a label (repeatable)
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 struct Rm {
-    /// The nodes, by name or id; an engine that has not joined, by its endpoint
+    /// Node names or IDs, or endpoints of engines that have not joined
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 
-    /// Remove a node even if it has containers of the cluster: they stay on its engine unchanged, but the cluster no
-    /// longer manages them, and their names become free
+    /// Remove the node even if it has containers. They stay on the engine unmanaged, and their names are released
     #[arg(short, long)]
     force: bool,
 }
@@ -122,50 +121,50 @@ struct Rm {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).multiple(true))]
 struct Update {
-    /// The node, by name or id
+    /// Node name or ID
     node: String,
 
-    /// Add or change a label; may be given more than once
+    /// Add or change a label (repeatable)
     #[arg(long = "label-add", group = "change", value_name = "KEY=VALUE")]
     add_labels: Vec<String>,
 
-    /// Remove a label; may be given more than once
+    /// Remove a label (repeatable)
     #[arg(long = "label-rm", group = "change", value_name = "KEY")]
     remove_labels: Vec<String>,
 
-    /// Availability for new containers: active takes them; pause takes none; drain also moves those away that it has
-    #[arg(long, group = "change", value_name = "WORD", ignore_case = true, value_parser = one_of(["active", "pause", "drain"]))]
+    /// active accepts new containers, pause does not, and drain also moves existing ones away
+    #[arg(long, group = "change", value_name = "MODE", ignore_case = true, value_parser = one_of(["active", "pause", "drain"]))]
     availability: Option<String>,
 
-    /// Show its published ports with this IP address
+    /// IP address reported for published ports
     #[arg(long, group = "change", value_name = "IP")]
     address: Option<String>,
 
-    /// Reach its engine at this endpoint from now on, given as for `node add`. It must be the same engine. The node keeps its
-    /// containers, volumes and labels, and nothing restarts
+    /// New endpoint of the same engine, as for `node add`. Containers, volumes and labels are kept, and nothing
+    /// restarts
     #[arg(long, group = "change", value_name = "URL")]
     endpoint: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct Maintenance {
-    /// The node, by name or id
+    /// Node name or ID
     node: String,
 
-    /// The time for which its containers wait for it: 10m, 1h 30m. 0 ends the maintenance
-    #[arg(long = "for", value_name = "TIME", value_parser = read_duration)]
+    /// Length of the maintenance window, such as 10m or 1h 30m; 0 ends it
+    #[arg(long = "for", value_name = "DURATION", value_parser = read_duration)]
     time: Duration,
 }
 
 #[derive(Debug, Args)]
 struct ConfirmLost {
-    /// The node, by name or id
+    /// Node name or ID
     node: String,
 }
 
 #[derive(Debug, Args)]
 struct Inspect {
-    /// The nodes, by name or id
+    /// Node names or IDs
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
 }
@@ -200,7 +199,7 @@ Examples:
 impl Node {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| match self.command {
+        with_client(&self.target, async |client| match self.command {
             Command::Ls(ls) => ls.run(client, out).await,
             Command::Add(add) => add.run(client, out).await,
             Command::Rm(rm) => rm.run(client, out).await,
@@ -222,7 +221,7 @@ impl Ls {
             // To standard error, because scripts read standard output.
             writeln!(io::stderr(), "{NO_NODES}")?;
         }
-        nodes.retain(|node| is_wanted(node, &self.filter));
+        nodes.retain(|node| matches_filters(node, &self.filter));
         if self.quiet {
             for name in nodes.iter().filter_map(|node| node.spec.name.as_ref()) {
                 writeln!(out, "{name}")?;
@@ -244,13 +243,13 @@ impl Ls {
 
 impl Add {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-        let asked = AddNode {
+        let request = AddNode {
             endpoint: self.endpoint,
             name: self.name,
             address: self.address,
             labels: labels(&self.labels)?,
         };
-        let added: admin_api::Node = client.post(NODES, &asked).await?;
+        let added: admin_api::Node = client.post(NODES, &request).await?;
         writeln!(out, "{}", added.spec.name.as_deref().unwrap_or_default())?;
         // To standard error, because scripts read only the name.
         io::stderr().write_all(about(&added).as_bytes())?;
@@ -267,8 +266,8 @@ impl Rm {
                 true => None,
                 false => match before_removal(client, node, &mut io::stderr()).await {
                     Err(stopped @ Error::NotRemoved(_)) => return Err(stopped),
-                    // An engine that has not joined cannot be asked about, but removed.
-                    asked => asked.ok().flatten(),
+                    // An engine that has not joined cannot be drained, but can be removed.
+                    result => result.ok().flatten(),
                 },
             };
             match client.delete(&format!("{}{force}", path(node))).await {
@@ -296,7 +295,7 @@ impl Update {
             "drain" => Availability::Drain,
             _ => Availability::Active,
         });
-        let mut asked = UpdateNode {
+        let mut request = UpdateNode {
             add_labels: labels(&self.add_labels)?,
             remove_labels: self.remove_labels.into_iter().collect(),
             availability,
@@ -305,14 +304,14 @@ impl Update {
             maintenance_seconds: None,
         };
         if let Some(endpoint) = self.endpoint {
-            let address = asked.address.take();
+            let address = request.address.take();
             let path = format!("{}/endpoint", path(&self.node));
             let _: admin_api::Node = client
                 .post(&path, &SetEndpoint { endpoint, address })
                 .await?;
         }
-        if asked != UpdateNode::default() {
-            update(client, &self.node, &asked).await?;
+        if request != UpdateNode::default() {
+            update(client, &self.node, &request).await?;
         }
         writeln!(out, "{}", self.node)?;
         Ok(())
@@ -322,11 +321,11 @@ impl Update {
 impl Maintenance {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let seconds = u32::try_from(self.time.as_secs()).unwrap_or(u32::MAX);
-        let asked = UpdateNode {
+        let request = UpdateNode {
             maintenance_seconds: Some(seconds),
             ..UpdateNode::default()
         };
-        update(client, &self.node, &asked).await?;
+        update(client, &self.node, &request).await?;
         writeln!(out, "{}", self.node)?;
         Ok(())
     }
@@ -335,40 +334,40 @@ impl Maintenance {
 impl ConfirmLost {
     async fn run(self, client: &Client, out: &mut dyn Write) -> Result<(), Error> {
         let path = format!("{}/confirm-lost", path(&self.node));
-        client.tell(&path).await?;
+        client.post_empty(&path).await?;
         writeln!(out, "{}", self.node)?;
         Ok(())
     }
 }
 
 /// Changes the settings of a node.
-async fn update(client: &Client, node: &str, asked: &UpdateNode) -> Result<(), Error> {
+async fn update(client: &Client, node: &str, request: &UpdateNode) -> Result<(), Error> {
     let path = format!("{}/update", path(node));
-    let _: admin_api::Node = client.post(&path, asked).await?;
+    let _: admin_api::Node = client.post(&path, request).await?;
     Ok(())
 }
 
-/// Sets whether a node takes containers.
+/// Sets a node's availability.
 pub(super) async fn set_availability(
     client: &Client,
     node: &str,
     availability: Availability,
 ) -> Result<(), Error> {
-    let asked = UpdateNode {
+    let request = UpdateNode {
         availability: Some(availability),
         ..UpdateNode::default()
     };
-    update(client, node, &asked).await
+    update(client, node, &request).await
 }
 
-/// Has containers leave a node, with their volumes if those are to go too.
+/// Starts draining a node.
 pub(super) async fn drain(client: &Client, node: &str, with_volumes: bool) -> Result<(), Error> {
-    let asked = UpdateNode {
+    let request = UpdateNode {
         availability: Some(Availability::Drain),
         with_volumes,
         ..UpdateNode::default()
     };
-    update(client, node, &asked).await
+    update(client, node, &request).await
 }
 
 impl Inspect {
@@ -418,8 +417,8 @@ mod tests {
         };
         let all = read(&["zone=b", "expr=a==b", "bare"]).expect("labels");
         assert_eq!(all, r#"{"bare": "", "expr": "a==b", "zone": "b"}"#);
-        let said = read(&["=b"]).expect_err("no key").to_string();
-        assert_eq!(said, "`=b` is no label: give KEY=VALUE");
+        let message = read(&["=b"]).expect_err("no key").to_string();
+        assert_eq!(message, "`=b` is no label: give KEY=VALUE");
     }
 
     #[test]

@@ -1,6 +1,4 @@
-//! Formats nodes for people, one per line, and applies `--filter`.
-//!
-//! **Invariant**: the text depends only on the nodes and the time.
+//! The table and filters of `flotilla node ls`.
 
 use flotilla_model::admin_api::{Generic, Node, Resources, State};
 use flotilla_model::resources::{Kind, Memory};
@@ -24,18 +22,18 @@ enum Key {
 impl Filter {
     /// Parses `KEY=VALUE`.
     pub(super) fn read(text: &str) -> Result<Self, String> {
-        let wrong = || {
+        let invalid = || {
             format!(
                 "`{text}` must be name=, status=, availability= or label= with a value, as in status=down"
             )
         };
-        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
+        let (key, value) = text.split_once('=').ok_or_else(invalid)?;
         let key = match &*key.trim().to_ascii_lowercase() {
             "name" => Key::Name,
             "status" => Key::Status,
             "availability" => Key::Availability,
             "label" => Key::Label,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         Ok(Self {
             key,
@@ -43,10 +41,10 @@ impl Filter {
         })
     }
 
-    fn holds(&self, node: &Node) -> bool {
+    fn matches(&self, node: &Node) -> bool {
         match self.key {
             Key::Name => node.spec.name.as_deref() == Some(&self.value),
-            Key::Status => word(node.status.state).eq_ignore_ascii_case(&self.value),
+            Key::Status => state_name(node.status.state).eq_ignore_ascii_case(&self.value),
             Key::Availability => node
                 .spec
                 .availability
@@ -59,10 +57,10 @@ impl Filter {
 
 /// Returns true if the node passes all filters. As in Docker's lists, one of several filters with the same key is
 /// enough, except for labels.
-pub(super) fn is_wanted(node: &Node, filters: &[Filter]) -> bool {
+pub(super) fn matches_filters(node: &Node, filters: &[Filter]) -> bool {
     filters.iter().all(|filter| {
         let same = |other: &&Filter| other.key == filter.key && filter.key != Key::Label;
-        filter.holds(node) || filters.iter().filter(same).any(|other| other.holds(node))
+        filter.matches(node) || filters.iter().filter(same).any(|other| other.matches(node))
     })
 }
 
@@ -79,7 +77,7 @@ fn has_label(node: &Node, wanted: &str) -> bool {
     found.is_some_and(|found| value.is_none_or(|value| value == found))
 }
 
-/// The table of `flotilla node ls`. Columns for generic resources and labels appear only if some node has any.
+/// Formats the table. Columns for generic resources and labels are omitted if empty.
 pub(super) fn table(nodes: &[Node], now: Timestamp) -> String {
     let mut rows = vec![
         [
@@ -127,7 +125,7 @@ fn row(node: &Node, now: Timestamp) -> [String; 11] {
             String::new(),
         ];
     };
-    let has = description.allocatable.unwrap_or(description.resources);
+    let capacity = description.allocatable.unwrap_or(description.resources);
     let labels = node.spec.labels.iter();
     let labels: Vec<_> = labels
         .map(|(key, value)| format!("{key}={value}"))
@@ -137,11 +135,11 @@ fn row(node: &Node, now: Timestamp) -> [String; 11] {
         status(node, now),
         node.spec.availability.to_string(),
         format!("{} ({} running)", node.containers, node.running),
-        cpus(node.reserved, has),
+        cpus(node.reserved, capacity),
         format!(
             "{} / {}",
             Memory(node.reserved.memory_bytes),
-            Memory(has.memory_bytes)
+            Memory(capacity.memory_bytes)
         ),
         node.used_memory_bytes
             .map_or_else(|| "-".to_owned(), |bytes| Memory(bytes).to_string()),
@@ -164,30 +162,33 @@ fn generic(node: &Node) -> String {
     }
 }
 
-fn cpus(reserved: Resources, has: Resources) -> String {
+fn cpus(reserved: Resources, capacity: Resources) -> String {
     let cpus = |nanos| Kind::Cpu.amount(nanos);
-    format!("{} / {}", cpus(reserved.cpu_nanos), cpus(has.cpu_nanos))
+    format!(
+        "{} / {}",
+        cpus(reserved.cpu_nanos),
+        cpus(capacity.cpu_nanos)
+    )
 }
 
 /// Formats the status: `Ready`, `Down 41s ago: connection refused`.
 fn status(node: &Node, now: Timestamp) -> String {
-    let word = word(node.status.state);
+    let state_name = state_name(node.status.state);
     let since = match (node.status.state, node.last_seen) {
         (State::Down, Some(seen)) => format!(" {} ago", age(now.duration_since(seen).as_secs())),
         _ => String::new(),
     };
     match node.status.message.as_str() {
-        "" => format!("{word}{since}"),
-        // The text after the colon says what to do. The table has no room for it; `inspect` and `docker info` show
-        // it.
+        "" => format!("{state_name}{since}"),
+        // The advice after the colon is too long for the table; `inspect` and `docker info` show it.
         message => {
             let what = message.split(": ").next().unwrap_or(message);
-            format!("{word}{since}: {what}")
+            format!("{state_name}{since}: {what}")
         }
     }
 }
 
-const fn word(state: State) -> &'static str {
+const fn state_name(state: State) -> &'static str {
     match state {
         State::Ready => "Ready",
         State::Suspect => "Suspect",
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_aligned_and_says_what_is_wrong() {
+    fn table_is_aligned_and_shows_errors() {
         let nodes = [
             node("alpha", State::Ready, ""),
             node("b", State::Down, "connection refused: does it run?"),
@@ -352,7 +353,7 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
     }
 
     #[test]
-    fn filters_leave_what_is_wanted() {
+    fn filters_select_matching_nodes() {
         let nodes = [
             node("alpha", State::Ready, ""),
             node("b", State::Down, "refused"),
@@ -363,7 +364,7 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
                 .iter()
                 .map(|text| Filter::read(text).expect(text))
                 .collect();
-            let left = nodes.iter().filter(|node| is_wanted(node, &filters));
+            let left = nodes.iter().filter(|node| matches_filters(node, &filters));
             left.map(|node| node.endpoint[6..].replace(":2375", ""))
                 .collect::<Vec<_>>()
                 .join(" ")
@@ -375,9 +376,9 @@ b       Down 41s ago: connection refused   active         3 (2 running)   0.5 / 
         assert_eq!(left(&["label=disk"]), "alpha b");
         assert_eq!(left(&["label=disk=ssd", "label=disk=hdd"]), "");
         assert_eq!(left(&["availability=pause"]), "");
-        for wrong in ["name", "state=down", "=x"] {
-            let said = Filter::read(wrong).expect_err(wrong);
-            assert!(said.ends_with("as in status=down"), "{said}");
+        for invalid in ["name", "state=down", "=x"] {
+            let message = Filter::read(invalid).expect_err(invalid);
+            assert!(message.ends_with("as in status=down"), "{message}");
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-/// The directories at which relative paths start.
+/// The directories against which relative paths are resolved.
 #[derive(Debug, Clone, Copy)]
 pub struct Base<'a> {
     /// Empty for the working directory.
@@ -14,19 +14,19 @@ pub struct Base<'a> {
 }
 
 impl<'a> Base<'a> {
-    /// The base for a flag or variable.
+    /// Returns the base for a flag or variable.
     pub fn working_directory(home: Option<&'a Path>) -> Self {
         let directory = Path::new("");
         Self { directory, home }
     }
 
-    /// The base for a setting in `file`.
+    /// Returns the base for a setting in `file`.
     pub fn beside(file: &'a Path, home: Option<&'a Path>) -> Self {
         let directory = file.parent().unwrap_or(Path::new(""));
         Self { directory, home }
     }
 
-    /// The absolute form of a path.
+    /// Resolves a path to an absolute one.
     pub fn path(self, text: &str) -> Result<PathBuf, String> {
         let given = Path::new(text);
         let joined = match (given.strip_prefix("~"), self.home) {
@@ -39,10 +39,9 @@ impl<'a> Base<'a> {
         std::path::absolute(joined).map_err(|error| format!("cannot resolve {text}: {error}"))
     }
 
-    /// An address with its scheme in lower case, and with the paths in `unix://./x.sock` and `tcp://h:1?tls=certs` made
-    /// absolute.
+    /// Lowercases an address's scheme and resolves the paths in `unix://./x.sock` and `tcp://h:1?tls=certs`.
     ///
-    /// `unix://run/x.sock` stays as it is, and is then rejected: more often than not it lacks its third slash.
+    /// `unix://run/x.sock` is left to be rejected later, because it most likely lacks its third slash.
     pub fn address(self, text: &str) -> Result<String, String> {
         let Some((scheme, rest)) = text.split_once("://") else {
             return Ok(text.to_owned());

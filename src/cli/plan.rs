@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use clap::{ArgGroup, Args};
-use flotilla_model::admin_api::{AskPlan, PLAN, Plan as Answer};
+use flotilla_model::admin_api::{AskPlan, PLAN, Plan as PlanResponse};
 use flotilla_model::parse::{read_cpus, read_size};
 
 use crate::address::Target;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::keywords::one_of;
 use crate::plan_text::text;
 
@@ -21,46 +21,46 @@ pub struct Plan {
     #[arg(long, group = "what", value_name = "COUNT")]
     count: Option<u32>,
 
-    /// CPUs that each one requests
+    /// CPUs per container
     #[arg(long, group = "what", value_name = "NUMBER", value_parser = read_cpus)]
     cpus: Option<u64>,
 
-    /// Memory that each one requests: 512m, 2g
+    /// Memory per container, such as 512m or 2g
     #[arg(short, long, group = "what", value_name = "SIZE", value_parser = read_size)]
     memory: Option<usize>,
 
-    /// GPUs that each one requests; `all` for all of a node
+    /// GPUs per container, or `all` for all of a node's GPUs
     #[arg(long, group = "what", value_name = "NUMBER", value_parser = read_gpus)]
     gpus: Option<i64>,
 
-    /// Image of the containers [default: one that every node has]
+    /// Container image [default: assume that every node has the image]
     #[arg(long, group = "what")]
     image: Option<String>,
 
-    /// Constraint, as in zone==b; may be given more than once
+    /// Constraint, as in zone==b (repeatable)
     #[arg(long = "constraint", group = "what", value_name = "EXPRESSION")]
     constraints: Vec<String>,
 
-    /// Affinity, as in container!=web; may be given more than once
+    /// Affinity, as in container!=web (repeatable)
     #[arg(long = "affinity", group = "what", value_name = "EXPRESSION")]
     affinities: Vec<String>,
 
-    /// Label; may be given more than once
+    /// Label (repeatable)
     #[arg(short, long = "label", group = "what", value_name = "KEY=VALUE")]
     labels: Vec<String>,
 
     /// Placement strategy [default: the cluster's]
-    #[arg(long, group = "what", value_name = "WORD", ignore_case = true, value_parser = one_of(["spread", "binpack", "random"]))]
+    #[arg(long, group = "what", value_name = "MODE", ignore_case = true, value_parser = one_of(["spread", "binpack", "random"]))]
     strategy: Option<String>,
 
-    /// Assume that this node is lost: show which of its containers could run elsewhere, and which could not
+    /// Simulate losing this node, and show which of its containers could run elsewhere
     #[arg(long, group = "what", value_name = "NODE")]
     lose: Option<String>,
 
     #[command(flatten)]
     target: Target,
 
-    /// Print JSON instead of text
+    /// Output format
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = one_of(["text", "json"]))]
     format: Option<String>,
 }
@@ -80,9 +80,9 @@ impl Plan {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let count = self.count.unwrap_or(1);
-        let asked = self.asked();
-        ask(&self.target, async |client| {
-            let plan: Answer = client.post(PLAN, &asked).await?;
+        let request = self.request();
+        with_client(&self.target, async |client| {
+            let plan: PlanResponse = client.post(PLAN, &request).await?;
             if self.format.as_deref() == Some("json") {
                 let json = serde_json::to_string_pretty(&plan).map_err(io::Error::from)?;
                 writeln!(out, "{json}")?;
@@ -93,8 +93,8 @@ impl Plan {
         })
     }
 
-    fn asked(&self) -> AskPlan {
-        let only_loses = self.count.is_none()
+    fn request(&self) -> AskPlan {
+        let is_loss_only = self.count.is_none()
             && self.cpus.is_none()
             && self.memory.is_none()
             && self.gpus.is_none()
@@ -104,7 +104,7 @@ impl Plan {
             && self.affinities.is_empty()
             && self.labels.is_empty();
         AskPlan {
-            create: (!only_loses).then(|| self.create()),
+            create: (!is_loss_only).then(|| self.create()),
             count: self.count,
             lose: self.lose.clone(),
             with_volumes: false,
@@ -112,7 +112,7 @@ impl Plan {
         }
     }
 
-    /// The body of a create request with these wishes.
+    /// Builds a container create body from the options.
     fn create(&self) -> serde_json::Value {
         let mut labels: BTreeMap<String, String> = self
             .labels

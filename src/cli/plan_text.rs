@@ -1,6 +1,4 @@
-//! Formats the result of a dry run for people.
-//!
-//! **Invariant**: the text depends only on the plan.
+//! Text output of `flotilla plan`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +6,7 @@ use flotilla_model::admin_api::{Loss, Plan};
 
 use crate::decision_text;
 
-/// Formats a plan for people. `count` is the requested number of containers.
+/// Formats a plan. `count` is the requested number of containers.
 pub(super) fn text(plan: &Plan, count: u32) -> String {
     let mut text = String::new();
     let mut line = |words: String| {
@@ -76,7 +74,7 @@ mod tests {
     use flotilla_model::admin_api::{Moved, Stranded};
 
     #[test]
-    fn a_loss_reads_as_sentences() {
+    fn formats_node_loss() {
         let plan = Plan {
             loss: Some(Loss {
                 node: "host1".to_owned(),

@@ -1,33 +1,32 @@
-//! `flotilla rebalance`: has containers move so that nodes are as full as the strategy wants them, and shows it.
+//! `flotilla rebalance`: moves containers according to the placement strategy.
 //!
-//! The manager begins a few moves each time it is asked. So whoever stops this command stops what has not begun.
+//! Each request starts a few moves, so interrupting the command prevents further ones.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use flotilla_model::admin_api::{AskRebalance, REBALANCE, Rebalance as Answer};
+use flotilla_model::admin_api::{AskRebalance, REBALANCE, Rebalance as RebalanceResponse};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::progress::Progress;
 use crate::rebalance_text::{finished, moves, plan};
 
-/// The pause between two questions to the manager.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments of `flotilla rebalance`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Rebalance {
-    /// Only show what would move, and how full the nodes would be
+    /// Only show the planned moves and the resulting reservations
     #[arg(long)]
     dry_run: bool,
 
-    /// Limit for the moves; containers that must be together count as one
+    /// Maximum number of moves; containers that must stay together count as one
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     max_moves: Option<u32>,
 
@@ -49,13 +48,13 @@ Examples:
 impl Rebalance {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| {
+        with_client(&self.target, async |client| {
             if self.dry_run {
                 let path = match self.max_moves {
                     Some(count) => format!("{REBALANCE}?max-moves={count}"),
                     None => REBALANCE.to_owned(),
                 };
-                let planned: Answer = client.get(&path).await?;
+                let planned: RebalanceResponse = client.get(&path).await?;
                 write!(out, "{}", plan(&planned))?;
                 return Ok(());
             }
@@ -71,20 +70,20 @@ impl Rebalance {
     }
 }
 
-/// Has containers move until the goal is reached or nothing helps.
+/// Requests moves until the cluster is balanced or no move would help.
 async fn move_all(
     client: &Client,
     max_moves: Option<u32>,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
     let out = &mut Progress::new("Rebalancing".to_owned(), out);
-    let mut begun = 0;
+    let mut started = 0;
     let mut moving = BTreeMap::new();
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
-        let rest = max_moves.map(|limit| limit.saturating_sub(begun));
-        let asked = AskRebalance { max_moves: rest };
-        let step: Answer = client.post(REBALANCE, &asked).await?;
+        let rest = max_moves.map(|limit| limit.saturating_sub(started));
+        let request = AskRebalance { max_moves: rest };
+        let step: RebalanceResponse = client.post(REBALANCE, &request).await?;
         let now = step.moving.iter();
         let now: BTreeMap<_, _> = now
             .map(|one| (one.container.clone(), one.node.clone()))
@@ -94,27 +93,27 @@ async fn move_all(
         }
         moving = now;
         write!(out, "{}", moves(&step))?;
-        begun += u32::try_from(step.moves.len()).unwrap_or(u32::MAX);
+        started += u32::try_from(step.moves.len()).unwrap_or(u32::MAX);
         for one in &step.moves {
             let containers = one.containers.iter();
             moving.extend(containers.map(|container| (container.clone(), one.to.clone())));
         }
         out.set_status(format!(
-            "moves started: {begun}, containers moving: {}",
+            "moves started: {started}, containers moving: {}",
             moving.len()
         ));
         if moving.is_empty() {
             match (&step.not_now, step.wait_seconds) {
-                (Some(why), None) => return Err(Error::NotNow(why.clone())),
-                (Some(why), Some(_)) if *why != told => {
+                (Some(why), None) => return Err(Error::RebalanceBlocked(why.clone())),
+                (Some(why), Some(_)) if *why != last_printed => {
                     writeln!(out, "waiting: {why}")?;
-                    told.clone_from(why);
+                    last_printed.clone_from(why);
                 }
                 (Some(_), Some(_)) => {}
                 (None, _) if rest == Some(0) => {
                     writeln!(
                         out,
-                        "{begun} moves were made, as many as --max-moves allows"
+                        "{started} moves were made, as many as --max-moves allows"
                     )?;
                     return Ok(());
                 }
@@ -124,6 +123,6 @@ async fn move_all(
                 }
             }
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,13 +1,11 @@
-//! Formats moves between nodes for people.
-//!
-//! **Invariant**: the text depends only on the manager's answer.
+//! Text output of `flotilla rebalance`.
 
 use flotilla_model::admin_api::{Rebalance, Usage};
 
 use crate::node_table::aligned;
 
-/// Limit for the containers whose reasons are shown.
-const NAMED: usize = 10;
+/// Maximum number of unmovable containers to list.
+const MAX_LISTED: usize = 10;
 
 /// Formats a dry run.
 pub(super) fn plan(planned: &Rebalance) -> String {
@@ -16,7 +14,7 @@ pub(super) fn plan(planned: &Rebalance) -> String {
     }
     let mut text = not_now(planned);
     if let Some(why) = &planned.why {
-        text.push_str(&format!("{}:\n", capital(why)));
+        text.push_str(&format!("{}:\n", capitalize(why)));
     }
     text.push_str(&moves(planned));
     let mut rows = vec![["NODE", "RESERVED", "CONTAINERS"].map(str::to_owned)];
@@ -34,7 +32,7 @@ pub(super) fn plan(planned: &Rebalance) -> String {
     text
 }
 
-/// A line for each move.
+/// Formats one line per move.
 pub(super) fn moves(planned: &Rebalance) -> String {
     let moves = planned.moves.iter().map(|one| {
         let containers = one.containers.join(", ");
@@ -43,16 +41,16 @@ pub(super) fn moves(planned: &Rebalance) -> String {
     moves.collect()
 }
 
-/// The reason why nothing moves any more.
+/// Explains why there are no further moves.
 pub(super) fn finished(planned: &Rebalance) -> String {
     let Some(left) = &planned.left else {
         return format!("Nothing to move: {}\n", planned.goal);
     };
-    let mut text = format!("{}, and no move would help\n", capital(left));
-    let reasons = planned.stay.iter().take(NAMED);
+    let mut text = format!("{}, and no move would help\n", capitalize(left));
+    let reasons = planned.stay.iter().take(MAX_LISTED);
     text.extend(reasons.map(|one| format!("  {} stays: {}\n", one.container, one.why)));
-    if planned.stay.len() > NAMED {
-        text.push_str(&format!("  and {} more\n", planned.stay.len() - NAMED));
+    if planned.stay.len() > MAX_LISTED {
+        text.push_str(&format!("  and {} more\n", planned.stay.len() - MAX_LISTED));
     }
     text
 }
@@ -62,7 +60,7 @@ fn not_now(planned: &Rebalance) -> String {
     why.map_or_else(String::new, |why| format!("Nothing moves now: {why}\n"))
 }
 
-fn capital(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     let first = letters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(letters).collect()
@@ -103,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_said_with_the_reason() {
+    fn unmovable_containers_are_listed_with_reasons() {
         let planned = Rebalance {
             goal: "all is even".to_owned(),
             ..Rebalance::default()

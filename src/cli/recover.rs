@@ -1,4 +1,4 @@
-//! `flotilla recover`: has one manager go on alone after most others are lost.
+//! `flotilla recover`: forces a single-manager cluster after a loss of quorum.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write};
 use std::path::PathBuf;
@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use clap::Args;
 use flotilla_peers::storage::recovery::{self, Left};
 
-use crate::restore::counted;
+use crate::restore::summarize;
 
 /// The arguments of `flotilla recover`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Recover {
-    /// The data directory of the manager that is left. It must be stopped
+    /// Data directory of the surviving manager, which must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
 }
@@ -33,17 +33,17 @@ Examples:
     systemctl start flotilla";
 
 impl Recover {
-    /// Says what follows, asks, and does it.
+    /// Prints the consequences, prompts for confirmation and recovers.
     pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
-        let left = recovery::look(&data)?;
-        writeln!(out, "{}", plan(&left))?;
+        let survivor = recovery::look(&data)?;
+        writeln!(out, "{}", plan(&survivor))?;
         if !self.yes && !is_confirmed(out)? {
             anyhow::bail!("nothing was changed");
         }
-        let copy = left.go_on_alone()?;
+        let copy = survivor.go_on_alone()?;
         let data = data.display();
-        // It is done, even if nobody reads this.
+        // The recovery has succeeded even if printing fails.
         let _ = write!(
             out,
             "This manager is the only one now. The log of before is in {}.\n\n\
@@ -67,13 +67,13 @@ fn is_confirmed(out: &mut dyn Write) -> anyhow::Result<bool> {
     Ok(answer.trim() == "yes")
 }
 
-/// What is about to happen, and what may be lost.
-fn plan(left: &Left) -> String {
-    let others = left.others.iter().map(|(id, address)| {
+/// Describes the recovery and the data that may be lost.
+fn plan(survivor: &Left) -> String {
+    let others = survivor.others.iter().map(|(id, address)| {
         let address = address.as_deref().unwrap_or("no address");
         format!("  {id}  {address}\n")
     });
-    let contents = &left.contents;
+    let contents = &survivor.contents;
     format!(
         "\
 Manager {} will be the only one of its cluster. These are given up for ever:
@@ -87,10 +87,10 @@ The log of this manager goes up to entry {}, of {}:
 What was promised later and is not on the engines is lost: labels of nodes, settings, certificates and their
 revocations, removals that wait for a lost host. Containers are not touched.
 ",
-        left.manager,
+        survivor.manager,
         others.collect::<String>(),
-        left.last,
+        survivor.last,
         contents.until.strftime("%Y-%m-%d %H:%M:%S UTC"),
-        counted(contents),
+        summarize(contents),
     )
 }

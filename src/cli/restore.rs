@@ -1,4 +1,4 @@
-//! `flotilla restore`: makes a data directory from a backup.
+//! `flotilla restore`: creates a data directory from a backup.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -10,11 +10,11 @@ use flotilla_peers::storage::recovery::{self, Contents};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Restore {
-    /// What `flotilla backup` wrote
+    /// File written by `flotilla backup`
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// The data directory to make. It must have no log
+    /// Data directory to create. It must not contain a Raft log
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
 }
@@ -29,26 +29,26 @@ Examples:
     systemctl start flotilla";
 
 impl Restore {
-    /// Makes the directory, and says what it has.
+    /// Restores the backup and prints a summary.
     pub fn run(self, out: &mut dyn Write) -> anyhow::Result<()> {
         let data = std::path::absolute(&self.data)?;
         let contents = recovery::restore(&self.file, &data)?;
         let data = data.display();
-        // The directory is there, even if nobody reads this.
+        // The restore has succeeded even if printing fails.
         let _ = write!(
             out,
             "{data} has the cluster as it was at {}: {}.\n\n\
              Make sure that no other manager of this cluster runs or will run again, and start this one:\n  \
              flotilla serve --data {data}\n",
             contents.until.strftime("%Y-%m-%d %H:%M:%S UTC"),
-            counted(&contents),
+            summarize(&contents),
         );
         Ok(())
     }
 }
 
-/// The contents in words.
-pub(super) fn counted(contents: &Contents) -> String {
+/// Formats the object counts.
+pub(super) fn summarize(contents: &Contents) -> String {
     let count = |number: usize, what: &str| match number {
         1 => format!("1 {what}"),
         _ => format!("{number} {what}s"),

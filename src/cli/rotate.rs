@@ -10,7 +10,7 @@ use flotilla_model::admin_api::{AskRotation, RotatedBy, RotatedService, Rotation
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::address::Target;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 
 /// The arguments of `flotilla secret` and `flotilla config`.
 #[derive(Debug, Args)]
@@ -25,14 +25,14 @@ pub struct Files {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Give it new data, and all services that have it
+    /// Replace the data and update all services that use it
     ///
-    /// Each service begins a rolling update. A rollback of that update brings the old data back.
+    /// Each service starts a rolling update. Rolling it back restores the old data.
     Rotate {
-        /// Its name
+        /// Name of the secret or config
         name: String,
 
-        /// The file with the new data, or - for standard input
+        /// File with the new data, or - for standard input
         #[arg(default_value = "-")]
         file: PathBuf,
 
@@ -51,12 +51,12 @@ Examples:
     flotilla secret rotate --signal HUP site.pem renewed.pem";
 
 impl Files {
-    /// Runs the command on the objects at a path of the API, and prints to `out`.
+    /// Runs the command on the API collection at `path` and prints to `out`.
     pub fn run(self, path: &str, out: &mut dyn Write) -> Result<(), Error> {
         let Command::Rotate { name, file, signal } = self.command;
         let data = read(&file)
             .map_err(|why| io::Error::other(format!("cannot read {}: {why}", file.display())))?;
-        let asked = AskRotation {
+        let request = AskRotation {
             data: STANDARD.encode(data),
             signal,
         };
@@ -64,8 +64,8 @@ impl Files {
             "{path}/{}/rotate",
             utf8_percent_encode(&name, NON_ALPHANUMERIC)
         );
-        ask(&self.target, async |client| {
-            let rotation: Rotation = client.patient().post(&path, &asked).await?;
+        with_client(&self.target, async |client| {
+            let rotation: Rotation = client.with_long_timeout().post(&path, &request).await?;
             writeln!(out, "{name} has the new data")?;
             for service in &rotation.services {
                 writeln!(out, "{}", line(service))?;

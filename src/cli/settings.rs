@@ -1,4 +1,4 @@
-//! `flotilla settings`: the settings by which the cluster decides.
+//! `flotilla settings`: shows and changes cluster settings.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -7,14 +7,14 @@ use clap::Args;
 use flotilla_model::admin_api::SETTINGS;
 
 use crate::address::Target;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::node_table::aligned;
 
 /// The arguments of `flotilla settings`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Settings {
-    /// Settings to change; without any, all are shown
+    /// Settings to change; omit to list all
     #[arg(value_name = "KEY=VALUE")]
     changes: Vec<String>,
 
@@ -35,7 +35,7 @@ impl Settings {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
         let changes = changes(&self.changes)?;
-        ask(&self.target, async |client| {
+        with_client(&self.target, async |client| {
             let now: BTreeMap<String, String> = match changes.is_empty() {
                 true => client.get(SETTINGS).await?,
                 false => client.post(SETTINGS, &changes).await?,

@@ -1,10 +1,10 @@
-//! Explains which containers and volumes of a returned node were superseded, and what the user can do with them.
+//! Describes the superseded containers and volumes of a re-added node, and the user's options.
 //!
-//! **Invariant**: each printed command works as it stands.
+//! **Invariant**: every printed command can be run unmodified.
 
 use flotilla_model::admin_api::{Kind, Node, Superseded};
 
-/// The text about a node; empty if it has no superseded objects.
+/// Returns the notice for a node, or an empty string if nothing was superseded.
 pub(super) fn about(node: &Node) -> String {
     if node.superseded.is_empty() {
         return String::new();
@@ -15,9 +15,9 @@ pub(super) fn about(node: &Node) -> String {
         names.join(" ")
     };
     // The objects that replaced them and still exist.
-    let others = |kind| {
-        let others = of(kind).filter(|one| one.now_on.is_some());
-        let names: Vec<_> = others.map(|one| one.was.as_str()).collect();
+    let replacements = |kind| {
+        let replacements = of(kind).filter(|one| one.now_on.is_some());
+        let names: Vec<_> = replacements.map(|one| one.was.as_str()).collect();
         names.join(" ")
     };
     let mut text = format!(
@@ -30,7 +30,7 @@ pub(super) fn about(node: &Node) -> String {
         text.push('\n');
     };
     for one in &node.superseded {
-        line(&format!("  {}", described(one)));
+        line(&format!("  {}", describe(one)));
     }
     let containers = names(Kind::Container);
     let volumes = names(Kind::Volume);
@@ -38,9 +38,9 @@ pub(super) fn about(node: &Node) -> String {
         let is_any = !names.is_empty();
         is_any.then(|| format!("  docker {verb} {names}"))
     };
-    if let Some(look) = of(Kind::Container).next() {
+    if let Some(example) = of(Kind::Container).next() {
         line("\nTo look at one:");
-        line(&format!("  docker {} {}", verb(look), look.name));
+        line(&format!("  docker {} {}", verb(example), example.name));
     }
     line("\nTo remove them:");
     for removal in [
@@ -51,8 +51,8 @@ pub(super) fn about(node: &Node) -> String {
     }
     line("\nTo use them again, which removes the others and their data:");
     for removal in [
-        command("rm -f", &others(Kind::Container)),
-        command("volume rm", &others(Kind::Volume)),
+        command("rm -f", &replacements(Kind::Container)),
+        command("volume rm", &replacements(Kind::Volume)),
     ] {
         removal.iter().for_each(|removal| line(removal));
     }
@@ -66,16 +66,16 @@ pub(super) fn about(node: &Node) -> String {
         ));
     }
     for wanted in ["start", "unpause"] {
-        let were = of(Kind::Container).filter(|one| verb(one) == wanted);
-        let were: Vec<_> = were.map(|one| one.was.as_str()).collect();
-        command(wanted, &were.join(" "))
+        let originals = of(Kind::Container).filter(|one| verb(one) == wanted);
+        let originals: Vec<_> = originals.map(|one| one.was.as_str()).collect();
+        command(wanted, &originals.join(" "))
             .iter()
             .for_each(|start| line(start));
     }
     text
 }
 
-/// The docker command that makes a container run again.
+/// Returns the Docker subcommand that resumes a container.
 fn verb(container: &Superseded) -> &'static str {
     match container.paused {
         true => "unpause",
@@ -83,7 +83,7 @@ fn verb(container: &Superseded) -> &'static str {
     }
 }
 
-fn described(one: &Superseded) -> String {
+fn describe(one: &Superseded) -> String {
     let kind = match one.kind {
         Kind::Container => "container",
         Kind::Volume => "volume",
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_brought_can_be_looked_at_removed_and_used_again() {
+    fn notice_shows_how_to_inspect_remove_and_restore() {
         let one = |kind, name: &str, was: &str, now_on: Option<&str>| Superseded {
             kind,
             name: name.to_owned(),

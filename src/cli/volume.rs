@@ -1,6 +1,6 @@
-//! `flotilla volume move`: brings a volume to another node, with the containers that mount it, and shows how far that is.
+//! `flotilla volume move`: moves a volume and its containers to another node.
 //!
-//! The manager goes on whether anybody watches or not. Ctrl-C gives the move up.
+//! The manager runs the move in the background; the command only polls. Ctrl-C cancels the move.
 
 use std::io::Write;
 use std::time::Duration;
@@ -13,16 +13,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use crate::progress::Progress;
-use crate::volume_text::{beginning, progress};
+use crate::volume_text::{progress, summary};
 
-/// The pause between two looks at the move.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// The pause between two lines about copied bytes.
-const TELL_AGAIN: Duration = Duration::from_secs(5);
-/// The longest time for which the command waits until the containers run on their new node.
-const UNTIL_RUNNING: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Minimum interval between printed byte counts.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to wait for the containers to start on their new node.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The arguments of `flotilla volume`.
 #[derive(Debug, Args)]
@@ -37,32 +36,31 @@ pub struct Volume {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Move a volume to another node, with the containers that mount it
+    /// Move a volume and the containers that mount it to another node
     ///
-    /// The containers stop, the data is copied and compared, and they run again on the other node. What they cannot be
-    /// without goes along: other volumes, and containers in the same network. If anything fails, they run again where
-    /// they were.
+    /// The containers are stopped while the data is copied and verified. Their dependencies move too: other volumes,
+    /// and containers in the same network. On failure, they restart on the original node.
     Move(Move),
 }
 
 #[derive(Debug, Args)]
 struct Move {
-    /// The volume, by name or as NODE/NAME
+    /// Volume name, or NODE/NAME
     volume: String,
 
-    /// The node that gets it
+    /// Destination node
     #[arg(required_unless_present = "stop", conflicts_with = "stop")]
     node: Option<String>,
 
-    /// Only show what would go along, or why the node cannot have it
+    /// Only show what would move, or why the node is unsuitable
     #[arg(long, conflicts_with_all = ["detach", "stop"])]
     dry_run: bool,
 
-    /// Do not wait for the end
+    /// Do not wait for the move to finish
     #[arg(short, long)]
     detach: bool,
 
-    /// Give up a move: its containers run again where they were
+    /// Cancel a move and restart its containers on the original node
     #[arg(long)]
     stop: bool,
 }
@@ -79,8 +77,8 @@ Examples:
 impl Volume {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        let Command::Move(asked) = self.command;
-        ask(&self.target, async |client| asked.run(client, out).await)
+        let Command::Move(request) = self.command;
+        with_client(&self.target, async |client| request.run(client, out).await)
     }
 }
 
@@ -92,12 +90,12 @@ impl Move {
             client.delete(&path).await?;
             return watch(client, &path, out).await;
         };
-        let asked = AskVolumeMove {
+        let request = AskVolumeMove {
             node,
             dry_run: self.dry_run,
         };
-        let begun: VolumeMove = client.post(&path, &asked).await?;
-        writeln!(out, "{}", beginning(&begun))?;
+        let started: VolumeMove = client.post(&path, &request).await?;
+        writeln!(out, "{}", summary(&started))?;
         if self.dry_run || self.detach {
             return Ok(());
         }
@@ -116,49 +114,49 @@ impl Move {
     }
 }
 
-/// Shows a move until it is over. Fails if it was given up.
+/// Reports progress until the move ends. Fails if it was aborted.
 async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), Error> {
     let out = &mut Progress::new("Moving volume".to_owned(), out);
-    let mut told = String::new();
-    let mut tell_bytes = clock::instant();
+    let mut last_printed = String::new();
+    let mut next_report = clock::instant();
     let mut since_moved = None;
     loop {
-        let now: VolumeMove = client.get(path).await?;
-        let line = match now.state {
+        let status: VolumeMove = client.get(path).await?;
+        let line = match status.state {
             VolumeMoveState::Failed => {
                 return Err(Error::NotMoved {
-                    volumes: now.volumes.join(", "),
-                    node: now.from,
-                    why: now.message,
+                    volumes: status.volumes.join(", "),
+                    node: status.from,
+                    why: status.message,
                 });
             }
-            VolumeMoveState::Moved if now.waiting.is_empty() => {
-                let (volumes, node) = (now.volumes.join(", "), now.to);
+            VolumeMoveState::Moved if status.waiting.is_empty() => {
+                let (volumes, node) = (status.volumes.join(", "), status.to);
                 writeln!(out, "moved: {volumes} is on {node}")?;
                 return Ok(());
             }
             VolumeMoveState::Moved => {
                 let since = *since_moved.get_or_insert_with(clock::instant);
-                if clock::instant().duration_since(since) > UNTIL_RUNNING {
+                if clock::instant().duration_since(since) > START_TIMEOUT {
                     return Err(Error::NotRunning {
-                        node: now.to,
-                        containers: now.waiting.join(", "),
+                        node: status.to,
+                        containers: status.waiting.join(", "),
                     });
                 }
-                format!("{} start on {}", now.waiting.join(", "), now.to)
+                format!("{} start on {}", status.waiting.join(", "), status.to)
             }
-            VolumeMoveState::Returning => format!("given up: {}", now.message),
-            VolumeMoveState::Planned | VolumeMoveState::Copying => progress(&now),
+            VolumeMoveState::Returning => format!("given up: {}", status.message),
+            VolumeMoveState::Planned | VolumeMoveState::Copying => progress(&status),
         };
         out.set_status(line.clone());
         let is_number = line.starts_with(char::is_numeric);
-        if line != told && (!is_number || clock::instant() >= tell_bytes) {
+        if line != last_printed && (!is_number || clock::instant() >= next_report) {
             writeln!(out, "{line}")?;
-            told = line;
+            last_printed = line;
             if is_number {
-                tell_bytes = clock::deadline(TELL_AGAIN);
+                next_report = clock::deadline(REPORT_INTERVAL);
             }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,28 +1,28 @@
-//! What `flotilla volume move` says about a move.
+//! Text output of `flotilla volume move`.
 
 use flotilla_model::admin_api::{VolumeMove, VolumeMoveState};
 use flotilla_model::resources::Memory;
 
-/// The sentence about what moves.
-pub(super) fn beginning(begun: &VolumeMove) -> String {
-    let verb = match begun.state {
+/// Describes the volumes, containers and nodes of a move.
+pub(super) fn summary(started: &VolumeMove) -> String {
+    let verb = match started.state {
         VolumeMoveState::Planned => "would move",
         _ => "moves",
     };
-    let along = match begun.containers.as_slice() {
+    let along = match started.containers.as_slice() {
         [] => String::new(),
         containers => format!(", with {}", containers.join(", ")),
     };
-    let volumes = begun.volumes.join(", ");
+    let volumes = started.volumes.join(", ");
     format!(
         "{volumes} {verb} from {} to {}{along}",
-        begun.from, begun.to
+        started.from, started.to
     )
 }
 
-/// How far the data is.
-pub(super) fn progress(now: &VolumeMove) -> String {
-    match (now.copied_bytes, now.checked_bytes) {
+/// Describes the progress of the copy.
+pub(super) fn progress(status: &VolumeMove) -> String {
+    match (status.copied_bytes, status.checked_bytes) {
         (None | Some(0), _) => "its containers stop".to_owned(),
         (Some(copied), None | Some(0)) => format!("{} copied", Memory(copied)),
         (Some(_), Some(checked)) => format!("{} compared", Memory(checked)),
@@ -34,8 +34,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_reads_as_a_sentence() {
-        let mut asked = VolumeMove {
+    fn formats_a_move() {
+        let mut status = VolumeMove {
             id: None,
             volumes: vec!["data".to_owned(), "log".to_owned()],
             from: "host1".to_owned(),
@@ -50,14 +50,14 @@ mod tests {
             since: None,
         };
         let planned = "data, log would move from host1 to host2, with db";
-        assert_eq!(beginning(&asked), planned);
-        asked.state = VolumeMoveState::Copying;
-        asked.containers.clear();
-        assert_eq!(beginning(&asked), "data, log moves from host1 to host2");
-        assert_eq!(progress(&asked), "its containers stop");
-        asked.copied_bytes = Some(512 << 20);
-        assert_eq!(progress(&asked), "512MiB copied");
-        asked.checked_bytes = Some(1 << 20);
-        assert_eq!(progress(&asked), "1MiB compared");
+        assert_eq!(summary(&status), planned);
+        status.state = VolumeMoveState::Copying;
+        status.containers.clear();
+        assert_eq!(summary(&status), "data, log moves from host1 to host2");
+        assert_eq!(progress(&status), "its containers stop");
+        status.copied_bytes = Some(512 << 20);
+        assert_eq!(progress(&status), "512MiB copied");
+        status.checked_bytes = Some(1 << 20);
+        assert_eq!(progress(&status), "1MiB compared");
     }
 }

@@ -1,25 +1,25 @@
-//! What buttons do, and who may press them.
+//! Dashboard actions and the roles they require.
 //!
-//! **Invariant**: a button is shown by the same rule by which its request is allowed.
+//! **Invariant**: one rule decides both whether a button is shown and whether its request is authorised.
 
 use askama::Template;
 
 use crate::{Cell, Role};
 
-/// A change that a form asks for. Its field `name` says of what.
+/// An action submitted by a form, whose `name` field identifies the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Makes a service or a container.
+    /// Creates a service or container.
     Create,
     /// Sets the number of a service's replicas.
     Scale,
     /// Replaces all tasks of a service, as an update does.
     RestartService,
-    /// Gives a service its previous spec.
+    /// Restores a service's previous spec.
     RollBack,
     /// Removes a service.
     RemoveService,
-    /// Restarts all that runs of a project or a stack.
+    /// Restarts the running members of a project or stack.
     RestartProject,
     /// Restarts or starts a container.
     RestartContainer,
@@ -29,11 +29,11 @@ pub enum Action {
     RemoveContainer,
     /// Moves everything off a node.
     Drain,
-    /// Has a node take work again.
+    /// Makes a node schedulable again.
     Activate,
 }
 
-/// The address of each action, the words on its button, and the role that it needs.
+/// The path, button label and required role of each action.
 const ALL: [(Action, &str, &str, Role); 11] = [
     (Action::Create, "create", "Create", Role::All),
     (Action::Scale, "scale", "Scale", Role::Operate),
@@ -74,31 +74,31 @@ const ALL: [(Action, &str, &str, Role); 11] = [
 pub(super) struct Buttons<'a> {
     name: &'a str,
     actions: Vec<(Action, &'static str, &'static str)>,
-    /// The number in the field for scaling.
+    /// The initial value of the replicas field.
     pub(super) replicas: u64,
     pub(super) links: Vec<Cell>,
 }
 
 impl Action {
-    /// The action at an address, and the role that it needs.
+    /// Returns the action at a path and its required role.
     pub fn at(address: &str) -> Option<(Self, Role)> {
         let found = ALL.iter().find(|(_, known, ..)| *known == address);
         found.map(|(action, .., role)| (*action, *role))
     }
 
-    /// Returns true if a second click is asked for.
-    fn is_final(self) -> bool {
+    /// Returns true if the action needs a second click.
+    fn needs_confirmation(self) -> bool {
         matches!(self, Self::RemoveService | Self::RemoveContainer)
     }
 }
 
 impl<'a> Buttons<'a> {
-    /// The buttons for those of `wanted` that the role allows.
+    /// Creates buttons for the actions that the role permits.
     pub(super) fn new(name: &'a str, wanted: &[Action], role: Role) -> Self {
         let allowed = ALL
             .into_iter()
             .filter(|(action, .., needs)| wanted.contains(action) && role >= *needs);
-        let actions = allowed.map(|(action, address, words, _)| (action, address, words));
+        let actions = allowed.map(|(action, address, label, _)| (action, address, label));
         Self {
             name,
             actions: actions.collect(),

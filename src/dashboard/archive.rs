@@ -1,8 +1,8 @@
-//! Reads what is at a path of a container from the archive that its engine sends.
+//! Reads a file or directory listing from a container archive.
 //!
-//! Engines cannot list a folder: they send all that is below it. So a listing may be incomplete, and says so.
+//! Engines cannot list a directory, only send its whole tree, so a listing may be marked incomplete.
 //!
-//! **Invariant**: the result has a limit, however long the archive is.
+//! **Invariant**: the result is bounded regardless of the archive's size.
 
 use std::io::{self, Read};
 use std::path::{Component, Path};
@@ -10,28 +10,28 @@ use std::path::{Component, Path};
 use jiff::Timestamp;
 use tar::{Archive, Entry, EntryType};
 
-/// Most entries of a folder.
-const ITEMS: usize = 1000;
-/// Most bytes of a file.
+/// Maximum entries in a listing.
+const MAX_ENTRIES: usize = 1000;
+/// Maximum bytes read from a file.
 const FILE_BYTES: u64 = 256 << 10;
-/// Most bytes of a name, as on Linux.
+/// Maximum length of a name, as on Linux.
 const PATH_BYTES: usize = 4096;
 
-/// The thing at a path.
+/// The content at a path.
 #[derive(Debug)]
 pub enum Content {
-    /// A folder.
-    Folder {
+    /// A directory.
+    Directory {
         /// Its entries.
         items: Vec<Item>,
-        /// None is missing.
-        is_whole: bool,
+        /// False if the listing was truncated.
+        is_complete: bool,
     },
-    /// Anything else, with its first bytes.
-    One(Item, Vec<u8>),
+    /// Any other kind of file, with its first bytes.
+    File(Item, Vec<u8>),
 }
 
-/// A file, folder, link or device.
+/// A file, directory, link or device.
 #[derive(Debug)]
 pub struct Item {
     pub(super) name: String,
@@ -44,40 +44,40 @@ pub struct Item {
 }
 
 impl Content {
-    /// Reads the archive of `path`, which begins with the thing itself.
+    /// Reads the archive of `path`, whose first entry is the path itself.
     pub fn read(path: &str, archive: impl Read) -> io::Result<Self> {
         let mut archive = Archive::new(archive);
         let mut entries = archive.entries()?;
         if path == "/" {
-            return Ok(Self::folder(entries, 1));
+            return Ok(Self::dir(entries, 1));
         }
         let first = entries.next().ok_or(io::ErrorKind::UnexpectedEof)??;
         let (item, mut start) = (Item::of(&first), Vec::new());
         if item.kind.is_dir() {
-            return Ok(Self::folder(entries, 2));
+            return Ok(Self::dir(entries, 2));
         }
         first.take(FILE_BYTES).read_to_end(&mut start)?;
-        Ok(Self::One(item, start))
+        Ok(Self::File(item, start))
     }
 
-    /// Lists the entries whose paths have `depth` names.
-    fn folder(entries: tar::Entries<'_, impl Read>, depth: usize) -> Self {
+    /// Lists the entries whose paths have `depth` components.
+    fn dir(entries: tar::Entries<'_, impl Read>, depth: usize) -> Self {
         let mut items = Vec::new();
         for entry in entries {
             match entry {
                 Ok(entry) if !entry.path().is_ok_and(|path| depth_of(&path) == depth) => {}
-                Ok(entry) if items.len() < ITEMS => items.push(Item::of(&entry)),
+                Ok(entry) if items.len() < MAX_ENTRIES => items.push(Item::of(&entry)),
                 _ => {
-                    return Self::Folder {
+                    return Self::Directory {
                         items,
-                        is_whole: false,
+                        is_complete: false,
                     };
                 }
             }
         }
-        Self::Folder {
+        Self::Directory {
             items,
-            is_whole: true,
+            is_complete: true,
         }
     }
 }

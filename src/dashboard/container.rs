@@ -1,4 +1,4 @@
-//! A container, and why it is on its node.
+//! The container page, including its placement decision.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use flotilla_planner::view::View;
 use crate::action::Buttons;
 use crate::files::Place;
 use crate::logs::Source;
-use crate::page::counted;
+use crate::page::pluralize;
 use crate::pool::Headline;
 use crate::{Action, Cell, Page, Role, Table, Tone, link};
 
@@ -21,7 +21,7 @@ const SERVICE: &str = "com.docker.swarm.service.name";
 /// The columns of [`row`].
 pub(super) const COLUMNS: &[&str] = &["Container", "State", "Node", "Image"];
 
-/// A container that has ended badly.
+/// A failed container.
 pub(super) struct Failure {
     pub(super) name: Cell,
     pub(super) exit_code: Option<i32>,
@@ -33,7 +33,7 @@ pub(super) struct Failure {
 #[template(path = "failure.html")]
 pub(super) struct Failures(pub(super) Option<Failure>);
 
-/// The nodes that fit, best first, and the reasons of the others.
+/// The eligible nodes, best first, and why the others were rejected.
 #[derive(Template)]
 #[template(path = "ranking.html")]
 pub(super) struct Ranking<'a> {
@@ -42,7 +42,7 @@ pub(super) struct Ranking<'a> {
     pub(super) decision: Option<&'a Decision>,
 }
 
-/// The page. Without a decision, there is the reason why not.
+/// Renders the container page. An `Err` in `decision` explains why none is available.
 pub fn page(
     view: &View<'_>,
     container: &Container,
@@ -65,17 +65,17 @@ pub fn with_usage(page: Page, used: Option<Resources>) -> Page {
     page.live("used", &Cell::text(words.unwrap_or_default()))
 }
 
-/// Returns true if the container has ended with an error.
+/// Returns true if the container exited with a non-zero code.
 pub fn has_failed(container: &Container) -> bool {
     container.exit_code().is_some_and(|code| code != 0)
 }
 
-/// The address of the container's page. It goes on leading to the container after a move.
+/// Returns the URL of the container's page, which stays valid after rescheduling.
 pub(super) fn address(container: &Container) -> String {
     format!("container?name={:.12}", container.id.to_string())
 }
 
-/// The name, which leads to the page. A task's is shown without its id.
+/// Returns the container's name as a link, without the ID suffix of a task.
 pub(super) fn name_cell(container: &Container) -> Cell {
     let name = container.name();
     let short = name
@@ -96,7 +96,7 @@ pub(super) fn tone(view: &View<'_>, container: &Container) -> Tone {
     }
 }
 
-/// The container in a list.
+/// Returns the container's table row.
 pub(super) fn row(view: &View<'_>, container: &Container) -> Vec<Cell> {
     let node = Cell::named("node", container.host.name.as_str());
     vec![
@@ -107,7 +107,7 @@ pub(super) fn row(view: &View<'_>, container: &Container) -> Vec<Cell> {
     ]
 }
 
-/// A table of containers, by name.
+/// Returns a table of containers: running ones first, then by name.
 pub(super) fn table(view: &View<'_>, mut containers: Vec<&Arc<Container>>) -> Table {
     containers.sort_by_key(|one| (!one.state.is_up(), &one.names));
     Table::of("Containers", COLUMNS, &containers, |one| row(view, one))
@@ -202,21 +202,21 @@ fn sentences(decision: &Decision) -> Vec<String> {
         "{} was chosen by {} among {}, of which {} fit, on {}",
         decision.node.as_deref().unwrap_or("No node"),
         decision.strategy,
-        counted(decision.nodes, "node"),
+        pluralize(decision.nodes, "node"),
         decision.fit,
         decision.at.strftime("%F at %T UTC"),
     );
-    let wishes = decision.constraints.iter().chain(&decision.affinities);
-    let wishes = wishes.map(|wish| format!("It asks for {wish}"));
+    let rules = decision.constraints.iter().chain(&decision.affinities);
+    let rules = rules.map(|rule| format!("It asks for {rule}"));
     [chosen]
         .into_iter()
-        .chain(wishes)
+        .chain(rules)
         .chain(decision.since.clone())
         .collect()
 }
 
-/// What a node would have free with the container.
-pub(super) fn left(decision: &Decision, standing: &Standing) -> Resources {
+/// Returns a node's free resources after placing the container.
+pub(super) fn remaining(decision: &Decision, standing: &Standing) -> Resources {
     let [free, claim] =
         [standing.free, decision.claim].map(|one| Resources::new(one.cpu_nanos, one.memory_bytes));
     free.saturating_sub(claim)
@@ -229,10 +229,10 @@ fn best(decision: &Decision) -> Table {
         columns,
         &decision.best,
         |one| {
-            let left = Cell::text(left(decision, one));
+            let remaining = Cell::text(remaining(decision, one));
             vec![
                 Cell::named("node", &one.node),
-                left,
+                remaining,
                 Cell::text(one.containers),
                 Cell::text(one.drawbacks().join(", ")),
             ]

@@ -1,4 +1,4 @@
-//! The form for something new, and beneath it where that would go.
+//! The create form and its placement preview.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,11 @@ use api_compat::query::Query;
 use askama::Template;
 use flotilla_model::admin_api::Plan;
 
-use crate::container::{Ranking, left};
+use crate::container::{Ranking, remaining};
 use crate::{NewWorkload, Page};
 
-/// The fields that are folded away while they are empty.
-const FOLDED: [&str; 6] = [
+/// Fields that are collapsed while empty.
+const COLLAPSED: [&str; 6] = [
     "ports",
     "replicas",
     "cpus",
@@ -19,15 +19,15 @@ const FOLDED: [&str; 6] = [
     "constraints",
 ];
 
-/// The form as the visitor has filled it in.
+/// The submitted form.
 #[derive(Debug, Template)]
 #[template(path = "create.html")]
 pub struct Form<'a> {
     /// The fields.
     pub fields: &'a Query,
-    /// It makes a service, not a container.
+    /// True to create a service instead of a container.
     pub is_service: bool,
-    /// The reason why the last attempt has failed.
+    /// The error of the last submission.
     pub refusal: Option<&'a str>,
 }
 
@@ -36,7 +36,7 @@ pub struct Form<'a> {
 struct Command(Option<String>);
 
 impl Form<'_> {
-    /// The page, with what the form would make and where, or with what is wrong with it.
+    /// Renders the form with its preview or validation error.
     pub fn page(&self, planned: &Result<(NewWorkload, Plan), String>) -> Page {
         let ranking = Ranking {
             heading: "Where it would go",
@@ -50,13 +50,13 @@ impl Form<'_> {
         };
         let command = Command(planned.as_ref().ok().map(|(new, _)| new.command_line()));
         Page::new("Create")
-            .still("form", self)
-            .still("plan", &ranking)
-            .still("command", &command)
+            .fixed("form", self)
+            .fixed("plan", &ranking)
+            .fixed("command", &command)
     }
 
-    fn is_unfolded(&self) -> bool {
-        FOLDED
+    fn is_expanded(&self) -> bool {
+        COLLAPSED
             .iter()
             .any(|field| !self.fields.text(field).is_empty())
     }
@@ -66,13 +66,13 @@ fn sentences(new: &NewWorkload, plan: &Plan) -> Vec<String> {
     let nodes =
         Vec::from_iter(BTreeSet::from_iter(plan.placed.iter().map(String::as_str))).join(", ");
     let decision = plan.decision.as_ref();
-    let left = decision.and_then(|decision| Some(left(decision, decision.best.first()?)));
-    let first = match (plan.placed.len(), new.replicas.unwrap_or(1), left) {
+    let remaining = decision.and_then(|decision| Some(remaining(decision, decision.best.first()?)));
+    let first = match (plan.placed.len(), new.replicas.unwrap_or(1), remaining) {
         (0, ..) => "No node fits".to_owned(),
-        (_, 1, Some(left)) => format!("To {nodes}, which then has {left} left"),
+        (_, 1, Some(remaining)) => format!("To {nodes}, which then has {remaining} left"),
         (placed, wanted, _) => format!("{placed} of {wanted} would fit, on {nodes}"),
     };
-    // If no node fits, the reasons of the nodes say everything.
+    // If no node fits, the per-node reasons are sufficient.
     let refusal = decision
         .filter(|decision| decision.fit > 0)
         .and_then(|decision| decision.refusal.clone());

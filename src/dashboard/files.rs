@@ -1,4 +1,4 @@
-//! The files of a container: a folder as a list, a file as text.
+//! The container file browser.
 
 use api_compat::query::Query;
 use askama::Template;
@@ -9,7 +9,7 @@ use flotilla_model::resources::Kind;
 use crate::archive::Item;
 use crate::{Cell, Page, Table, Tone};
 
-/// A path in a container. Shown as the form that leads to another one.
+/// A path in a container. Renders as the navigation form.
 #[derive(Debug, Template)]
 #[template(path = "path.html")]
 pub struct Place<'a> {
@@ -26,7 +26,7 @@ struct Text {
 }
 
 impl<'a> Place<'a> {
-    /// The place that a visitor has typed. An empty path is the root.
+    /// Normalises a path entered by the user. An empty path is the root.
     pub fn new(container: &'a str, path: &str) -> Self {
         Self {
             container,
@@ -34,22 +34,24 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The page for the container of this name, with what is here or the reason why that is not known.
+    /// Renders the path's content or the read error. `name` is the container's name.
     pub fn page(&self, name: &str, content: &Result<Content, String>) -> Page {
         let (text, items): (_, &[Item]) = match content {
-            Ok(Content::Folder { items, is_whole }) => (Text::of_folder(items, *is_whole), items),
-            Ok(Content::One(item, start)) => (self.text(item, start), &[]),
+            Ok(Content::Directory { items, is_complete }) => {
+                (Text::of_directory(items, *is_complete), items)
+            }
+            Ok(Content::File(item, start)) => (self.text(item, start), &[]),
             Err(why) => (Text::note(Cell::state(why, Tone::Bad)), &[]),
         };
         let rows = items.iter().map(|item| self.row(item)).collect();
         let table = Table::whole(&self.path, &["Name", "Size", "Mode", "Changed (UTC)"], rows);
         Page::new(format!("Files of {name}"))
-            .still("path", self)
-            .still("file", &text)
-            .still("files", &table)
+            .fixed("path", self)
+            .fixed("file", &text)
+            .fixed("files", &table)
     }
 
-    /// The address of a path, which may be relative to this one.
+    /// Returns the URL for a path, which may be relative to this one.
     pub(super) fn address(&self, path: &str) -> String {
         let mut query = Query::default();
         query.set("container", self.container);
@@ -89,8 +91,8 @@ impl Text {
         }
     }
 
-    fn of_folder(items: &[Item], is_whole: bool) -> Self {
-        Self::note(Cell::text(match (items, is_whole) {
+    fn of_directory(items: &[Item], is_complete: bool) -> Self {
+        Self::note(Cell::text(match (items, is_complete) {
             (_, false) => {
                 "This folder could not be read to its end, so entries may be missing. Type a path to open it."
             }
@@ -121,11 +123,11 @@ fn size(bytes: u64) -> String {
     Kind::Memory.amount(bytes)
 }
 
-/// The absolute path that `path` means in `folder`.
-fn resolved(folder: &str, path: &str) -> String {
-    let folder = if path.starts_with('/') { "" } else { folder };
+/// Resolves `path` against `dir`.
+fn resolved(dir: &str, path: &str) -> String {
+    let dir = if path.starts_with('/') { "" } else { dir };
     let mut names = Vec::new();
-    for name in folder.split('/').chain(path.split('/')) {
+    for name in dir.split('/').chain(path.split('/')) {
         match name {
             "" | "." => {}
             ".." => drop(names.pop()),
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_shows_its_own_entries_and_says_if_some_are_missing() {
+    fn directory_lists_children_and_reports_truncation() {
         let etc = archive(&[
             (Directory, "etc/", ""),
             (Regular, "etc/<a&b>", "text"),

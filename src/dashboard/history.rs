@@ -1,4 +1,4 @@
-//! The time line: what has happened, and why.
+//! The timeline of cluster events and their causes.
 
 use std::sync::Arc;
 
@@ -7,32 +7,32 @@ use flotilla_planner::history::{Entry, Kind, Subject};
 use crate::table::ROWS;
 use crate::{Cell, Page, Search, Table, Tone, link};
 
-/// Most entries on the page of a container, service or node.
-const OWN: usize = 15;
+/// Maximum entries on a container, service or node page.
+const MAX_OBJECT_ENTRIES: usize = 15;
 
-/// The page with the entries that the visitor looks for, newest first.
+/// Renders the matching entries, newest first.
 pub fn page(found: &[Arc<Entry>], search: &Search) -> Page {
     let (entries, pager) = search.page(found, ROWS);
     Page::new("History")
-        .still("search", search)
+        .fixed("search", search)
         .live("history", &table("Newest first", entries))
         .live("pager", &pager)
 }
 
-/// Returns true if the visitor looks for this entry.
+/// Returns true if the entry matches the search.
 pub fn is_found(entry: &Entry, search: &Search) -> bool {
-    search.finds(&entry.what) || search.finds(&entry.why) || search.finds(entry.kind.name())
+    search.matches(&entry.what) || search.matches(&entry.why) || search.matches(entry.kind.name())
 }
 
-/// Adds the newest entries about something to its own page.
+/// Appends an object's latest entries to its page.
 pub fn below(page: Page, entries: &[Arc<Entry>]) -> Page {
     page.live(
         "history",
-        &table("History", &entries[..entries.len().min(OWN)]),
+        &table("History", &entries[..entries.len().min(MAX_OBJECT_ENTRIES)]),
     )
 }
 
-/// Says why a container has moved, unless one of its name was placed since. The newest entry comes first.
+/// Explains a container's last move, unless its name was reused since. `entries` is ordered newest first.
 pub fn last_move(entries: &[Arc<Entry>]) -> Option<String> {
     let last = entries
         .iter()
@@ -62,7 +62,7 @@ fn table(caption: &str, entries: &[Arc<Entry>]) -> Table {
     )
 }
 
-/// The page that says most about an entry. A task has that of its service, and a refused container has none.
+/// Returns the most relevant page for an entry. Tasks link to their service; rejected containers have no page.
 fn address(entry: &Entry) -> Option<String> {
     let screens = entry.subjects.iter().filter_map(|subject| match subject {
         Subject::Service(name) => Some((0, "service", name)),
@@ -91,7 +91,7 @@ mod tests {
     use crate::tests::check;
 
     #[test]
-    fn a_search_finds_a_loss_and_what_came_of_it() {
+    fn search_matches_events_and_causes() {
         let entry = |kind, what| {
             Entry::new(Timestamp::UNIX_EPOCH, kind, what).about([Subject::Node("host1".into())])
         };

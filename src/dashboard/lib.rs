@@ -1,9 +1,8 @@
-//! The dashboard's screens: functions from values to HTML, a file for each. `proxy::dashboard` gathers the values.
+//! Renders the dashboard, one file per page. `flotilla-proxy` gathers the data.
 //!
-//! All pages lie side by side and link to each other by relative addresses, so they work below any path. Links and forms need no
-//! script.
+//! Pages are siblings with relative links, so they work under any path prefix. Links and forms need no JavaScript.
 //!
-//! **Invariant**: nothing here awaits, and no page grows with the cluster.
+//! **Invariant**: nothing here awaits, and page size is bounded regardless of cluster size.
 
 pub mod assets;
 pub mod container;

@@ -1,4 +1,4 @@
-//! The plain lists, and what `docker inspect` says about one of their items.
+//! List and inspect pages.
 
 use api_compat::labels;
 use askama::Template;
@@ -14,23 +14,23 @@ use crate::{Cell, Page, Role, Search, Table, container, link, service};
 #[template(source = "<pre>{{ self.0 }}</pre>", ext = "html")]
 struct Text(String);
 
-/// The containers, newest first. The search looks at their names and those of their nodes.
+/// Renders the containers, newest first. The search matches container and node names.
 pub fn containers(view: &View<'_>, search: &Search) -> Page {
     let mut found = view.inventory.list(false);
     found.retain(|one| {
-        search.finds(one.host.name.as_str()) || one.names.iter().any(|name| search.finds(name))
+        search.matches(one.host.name.as_str()) || one.names.iter().any(|name| search.matches(name))
     });
     list("Containers", search, container::COLUMNS, &found, |one| {
         container::row(view, one)
     })
 }
 
-/// The services, by name.
+/// Renders the services, sorted by name.
 pub fn services(view: &View<'_>, search: &Search) -> Page {
     let mut found: Vec<_> = view
         .cluster
         .services()
-        .filter(|one| search.finds(&one.name))
+        .filter(|one| search.matches(&one.name))
         .collect();
     found.sort_by_key(|one| &one.name);
     list("Services", search, service::COLUMNS, &found, |one| {
@@ -38,11 +38,11 @@ pub fn services(view: &View<'_>, search: &Search) -> Page {
     })
 }
 
-/// The compose projects and stacks, by name.
+/// Renders the Compose projects and stacks, sorted by name.
 pub fn projects(view: &View<'_>, search: &Search) -> Page {
     let found: Vec<_> = Project::all(view)
         .into_iter()
-        .filter(|(name, _)| search.finds(name))
+        .filter(|(name, _)| search.matches(name))
         .collect();
     list(
         "Projects",
@@ -53,32 +53,38 @@ pub fn projects(view: &View<'_>, search: &Search) -> Page {
     )
 }
 
-/// The images in an answer of Docker's API.
-pub fn images(answer: &Value, search: &Search, role: Role) -> Page {
-    of_answer("Images", search, &["Image", "Id", "Size"], answer, |item| {
-        let tags: Vec<_> = items(&item["RepoTags"]).map(text).collect();
-        let name = if tags.is_empty() {
-            "<none>".to_owned()
-        } else {
-            tags.join(", ")
-        };
-        let id = text(&item["Id"]).trim_start_matches("sha256:");
-        let size = Kind::Memory.amount(item["Size"].as_u64().unwrap_or(0));
-        vec![
-            inspected(&name, link("inspect-image", id), role),
-            Cell::text(format!("{id:.12}")),
-            Cell::text(size),
-        ]
-    })
+/// Renders an image list response.
+pub fn images(response: &Value, search: &Search, role: Role) -> Page {
+    static_list(
+        "Images",
+        search,
+        &["Image", "Id", "Size"],
+        response,
+        |item| {
+            let tags: Vec<_> = items(&item["RepoTags"]).map(text).collect();
+            let name = if tags.is_empty() {
+                "<none>".to_owned()
+            } else {
+                tags.join(", ")
+            };
+            let id = text(&item["Id"]).trim_start_matches("sha256:");
+            let size = Kind::Memory.amount(item["Size"].as_u64().unwrap_or(0));
+            vec![
+                inspect_link(&name, link("inspect-image", id), role),
+                Cell::text(format!("{id:.12}")),
+                Cell::text(size),
+            ]
+        },
+    )
 }
 
-/// The volumes in an answer of Docker's API.
-pub fn volumes(answer: &Value, search: &Search, role: Role) -> Page {
-    of_answer(
+/// Renders a volume list response.
+pub fn volumes(response: &Value, search: &Search, role: Role) -> Page {
+    static_list(
         "Volumes",
         search,
         &["Volume", "Driver", "Node"],
-        &answer["Volumes"],
+        &response["Volumes"],
         |item| {
             let [name, driver, node] = [
                 &item["Name"],
@@ -87,7 +93,7 @@ pub fn volumes(answer: &Value, search: &Search, role: Role) -> Page {
             ]
             .map(text);
             vec![
-                inspected(name, link("inspect-volume", name), role),
+                inspect_link(name, link("inspect-volume", name), role),
                 Cell::text(driver),
                 Cell::text(node),
             ]
@@ -95,18 +101,18 @@ pub fn volumes(answer: &Value, search: &Search, role: Role) -> Page {
     )
 }
 
-/// The networks in an answer of Docker's API.
-pub fn networks(answer: &Value, search: &Search, role: Role) -> Page {
-    of_answer(
+/// Renders a network list response.
+pub fn networks(response: &Value, search: &Search, role: Role) -> Page {
+    static_list(
         "Networks",
         search,
         &["Network", "Driver", "Scope"],
-        answer,
+        response,
         |item| {
             let [name, id, driver, scope] =
                 ["Name", "Id", "Driver", "Scope"].map(|key| text(&item[key]));
             vec![
-                inspected(name, link("inspect-network", id), role),
+                inspect_link(name, link("inspect-network", id), role),
                 Cell::text(driver),
                 Cell::text(scope),
             ]
@@ -114,9 +120,9 @@ pub fn networks(answer: &Value, search: &Search, role: Role) -> Page {
     )
 }
 
-/// All that Docker's API says about one object.
-pub fn inspect(name: &str, answer: &Value) -> Page {
-    Page::new(format!("Inspect {name}")).still("inspect", &Text(format!("{answer:#}")))
+/// Renders an inspect response.
+pub fn inspect(name: &str, response: &Value) -> Page {
+    Page::new(format!("Inspect {name}")).fixed("inspect", &Text(format!("{response:#}")))
 }
 
 fn list<T>(
@@ -129,13 +135,13 @@ fn list<T>(
     let (shown, pager) = search.page(found, ROWS);
     let table = Table::of(format!("{} found", found.len()), columns, shown, row);
     Page::new(title)
-        .still("search", search)
+        .fixed("search", search)
         .live("list", &table)
         .live("pager", &pager)
 }
 
-/// A list that may have cost engines a request. So it stays as it was loaded.
-fn of_answer(
+/// Renders a list without live updates, because each refresh could query the engines.
+fn static_list(
     title: &str,
     search: &Search,
     columns: &'static [&'static str],
@@ -143,14 +149,14 @@ fn of_answer(
     row: impl Fn(&Value) -> Vec<Cell>,
 ) -> Page {
     let mut rows: Vec<_> = items(all).map(row).collect();
-    rows.retain(|row| row.iter().any(|cell| search.finds(&cell.text)));
+    rows.retain(|row| row.iter().any(|cell| search.matches(&cell.text)));
     rows.sort_by(|one, other| one[0].text.cmp(&other[0].text));
     let mut page = list(title, search, columns, &rows, Vec::clone);
     page.parts.iter_mut().for_each(|part| part.is_live = false);
     page
 }
 
-fn inspected(name: &str, link: String, role: Role) -> Cell {
+fn inspect_link(name: &str, link: String, role: Role) -> Cell {
     Cell {
         link: (role == Role::All).then_some(link),
         ..Cell::text(name)

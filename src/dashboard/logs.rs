@@ -1,4 +1,4 @@
-//! The logs of a container, a service or a project as one, ordered by time.
+//! The merged logs of a container, service or project, ordered by time.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use jiff::Timestamp;
 use crate::container::name_cell;
 use crate::{Cell, Page, Search};
 
-/// Most lines that are kept, and so searched.
-const KEPT: usize = 2000;
-/// Most lines on the page.
+/// Maximum lines retained for searching.
+const MAX_LINES: usize = 2000;
+/// Maximum lines on the page.
 pub const SHOWN: usize = 200;
-/// Most bytes of one line.
+/// Longer lines are truncated.
 const LINE_BYTES: usize = 2000;
 
 /// The owner of the logs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// A container, and those that take its place.
+    /// A container and its replacements.
     Container(String),
     /// The tasks of a service.
     Service(String),
@@ -28,7 +28,7 @@ pub enum Source {
     Project(String),
 }
 
-/// The newest lines. A line that is added twice is there once, so a log may be read again.
+/// The latest lines. Duplicates are ignored, so a log can safely be read again.
 #[derive(Debug, Default)]
 pub struct Lines {
     lines: BTreeSet<Line>,
@@ -54,12 +54,12 @@ struct Controls<'a> {
 
 #[derive(Template)]
 #[template(path = "log.html")]
-struct Shown<'a> {
+struct VisibleLines<'a> {
     newest_first: Vec<&'a Line>,
     left_out: usize,
 }
 
-/// The page. `q` in the query searches, and `paused` keeps the page as it is.
+/// Renders the log page. The `q` parameter filters lines, and `paused` disables live updates.
 pub fn page(title: &str, source: &Source, lines: &Lines, query: &Query) -> Page {
     let is_paused = query.bool("paused");
     let controls = Controls {
@@ -67,10 +67,10 @@ pub fn page(title: &str, source: &Source, lines: &Lines, query: &Query) -> Page 
         text: query.text("q"),
         is_paused,
     };
-    let page = Page::new(format!("Logs of {title}")).still("search", &controls);
+    let page = Page::new(format!("Logs of {title}")).fixed("search", &controls);
     let shown = lines.shown(&Search::of(query));
     match is_paused {
-        true => page.still("log", &shown),
+        true => page.fixed("log", &shown),
         false => page.live("log", &shown),
     }
 }
@@ -85,7 +85,7 @@ impl Source {
             .or(name("project").map(Self::Project))
     }
 
-    /// The link to its logs.
+    /// Returns the link to the log page.
     pub(super) fn link(&self) -> Cell {
         let (mut query, (key, name)) = (Query::default(), self.field());
         query.set(key, name);
@@ -102,9 +102,9 @@ impl Source {
 }
 
 impl Lines {
-    /// Adds a line of a container. The oldest may make room for it.
+    /// Adds a line, evicting the oldest if the buffer is full.
     pub fn add(&mut self, container: &Container, at: Timestamp, bytes: &[u8]) {
-        let mut text = plain(&String::from_utf8_lossy(
+        let mut text = strip_escapes(&String::from_utf8_lossy(
             &bytes[..bytes.len().min(LINE_BYTES)],
         ));
         text.extend((bytes.len() > LINE_BYTES).then_some('…'));
@@ -114,27 +114,27 @@ impl Lines {
             container: name_cell(container).text,
             text,
         });
-        if self.lines.len() > KEPT {
+        if self.lines.len() > MAX_LINES {
             self.lines.pop_first();
         }
     }
 
-    fn shown(&self, search: &Search) -> Shown<'_> {
+    fn shown(&self, search: &Search) -> VisibleLines<'_> {
         let is_found = |line: &&Line| {
             [&line.text, &line.node, &line.container]
                 .iter()
-                .any(|text| search.finds(text))
+                .any(|text| search.matches(text))
         };
         let found = self.lines.iter().rev().filter(is_found);
-        Shown {
+        VisibleLines {
             newest_first: found.take(SHOWN).collect(),
             left_out: self.left_out,
         }
     }
 }
 
-/// A line without a terminal's colours and control characters.
-fn plain(line: &str) -> String {
+/// Strips ANSI escape sequences and control characters.
+fn strip_escapes(line: &str) -> String {
     let mut parts = line.split("\x1b[");
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|end| ('@'..='~').contains(&end))?.1));
@@ -175,7 +175,7 @@ mod tests {
         assert!(shown(&lines, "").is_live() && !shown(&lines, "paused=1").is_live());
         (4..3000).for_each(|second| lines.add(&db, at(second), b"more"));
         lines.add(&db, at(3000), &[b'x'; 100_000]);
-        assert_eq!(lines.lines.len(), KEPT);
+        assert_eq!(lines.lines.len(), MAX_LINES);
         assert!(shown(&lines, "").parts[1].html.len() < 30_000);
     }
 }

@@ -1,34 +1,34 @@
-//! What the form for a new container or service means: as a request to the API, and as a command.
+//! Converts the create form to an API request and a shell command.
 //!
-//! **Invariant**: the command and the request make the same thing.
+//! **Invariant**: the command and the request are equivalent.
 
 use api_compat::query::Query;
 use flotilla_model::parse::{read_cpus, read_size};
 use serde_json::{Value, json};
 
-/// Most replicas that the form makes. Each is planned while the visitor types.
-const REPLICAS: u32 = 1000;
+/// Bounds the cost of the preview, which places every replica as the user types.
+const MAX_REPLICAS: u32 = 1000;
 
-/// A service or a container that a visitor wants.
+/// A service or container to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewWorkload {
-    /// Its name. Empty if the cluster is to choose one.
+    /// The name; empty to generate one.
     pub name: String,
-    /// Its image.
+    /// The image reference.
     pub image: String,
     /// The number of a service's replicas. `None` for a container.
     pub replicas: Option<u32>,
     command: Vec<String>,
     environment: Vec<String>,
     constraints: Vec<String>,
-    /// The published port and the container's own.
+    /// Pairs of published and target ports.
     ports: Vec<(u16, u16)>,
     cpu_nanos: u64,
     memory_bytes: u64,
 }
 
 impl NewWorkload {
-    /// Reads the form. The error says which field is wrong, and what would be right.
+    /// Parses the form. Errors name the invalid field and the expected format.
     pub fn read(form: &Query, is_service: bool) -> Result<Self, String> {
         let field = |name| Some(form.text(name).trim()).filter(|text| !text.is_empty());
         let ports = form
@@ -56,7 +56,7 @@ impl NewWorkload {
         })
     }
 
-    /// The body of `POST /containers/create`. With its restart policy, the container moves if its host dies.
+    /// Returns the body for `POST /containers/create`. The restart policy enables rescheduling.
     pub fn container(&self) -> Value {
         let constraints = self
             .constraints
@@ -72,25 +72,24 @@ impl NewWorkload {
                 "Memory": self.memory_bytes,
             },
         });
-        // The ports of a service are the managers', and take nothing on a node.
-        for (_, own) in self.ports.iter().filter(|_| self.replicas.is_none()) {
-            body["ExposedPorts"][format!("{own}/tcp")] = json!({});
-            body["HostConfig"]["PortBindings"][format!("{own}/tcp")] = self.bindings(*own);
+        // Service ports are published on the managers, so they reserve no host ports.
+        for (_, target) in self.ports.iter().filter(|_| self.replicas.is_none()) {
+            body["ExposedPorts"][format!("{target}/tcp")] = json!({});
+            body["HostConfig"]["PortBindings"][format!("{target}/tcp")] = self.bindings(*target);
         }
         body
     }
 
-    fn bindings(&self, own: u16) -> Value {
-        let ports = self.ports.iter().filter(|port| port.1 == own);
+    fn bindings(&self, target: u16) -> Value {
+        let ports = self.ports.iter().filter(|port| port.1 == target);
         ports
             .map(|port| json!({"HostPort": port.0.to_string()}))
             .collect()
     }
 
-    /// The body of `POST /services/create`.
+    /// Returns the body for `POST /services/create`.
     pub fn service(&self) -> Value {
-        let port =
-            |(published, own): &(u16, u16)| json!({"PublishedPort": published, "TargetPort": own});
+        let port = |(published, target): &(u16, u16)| json!({"PublishedPort": published, "TargetPort": target});
         json!({
             "Name": self.name,
             "Mode": {"Replicated": {"Replicas": self.replicas}},
@@ -103,7 +102,7 @@ impl NewWorkload {
         })
     }
 
-    /// The same for a shell.
+    /// Returns the equivalent `docker` command.
     pub fn command_line(&self) -> String {
         let begin = match self.replicas {
             Some(replicas) => format!("docker service create --replicas {replicas}"),
@@ -131,7 +130,7 @@ impl NewWorkload {
         options.extend(
             self.ports
                 .iter()
-                .map(|(published, own)| ("-p", format!("{published}:{own}"))),
+                .map(|(published, target)| ("-p", format!("{published}:{target}"))),
         );
         options.extend(
             (self.cpu_nanos > 0).then(|| (cpus, (self.cpu_nanos as f64 / 1e9).to_string())),
@@ -167,13 +166,17 @@ fn replicas(text: &str) -> Result<u32, String> {
     let number = text
         .parse()
         .ok()
-        .filter(|number| (1..=REPLICAS).contains(number));
-    number.ok_or_else(|| format!("Replicas: {text} is no number from 1 to {REPLICAS}"))
+        .filter(|number| (1..=MAX_REPLICAS).contains(number));
+    number.ok_or_else(|| format!("Replicas: {text} is no number from 1 to {MAX_REPLICAS}"))
 }
 
 fn port(text: &str) -> Result<(u16, u16), String> {
-    let (published, own) = text.split_once(':').unwrap_or((text, text));
-    let ports = published.trim().parse().ok().zip(own.trim().parse().ok());
+    let (published, target) = text.split_once(':').unwrap_or((text, text));
+    let ports = published
+        .trim()
+        .parse()
+        .ok()
+        .zip(target.trim().parse().ok());
     ports.ok_or_else(|| {
         format!("Ports: {text} is not like 8080:80, where 80 is the container's own")
     })
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_is_a_command() {
+    fn form_converts_to_a_command() {
         let form =
             "name=web&image=nginx&ports=8080:80&cpus=0.5&memory=1g&replicas=3&command=sh+-c+'a+b'";
         check(
@@ -208,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_field_is_named() {
+    fn errors_name_the_invalid_field() {
         check("name=web", false, "Name an image, such as nginx");
         check("image=a&command='", false, "Command: a quote is not closed");
         check(

@@ -1,15 +1,15 @@
-//! A node, and what would happen without it.
+//! The node page, and the preview of a node's failure or drain.
 
 use flotilla_model::admin_api::Loss;
 use flotilla_model::{Node, Resources};
 use flotilla_planner::view::View;
 
 use crate::action::Buttons;
-use crate::page::counted;
+use crate::page::pluralize;
 use crate::pool::{Card, Cards, Headline};
 use crate::{Action, Cell, Page, Role, Table, Tone, container, link};
 
-/// The page of a node whose containers use so much.
+/// Renders the node page. `used` is the resource usage of its containers.
 pub fn page(view: &View<'_>, node: &Node, used: Option<Resources>, role: Role) -> Page {
     let containers = view.inventory.on_node(&node.id).collect();
     Page::new(format!("Node {}", node.name))
@@ -19,14 +19,14 @@ pub fn page(view: &View<'_>, node: &Node, used: Option<Resources>, role: Role) -
         .live("containers", &container::table(view, containers))
 }
 
-/// The page with what the node's death would do, and what its drain would.
+/// Renders the impact of losing or draining the node.
 pub fn what_if(node: &Node, lost: &Loss, drained: &Loss, role: Role) -> Page {
     let drain = Buttons::new(node.name.as_str(), &[Action::Drain], role);
     Page::new(format!("What if {} dies?", node.name))
         .live("headline", &headline(lost))
-        .live("lost", &fates("If it dies", lost, "stops"))
-        .live("drained", &fates("If you drain it", drained, "stays"))
-        .still("buttons", &drain)
+        .live("lost", &outcomes("If it dies", lost, "stops"))
+        .live("drained", &outcomes("If you drain it", drained, "stays"))
+        .fixed("buttons", &drain)
 }
 
 fn buttons(node: &Node, role: Role) -> Buttons<'_> {
@@ -67,13 +67,16 @@ fn headline(loss: &Loss) -> Headline {
     let sentence = match (loss.movable.len(), loss.stranded.len()) {
         (0, 0) => Cell::state("Nothing would have to move", Tone::Good),
         (moved, 0) => Cell::state(
-            format!("It can be lost: {} would move", counted(moved, "container")),
+            format!(
+                "It can be lost: {} would move",
+                pluralize(moved, "container")
+            ),
             Tone::Good,
         ),
         (moved, stranded) => Cell::state(
             format!(
                 "{} would stop, {moved} would move",
-                counted(stranded, "container")
+                pluralize(stranded, "container")
             ),
             Tone::Bad,
         ),
@@ -84,8 +87,8 @@ fn headline(loss: &Loss) -> Headline {
     }
 }
 
-/// What becomes of each container. `verb` is for those that do not move.
-fn fates(caption: &str, loss: &Loss, verb: &str) -> Table {
+/// Returns a table of outcomes per container. `verb` describes those that cannot move.
+fn outcomes(caption: &str, loss: &Loss, verb: &str) -> Table {
     let stranded = loss.stranded.iter().map(|one| {
         (
             &one.container,
@@ -103,6 +106,6 @@ fn fates(caption: &str, loss: &Loss, verb: &str) -> Table {
         caption,
         &["Container", "What happens"],
         &all,
-        |(name, fate)| vec![Cell::named("container", name), fate.clone()],
+        |(name, outcome)| vec![Cell::named("container", name), outcome.clone()],
     )
 }

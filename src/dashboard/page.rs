@@ -1,11 +1,11 @@
-//! A page as a row of parts, each of which can be replaced by itself.
+//! Pages, which consist of independently updated parts.
 
 use api_compat::query::Query;
 use askama::Template;
 
 use crate::Role;
 
-/// The screens in the menu, with their addresses.
+/// The menu's titles and URLs.
 const MENU: &[(&str, &str)] = &[
     ("Pool", "./"),
     ("Waiting", "waiting"),
@@ -18,36 +18,36 @@ const MENU: &[(&str, &str)] = &[
     ("Networks", "networks"),
 ];
 
-/// One screen.
+/// A dashboard page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     /// Its heading.
     pub title: String,
-    /// Its parts from top to bottom. A screen always has the same ones, of which some may be empty.
+    /// The parts, top to bottom. A page always has the same parts, though some may be empty.
     pub parts: Vec<Part>,
 }
 
 /// A part of a page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// The id of its element.
+    /// The element ID.
     pub id: &'static str,
     /// The content of that element.
     pub html: String,
-    /// An open page gets it anew when it changes.
+    /// True if changes are pushed to open pages.
     pub is_live: bool,
 }
 
-/// The colour of a state. Words always say the same.
+/// A status colour. The text always conveys the status too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Tone {
-    /// Needs somebody.
+    /// Needs attention.
     Bad,
-    /// Is on its way.
+    /// In progress.
     Busy,
-    /// Is as it should be.
+    /// Healthy.
     Good,
-    /// None of these.
+    /// Neutral.
     #[default]
     Plain,
 }
@@ -68,7 +68,7 @@ struct Refusal<'a> {
 }
 
 impl Page {
-    /// A page without parts.
+    /// Creates an empty page.
     pub fn new(title: impl Into<String>) -> Self {
         Self {
             title: title.into(),
@@ -76,20 +76,20 @@ impl Page {
         }
     }
 
-    /// The page that says why something cannot be shown or done.
+    /// Creates an error page.
     pub fn refusal(why: &str) -> Self {
-        Self::new("That did not work").still("refusal", &Refusal { why })
+        Self::new("That did not work").fixed("refusal", &Refusal { why })
     }
 
-    /// Adds a part that follows the cluster.
+    /// Adds a part with live updates.
     #[must_use]
     pub fn live(self, id: &'static str, content: &impl Template) -> Self {
         self.with(id, content, true)
     }
 
-    /// Adds a part that stays as it was loaded.
+    /// Adds a static part.
     #[must_use]
-    pub fn still(self, id: &'static str, content: &impl Template) -> Self {
+    pub fn fixed(self, id: &'static str, content: &impl Template) -> Self {
         self.with(id, content, false)
     }
 
@@ -99,12 +99,12 @@ impl Page {
         self
     }
 
-    /// Returns true if any part follows the cluster.
+    /// Returns true if any part has live updates.
     pub fn is_live(&self) -> bool {
         self.parts.iter().any(|part| part.is_live)
     }
 
-    /// The whole document. `live` is the address of its changes.
+    /// Renders the document. `live` is the URL of its update stream.
     pub fn html(&self, cluster: &str, role: Role, live: &str) -> String {
         Document {
             page: self,
@@ -115,7 +115,7 @@ impl Page {
         .to_string()
     }
 
-    /// The parts that a browser needs which shows `before`.
+    /// Returns the live parts that differ from `before`.
     pub fn changed_since<'a>(&'a self, before: Option<&'a Self>) -> impl Iterator<Item = &'a Part> {
         let is_new = move |part: &Part| before.is_none_or(|before| !before.parts.contains(part));
         self.parts
@@ -125,7 +125,7 @@ impl Page {
 }
 
 impl Tone {
-    /// The name in the style sheet.
+    /// Returns the CSS class.
     pub const fn class(self) -> &'static str {
         match self {
             Self::Bad => "bad",
@@ -136,14 +136,14 @@ impl Tone {
     }
 }
 
-/// The address of the screen about one object.
+/// Returns the URL of an object's page.
 pub fn link(screen: &str, name: &str) -> String {
     let mut query = Query::default();
     query.set("name", name);
     format!("{screen}?{}", query.encode())
 }
 
-/// A number with its noun: `1 node`, `2 nodes`.
-pub(super) fn counted(count: usize, noun: &str) -> String {
+/// Formats a count: `1 node`, `2 nodes`.
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -1,4 +1,4 @@
-//! The start page: one sentence about the whole cluster, and a card for each node.
+//! The overview page: the cluster's status and a card per node.
 
 use std::sync::Arc;
 
@@ -9,18 +9,18 @@ use flotilla_model::{NO_NODES, Node, NodeId, Resources};
 use flotilla_planner::view::View;
 
 use crate::container::{name_cell, tone};
-use crate::page::counted;
+use crate::page::pluralize;
 use crate::waiting::Trouble;
 use crate::{Cell, Page, Search, Tone, link};
 
-/// Most nodes on one page.
+/// Maximum nodes per page.
 const NODES: usize = 12;
-/// Most containers on one page. Its nodes share them.
+/// Maximum containers per page, divided among its nodes.
 const BLOCKS: usize = 144;
-/// Most lines below the sentence on top.
+/// Maximum lines below the headline.
 const LINES: usize = 5;
 
-/// Looks up what the containers of a node use. Is called for visible nodes only.
+/// Looks up a node's resource usage. Called only for visible nodes.
 pub type Used<'a> = &'a dyn Fn(NodeId) -> Option<Resources>;
 
 #[derive(Template)]
@@ -46,12 +46,12 @@ pub(super) struct Card {
 
 struct Bar {
     label: &'static str,
-    words: String,
+    summary: String,
     reserved_percent: u128,
     used_percent: u128,
 }
 
-/// The page. `losses` has what the loss of each node would mean, if that is known.
+/// Renders the overview. `losses` is the simulated impact of losing each node, if available.
 pub fn page(
     view: &View<'_>,
     search: &Search,
@@ -66,17 +66,17 @@ pub fn page(
         .map(|node| Card::new(view, node, used(node.id), BLOCKS / nodes.len()));
     Page::new("Pool")
         .live("headline", &Headline::of_pool(view, troubles, losses))
-        .still("search", search)
+        .fixed("search", search)
         .live("nodes", &Cards(cards.collect()))
         .live("pager", &pager)
 }
 
-/// The nodes that the visitor looks for, those in trouble first.
+/// Returns the matching nodes, those that are not ready first.
 fn found<'a>(view: &'a View<'_>, search: &Search) -> Vec<&'a Arc<Node>> {
     let nodes = view
         .cluster
         .nodes()
-        .filter(|node| search.finds(node.name.as_str()));
+        .filter(|node| search.matches(node.name.as_str()));
     let mut nodes: Vec<_> = nodes.collect();
     nodes.sort_by_key(|node| (node.is_ready(), &node.name));
     nodes
@@ -91,7 +91,7 @@ impl Headline {
             };
         }
         let mut headline = match troubles {
-            [] => Self::of_calm(losses),
+            [] => Self::healthy(losses),
             _ => Self::of_troubles(troubles),
         };
         headline.lines.push(totals(view));
@@ -100,7 +100,7 @@ impl Headline {
 
     fn of_troubles(troubles: &[Trouble]) -> Self {
         let need = if troubles.len() == 1 { "needs" } else { "need" };
-        let sentence = format!("{} {need} you", counted(troubles.len(), "thing"));
+        let sentence = format!("{} {need} you", pluralize(troubles.len(), "thing"));
         Self {
             sentence: Cell::state(sentence, Tone::Bad).to("waiting".to_owned()),
             lines: troubles
@@ -111,7 +111,7 @@ impl Headline {
         }
     }
 
-    fn of_calm(losses: Option<&[Loss]>) -> Self {
+    fn healthy(losses: Option<&[Loss]>) -> Self {
         let risks = losses
             .unwrap_or_default()
             .iter()
@@ -129,7 +129,7 @@ impl Headline {
 }
 
 fn risk(loss: &Loss) -> Cell {
-    let stranded = counted(loss.stranded.len(), "container");
+    let stranded = pluralize(loss.stranded.len(), "container");
     Cell::text(format!("Without {}, {stranded} could not run", loss.node))
         .to(link("what-if", &loss.node))
 }
@@ -141,13 +141,13 @@ fn totals(view: &View<'_>) -> Cell {
         .sum();
     Cell::text(format!(
         "{} running on {}",
-        counted(running, "container"),
-        counted(nodes().count(), "node")
+        pluralize(running, "container"),
+        pluralize(nodes().count(), "node")
     ))
 }
 
 impl Card {
-    /// The card of a node, with at most so many containers.
+    /// Creates a node's card with at most `blocks` containers.
     pub(super) fn new(
         view: &View<'_>,
         node: &Node,
@@ -211,7 +211,7 @@ impl Bar {
         let free = amount(all.saturating_sub(reserved));
         Self {
             label,
-            words: format!("{} reserved, {in_use}{free} free", amount(reserved)),
+            summary: format!("{} reserved, {in_use}{free} free", amount(reserved)),
             reserved_percent: percent(reserved),
             used_percent: used.map_or(0, percent),
         }

@@ -22,14 +22,14 @@ const STACK: &str = "com.docker.stack.namespace";
 /// The members of a compose project, or of a stack.
 #[derive(Debug, Default)]
 pub struct Project {
-    /// The containers that compose has made.
+    /// The containers created by Compose.
     pub containers: Vec<Arc<Container>>,
     /// The services of the stack.
     pub services: Vec<Arc<Service>>,
 }
 
 impl Project {
-    /// The project of this name, if it has any member.
+    /// Returns the named project, if it has members.
     pub fn find(view: &View<'_>, name: &str) -> Option<Self> {
         let services = view
             .cluster
@@ -45,7 +45,7 @@ impl Project {
         })
     }
 
-    /// All projects, by name.
+    /// Returns all projects by name.
     pub(super) fn all(view: &View<'_>) -> BTreeMap<String, Self> {
         let mut all = BTreeMap::<_, Self>::new();
         for container in view.inventory.labelled(labels::GROUP, None) {
@@ -65,13 +65,13 @@ impl Project {
         all
     }
 
-    /// The container that has failed last.
+    /// Returns the most recently failed container.
     pub fn last_failure(&self) -> Option<&Arc<Container>> {
         let failed = self.containers.iter().filter(|one| has_failed(one));
         failed.max_by_key(|one| one.since.finished)
     }
 
-    /// The page. `last_lines` are those of its last failure.
+    /// Renders the project page. `last_lines` is the log tail of its last failure.
     pub fn page(
         &self,
         view: &View<'_>,
@@ -92,7 +92,7 @@ impl Project {
                     lines: Vec::new(),
                 },
             )
-            .still("buttons", &buttons(name, role))
+            .fixed("buttons", &buttons(name, role))
             .live("troubles", &Troubles(troubles))
             .live("services", &services)
             .live(
@@ -102,7 +102,7 @@ impl Project {
             .live("failure", &Failures(failure))
     }
 
-    /// How many members are as they should be. Containers that have done their work do not count.
+    /// Summarises how many members are healthy, ignoring containers that exited successfully.
     pub(super) fn state(&self, view: &View<'_>) -> Cell {
         let containers = self
             .containers
@@ -116,15 +116,15 @@ impl Project {
             .map(|one| container::tone(view, one))
             .chain(services)
             .collect();
-        let (done, wanted) = (
+        let (done, desired) = (
             tones.iter().filter(|tone| **tone == Tone::Good).count() as u64,
             tones.len() as u64,
         );
         match tones.contains(&Tone::Bad) {
-            true => Cell::state(format!("Degraded {done}/{wanted}"), Tone::Bad),
+            true => Cell::state(format!("Degraded {done}/{desired}"), Tone::Bad),
             false => Progress {
                 done,
-                wanted,
+                desired,
                 ..Progress::default()
             }
             .cell(),

@@ -1,4 +1,4 @@
-//! A service: how far it is, its tasks, its last failure and its versions.
+//! The service page: progress, tasks, last failure and spec changes.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ use crate::{Action, Cell, Page, Role, Table, Tone, link};
 /// The columns of [`row`].
 pub(super) const COLUMNS: &[&str] = &["Service", "State", "Image", "Ports"];
 
-/// How many of the things that should run do so.
+/// Running or completed instances, compared with the desired count.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Progress {
     pub(super) done: u64,
-    pub(super) wanted: u64,
+    pub(super) desired: u64,
     pub(super) is_job: bool,
     pub(super) update: Option<UpdateState>,
 }
@@ -37,7 +37,7 @@ struct Tasks {
     ended: Option<Table>,
 }
 
-/// The page. `last_lines` are those of its [`last_failure`].
+/// Renders the service page. `last_lines` is the log tail of its [`last_failure`].
 pub fn page(
     view: &View<'_>,
     service: &Service,
@@ -56,7 +56,7 @@ pub fn page(
         .live("versions", &Versions::of(service, role))
 }
 
-/// Adds the reasons for the number of replicas, if the service scales by itself.
+/// Appends the autoscaler's decision, if any.
 pub fn with_scaling(page: Page, decision: Option<ScaleDecision>) -> Page {
     let Some(decision) = decision else {
         return page;
@@ -68,14 +68,14 @@ pub fn with_scaling(page: Page, decision: Option<ScaleDecision>) -> Page {
     page.live("scaling", &card)
 }
 
-/// The newest task that has failed.
+/// Returns the newest failed task.
 pub fn last_failure<'a>(view: &'a View<'_>, service: &Service) -> Option<&'a Arc<Task>> {
     let tasks = view.cluster.tasks_of(service.id);
     let failed = tasks.filter(|task| matches!(task.state, TaskState::Failed | TaskState::Rejected));
     failed.max_by_key(|task| task.number)
 }
 
-/// The service in a list.
+/// Returns the service's table row.
 pub(super) fn row(view: &View<'_>, service: &Service) -> Vec<Cell> {
     let state = Progress::of(view, service).cell();
     vec![
@@ -90,7 +90,7 @@ impl Progress {
     pub(super) fn of(view: &View<'_>, service: &Service) -> Self {
         let mode = mode(service);
         let status = view.service_status(service, None);
-        let (done, wanted) = match mode {
+        let (done, desired) = match mode {
             Mode::Replicated { replicas } => (status.running, replicas),
             Mode::Global => (status.running, status.desired),
             Mode::ReplicatedJob { total, .. } => (status.completed, total),
@@ -99,7 +99,7 @@ impl Progress {
         let update = service.update.as_ref().map(|update| update.state);
         Self {
             done,
-            wanted,
+            desired,
             is_job: mode.is_job(),
             update,
         }
@@ -110,10 +110,10 @@ impl Progress {
             Some(UpdateState::Paused | UpdateState::RollbackPaused) => ("Update paused", Tone::Bad),
             Some(UpdateState::Updating) => ("Updating", Tone::Busy),
             Some(UpdateState::RollbackStarted) => ("Rolling back", Tone::Busy),
-            _ if self.is_job && self.done < self.wanted => ("Working", Tone::Busy),
+            _ if self.is_job && self.done < self.desired => ("Working", Tone::Busy),
             _ if self.is_job => ("Complete", Tone::Good),
-            _ if self.done != self.wanted => ("Deploying", Tone::Busy),
-            _ if self.wanted == 0 => ("Stopped", Tone::Good),
+            _ if self.done != self.desired => ("Deploying", Tone::Busy),
+            _ if self.desired == 0 => ("Stopped", Tone::Good),
             _ => ("Running", Tone::Good),
         }
     }
@@ -124,7 +124,7 @@ impl Progress {
 
     pub(super) fn cell(self) -> Cell {
         let (phase, tone) = self.phase();
-        Cell::state(format!("{phase} {}/{}", self.done, self.wanted), tone)
+        Cell::state(format!("{phase} {}/{}", self.done, self.desired), tone)
     }
 }
 
@@ -132,7 +132,7 @@ fn mode(service: &Service) -> Mode {
     service.spec.read().map_or(Mode::Global, |spec| spec.mode)
 }
 
-/// The image without the digest that the client has pinned it by.
+/// Returns the image reference without its pinned digest.
 fn image(service: &Service) -> String {
     let image = service
         .spec

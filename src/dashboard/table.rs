@@ -1,21 +1,21 @@
-//! Tables, and the search that keeps long ones short.
+//! Tables, search and pagination.
 
 use api_compat::query::Query;
 use askama::Template;
 
 use crate::{Tone, link};
 
-/// Most rows of a table on one page.
+/// Maximum rows per page.
 pub(super) const ROWS: usize = 100;
 
-/// Rows below a caption.
+/// A table with a caption.
 #[derive(Debug, Clone, Template)]
 #[template(path = "table.html")]
 pub struct Table {
     caption: String,
     columns: &'static [&'static str],
     rows: Vec<Vec<Cell>>,
-    /// The number of rows that are left out.
+    /// The number of omitted rows.
     more: usize,
 }
 
@@ -23,15 +23,15 @@ pub struct Table {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Template)]
 #[template(path = "cell.html")]
 pub struct Cell {
-    /// The words.
+    /// The displayed text.
     pub text: String,
-    /// The address that they lead to.
+    /// The link target.
     pub link: Option<String>,
-    /// Their colour.
+    /// The status colour.
     pub tone: Tone,
 }
 
-/// What a visitor looks for in a list, and where in it they are. Shown as the search field.
+/// A search term and page offset. Renders as the search field.
 #[derive(Debug, Clone, Default, Template)]
 #[template(path = "search.html")]
 pub struct Search {
@@ -39,7 +39,7 @@ pub struct Search {
     from: usize,
 }
 
-/// The links to the rest of a list.
+/// Links to the previous and next page.
 #[derive(Debug, Template)]
 #[template(path = "pager.html")]
 pub(super) struct Pager {
@@ -49,7 +49,7 @@ pub(super) struct Pager {
 }
 
 impl Table {
-    /// A table with a row for each of the first items. Without items, nothing is shown.
+    /// Creates a table from the first page of items. An empty table renders nothing.
     pub fn of<T>(
         caption: impl Into<String>,
         columns: &'static [&'static str],
@@ -64,7 +64,7 @@ impl Table {
         }
     }
 
-    /// A table with all these rows. The caller limits them.
+    /// Creates an untruncated table. The caller must limit the rows.
     pub fn whole(caption: &str, columns: &'static [&'static str], rows: Vec<Vec<Cell>>) -> Self {
         Self {
             caption: caption.to_owned(),
@@ -76,12 +76,12 @@ impl Table {
 }
 
 impl Cell {
-    /// Plain words.
+    /// Creates a plain cell.
     pub fn text(text: impl ToString) -> Self {
         Self::state(text, Tone::Plain)
     }
 
-    /// Words with a colour.
+    /// Creates a cell with a status colour.
     pub fn state(text: impl ToString, tone: Tone) -> Self {
         Self {
             text: text.to_string(),
@@ -90,12 +90,12 @@ impl Cell {
         }
     }
 
-    /// The name of an object, which leads to its screen.
+    /// Creates a link to an object's page.
     pub fn named(screen: &str, name: &str) -> Self {
         Self::text(name).to(link(screen, name))
     }
 
-    /// Has the words lead to an address.
+    /// Sets the link target.
     #[must_use]
     pub fn to(mut self, link: String) -> Self {
         self.link = Some(link);
@@ -104,7 +104,7 @@ impl Cell {
 }
 
 impl Search {
-    /// Reads `q` and `from`.
+    /// Parses the `q` and `from` parameters.
     pub fn of(query: &Query) -> Self {
         Self {
             text: query.text("q").trim().to_owned(),
@@ -112,14 +112,14 @@ impl Search {
         }
     }
 
-    /// Returns true if the visitor looks for this.
-    pub fn finds(&self, text: &str) -> bool {
-        let wanted = self.text.as_bytes();
-        let is_it = |part: &[u8]| part.eq_ignore_ascii_case(wanted);
-        wanted.is_empty() || text.as_bytes().windows(wanted.len()).any(is_it)
+    /// Returns true if `text` contains the search term, ignoring ASCII case.
+    pub fn matches(&self, text: &str) -> bool {
+        let term = self.text.as_bytes();
+        let is_match = |part: &[u8]| part.eq_ignore_ascii_case(term);
+        term.is_empty() || text.as_bytes().windows(term.len()).any(is_match)
     }
 
-    /// The items on the visitor's page of `size`, and the ways to the others.
+    /// Returns the current page of up to `size` items, and its pager.
     pub(super) fn page<'a, T>(&self, found: &'a [T], size: usize) -> (&'a [T], Pager) {
         let from = self.from.min(found.len());
         let to = found.len().min(from + size);

@@ -1,6 +1,6 @@
-//! The difference between a service's spec and the one that a rollback brings back.
+//! The difference between a service's current and previous spec.
 //!
-//! **Invariant**: only who may do everything sees values that may hold a password.
+//! **Invariant**: only the role `all` sees values that may contain a password.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{Cell, Role, Table};
 
 /// The path of the environment variables in a spec.
 const ENVIRONMENT: &str = "TaskTemplate.ContainerSpec.Env";
-/// The beginnings of the paths whose values all roles see. Commands, labels, and options of mounts and logs may hold passwords.
+/// Path prefixes visible to all roles. Commands, labels, and mount and log options may contain passwords.
 const PUBLIC: [&str; 9] = [
     "EndpointSpec.",
     "Mode.",
@@ -48,7 +48,7 @@ impl Versions {
     }
 }
 
-/// The path, the old and the new value of each setting that differs.
+/// Returns the path, old value and new value of each changed setting.
 fn changes(before: &str, now: &str, role: Role) -> Vec<[String; 3]> {
     let (before, now) = (settings(before), settings(now));
     let paths: BTreeSet<_> = before.keys().chain(now.keys()).collect();
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_not_for_everybody() {
+    fn environment_is_hidden_from_restricted_roles() {
         let spec = |key: &str| {
             format!(r#"{{"TaskTemplate":{{"ContainerSpec":{{"Env":["A=1","KEY={key}"]}}}}}}"#)
         };
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_harmless_values_are_for_everybody() {
+    fn restricted_roles_see_only_public_fields() {
         let spec =
             r#"{"TaskTemplate":{"ContainerSpec":{"Args":["--password=x"],"Image":"redis"}}}"#;
         let values: Vec<_> = changes("{}", spec, Role::Look)

@@ -1,4 +1,4 @@
-//! What should run and does not: the reason for each node, and what would help.
+//! Workloads that cannot run, with per-node reasons and remedies.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use flotilla_model::{Node, Service, Task};
 use flotilla_planner::scheduler::{Incompatible, Obstacle};
 use flotilla_planner::view::View;
 
-use crate::page::counted;
+use crate::page::pluralize;
 use crate::service::{Progress, last_failure};
 use crate::{Cell, Page, Search, Table, Tone, link};
 
-/// Most troubles on one page.
-const TROUBLES: usize = 10;
+/// Maximum problems per page.
+const PAGE_SIZE: usize = 10;
 
-/// Something that needs a person.
+/// A problem that needs an operator's attention.
 #[derive(Debug, Clone)]
 pub struct Trouble {
     pub(super) title: Cell,
@@ -26,16 +26,16 @@ pub struct Trouble {
 #[template(path = "troubles.html")]
 pub(super) struct Troubles<'a>(pub(super) &'a [Trouble]);
 
-/// The page.
+/// Renders the list of problems.
 pub fn page(troubles: &[Trouble], search: &Search) -> Page {
-    let (shown, pager) = search.page(troubles, TROUBLES);
+    let (shown, pager) = search.page(troubles, PAGE_SIZE);
     Page::new("Waiting")
         .live("troubles", &Troubles(shown))
         .live("pager", &pager)
 }
 
 impl Trouble {
-    /// A trouble that one sentence describes.
+    /// Creates a problem without details.
     pub fn new(title: &str, advice: &str) -> Self {
         Self {
             title: Cell::text(title),
@@ -44,8 +44,8 @@ impl Trouble {
         }
     }
 
-    /// A node that is down, with the reason why each of its containers waits for it.
-    /// `delay` is the reason why those that could move stay too.
+    /// Describes a down node. `held` explains why each container waits for it, and `delay` why rescheduling is
+    /// postponed.
     pub fn of_node(node: &Node, delay: Option<&str>, held: &BTreeMap<String, String>) -> Self {
         let delay = delay.map_or_else(String::new, |why| format!("; {why}"));
         let held: Vec<_> = held.iter().collect();
@@ -68,7 +68,7 @@ impl Trouble {
         }
     }
 
-    /// What is wrong with a service, if anything. `obstacle` keeps its tasks from getting nodes.
+    /// Returns a service's problem, if any. `obstacle` is the reason why its tasks cannot be scheduled.
     pub fn of_service(
         view: &View<'_>,
         service: &Service,
@@ -89,7 +89,7 @@ impl Trouble {
             .cluster
             .tasks_of(service.id)
             .filter(|task| task.is_waiting());
-        let title = format!("no node for {}", counted(waiting.count(), "task"));
+        let title = format!("no node for {}", pluralize(waiting.count(), "task"));
         let advice = match obstacle.nodes.is_empty() {
             true => &obstacle.why,
             false => "Tasks start by themselves as soon as a node fits.",
@@ -120,11 +120,11 @@ impl Trouble {
 
     fn held(view: &View<'_>, service: &Service) -> Option<Self> {
         let is_held = |task: &Task| {
-            let is_away = task
+            let is_node_down = task
                 .node
                 .and_then(|node| view.cluster.node(node))
                 .is_some_and(|node| node.is_down());
-            is_away && task.is_live() && !view.is_spared(task)
+            is_node_down && task.is_live() && !view.is_spared(task)
         };
         let task = view
             .cluster
@@ -155,8 +155,8 @@ impl Trouble {
             .tasks_of(service.id)
             .filter(|next| next.slot == task.slot && next.number > task.number);
         let has_recovered = successors.into_iter().any(|next| next.ran_at.is_some());
-        let is_short = || Progress::of(view, service).tone() != Tone::Good;
-        (!has_recovered && is_short()).then(|| {
+        let is_degraded = || Progress::of(view, service).tone() != Tone::Good;
+        (!has_recovered && is_degraded()).then(|| {
             Self::new(
                 "a task has failed",
                 task.error.as_deref().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! The settings of the dashboard for a team.
+//! Settings of the shared dashboard.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use super::Error;
 use super::settings::Sources;
 
-/// The listener for browsers.
+/// The dashboard's TLS listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dashboard {
-    /// Its address.
+    /// The listen address.
     pub address: SocketAddr,
-    /// The folder with its certificate; `None` has the cluster's authority sign one.
+    /// The certificate directory; `None` uses a certificate from the cluster CA.
     pub tls: Option<PathBuf>,
-    /// The file with the certificate of the proxy that signs people in; `None` if links do.
+    /// The client certificate of the authenticating proxy; `None` uses sign-in links.
     pub proxy: Option<PathBuf>,
 }
 
-pub(super) fn given(sources: &Sources) -> Result<Option<Dashboard>, Error> {
+pub(super) fn resolve(sources: &Sources) -> Result<Option<Dashboard>, Error> {
     let address = sources.one("dashboard", |from| &from.dashboard, address)?;
     let tls = sources.path("dashboard-tls", |from| &from.dashboard_tls)?;
     let proxy = sources.path("dashboard-proxy", |from| &from.dashboard_proxy)?;

@@ -1,7 +1,6 @@
-//! The engines of the cluster, and how to reach each of them.
+//! The configured engines and their endpoints.
 //!
-//! **Invariant**: no two engines share a name or an endpoint, and no engine has the address on which the manager
-//! itself listens.
+//! **Invariant**: names and endpoints are unique, and no endpoint is one of the manager's own listen addresses.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -21,13 +20,13 @@ pub struct Engine {
     pub endpoint: Endpoint,
     /// The address shown for its published ports; `None` uses the endpoint's host, if it has one.
     pub address: Option<String>,
-    /// True for the local engine that is assumed when no engine is configured. It joins if it answers. A cluster that
-    /// already has nodes does not need it.
+    /// True for the implicit local engine, used when none is configured. It joins only if it responds and the cluster
+    /// has no nodes.
     pub assumed: bool,
 }
 
 impl Engine {
-    fn is_called(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         self.name.as_ref().is_some_and(|own| own.as_str() == name)
     }
 }
@@ -35,10 +34,10 @@ impl Engine {
 pub(super) fn engines(sources: &Sources, listen: &[Listen]) -> Result<Vec<Engine>, Error> {
     let (texts, origin) = sources.many("engine", |from| &from.engine);
     let mut engines = Vec::new();
-    let wrong = |problem| setting(&origin, problem);
+    let invalid = |problem| setting(&origin, problem);
     for text in texts {
-        let engine = engine(text, sources.base(&origin)).map_err(&wrong)?;
-        check_engine(&engine, &engines, listen).map_err(&wrong)?;
+        let engine = engine(text, sources.base(&origin)).map_err(&invalid)?;
+        check_engine(&engine, &engines, listen).map_err(&invalid)?;
         engines.push(engine);
     }
     if engines.is_empty() {
@@ -56,10 +55,10 @@ pub(super) fn engines(sources: &Sources, listen: &[Listen]) -> Result<Vec<Engine
     }
     let (texts, origin) = sources.many("address", |from| &from.address);
     for text in texts {
-        give_address(text, &mut engines).map_err(|problem| setting(&origin, problem))?;
+        apply_address(text, &mut engines).map_err(|problem| setting(&origin, problem))?;
     }
     let (texts, origin) = sources.many("engine-tls", |from| &from.engine_tls);
-    give_tls(&texts, sources.base(&origin), &mut engines)
+    apply_tls(&texts, sources.base(&origin), &mut engines)
         .map_err(|problem| setting(&origin, problem))?;
     Ok(engines)
 }
@@ -134,7 +133,7 @@ fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result
     Ok(())
 }
 
-fn give_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
+fn apply_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
     let (name, address) = match text.split_once('=') {
         Some((name, address)) => (Some(name.trim()), address.trim()),
         None => (None, text),
@@ -154,8 +153,8 @@ fn give_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
         }
         (Some(name), engines) => engines
             .iter_mut()
-            .find(|engine| engine.is_called(name))
-            .ok_or_else(|| nobody_is_called(name))?,
+            .find(|engine| engine.has_name(name))
+            .ok_or_else(|| unknown_engine(name))?,
     };
     if engine.address.is_some() {
         return Err(format!("{} has two addresses", engine.endpoint.shown()));
@@ -164,9 +163,8 @@ fn give_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
     Ok(())
 }
 
-/// Applies `[NAME=]DIR` and `NAME=none`. The files in an endpoint's own address win over those given for its name,
-/// and these over those for all engines.
-fn give_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(), String> {
+/// Applies `[NAME=]DIR` and `NAME=none`. Precedence: the endpoint's `?tls=`, then `NAME=DIR`, then `DIR`.
+fn apply_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(), String> {
     let given = texts
         .iter()
         .map(|text| tls(text, base))
@@ -179,15 +177,15 @@ fn give_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<()
             });
         }
         let Some(name) = tls.name else { continue };
-        let engine = engines.iter().find(|engine| engine.is_called(name));
-        let engine = engine.ok_or_else(|| nobody_is_called(name))?;
+        let engine = engines.iter().find(|engine| engine.has_name(name));
+        let engine = engine.ok_or_else(|| unknown_engine(name))?;
         if !matches!(engine.endpoint, Endpoint::Tcp { .. }) {
             let place = engine.endpoint.shown();
             return Err(format!("{name} is {place}: TLS is for tcp:// only"));
         }
     }
     for engine in engines {
-        let own = |tls: &&Tls<'_>| tls.name.is_some_and(|name| engine.is_called(name));
+        let own = |tls: &&Tls<'_>| tls.name.is_some_and(|name| engine.has_name(name));
         let all = |tls: &&Tls<'_>| tls.name.is_none();
         let given = given.iter().find(own).or_else(|| given.iter().find(all));
         if let Endpoint::Tcp { tls, .. } = &mut engine.endpoint
@@ -203,7 +201,7 @@ fn give_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<()
 struct Tls<'a> {
     /// The engine's name; `None` for all engines.
     name: Option<&'a str>,
-    /// The folder; `None` excludes the engine from TLS.
+    /// The certificate directory; `None` disables TLS for the engine.
     dir: Option<PathBuf>,
 }
 
@@ -223,7 +221,7 @@ fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, String> {
     Ok(Tls { name, dir })
 }
 
-fn nobody_is_called(name: &str) -> String {
+fn unknown_engine(name: &str) -> String {
     format!("no engine was given the name {name}: use --engine {name}=ADDRESS")
 }
 

@@ -1,15 +1,15 @@
-//! Settings as people type them and as their editors save them.
+//! Tests for alternative spellings, file encodings and relative paths.
 
 use std::path::{Path, PathBuf};
 
 use flotilla_model::Policy;
 use flotilla_model::policy_settings::set_policy;
 
-use super::tests::{config, flags, from_file, refused, surroundings};
+use super::tests::{config, environment, flags, from_file, refused};
 use super::{Config, Listen, Settings};
 
-/// The configuration, with the cluster's settings parsed.
-fn meaning(mut config: Config) -> (Config, Policy) {
+/// Parses the cluster settings, so that configurations can be compared.
+fn normalize(mut config: Config) -> (Config, Policy) {
     let mut policy = Policy::default();
     for (key, text) in std::mem::take(&mut config.policy) {
         set_policy(&mut policy, &key, &text).expect(&key);
@@ -18,7 +18,7 @@ fn meaning(mut config: Config) -> (Config, Policy) {
 }
 
 #[test]
-fn typed_values_mean_the_same_as_documented_ones() {
+fn alternative_spellings_are_accepted() {
     for (key, typed, documented) in [
         ("force", "Yes", "true"),
         ("names", "Node", "node"),
@@ -48,9 +48,9 @@ fn typed_values_mean_the_same_as_documented_ones() {
         ("engine", "a = SSH://h\r", "a=ssh://h"),
     ] {
         let name = super::settings::variable(key);
-        let typed = Config::resolve(Settings::default(), None, &surroundings(&[(&name, typed)]));
+        let typed = Config::resolve(Settings::default(), None, &environment(&[(&name, typed)]));
         let documented = config(&format!("--{key}={documented}"));
-        assert_eq!(meaning(typed.expect(key)), meaning(documented), "{key}");
+        assert_eq!(normalize(typed.expect(key)), normalize(documented), "{key}");
     }
 }
 
@@ -64,7 +64,7 @@ fn a_misspelt_log_level_does_not_silence_the_log() {
 }
 
 #[test]
-fn a_file_may_come_from_windows() {
+fn windows_encodings_are_accepted() {
     let plain =
         from_file("node-timeout = \"5s\"\nservices = \"on\"\nforce = true\n").expect("valid");
     let saved = "\u{feff}Node_Timeout = \"5s\"\r\n  services = true\r\nforce = 1\r\n";
@@ -73,13 +73,13 @@ fn a_file_may_come_from_windows() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, bytes).expect("writes");
         let path = Some(file.path().to_owned());
-        let loaded = Config::load(Settings::default(), path, &surroundings(&[]));
+        let loaded = Config::load(Settings::default(), path, &environment(&[]));
         assert_eq!(loaded.expect("valid"), plain);
     }
 }
 
 #[test]
-fn relative_paths_start_where_they_were_written() {
+fn relative_paths_resolve_against_their_source() {
     let here = std::env::current_dir().expect("a directory");
     let given = config("--data ./d --listen unix://./f.sock --engine tcp://h:1 --engine-tls certs");
     assert_eq!(given.data, here.join("d"));
@@ -89,7 +89,7 @@ fn relative_paths_start_where_they_were_written() {
 
     let content = "data = \"d\"\ntls = \"~/tls\"\nengine = \"tcp://h:1?tls=certs\"";
     let file = Some((PathBuf::from("/etc/f/f.toml"), content.to_owned()));
-    let given = Config::resolve(flags(""), file, &surroundings(&[("HOME", "/home/x")]));
+    let given = Config::resolve(flags(""), file, &environment(&[("HOME", "/home/x")]));
     let given = given.expect("valid");
     assert_eq!(given.data, Path::new("/etc/f/d"));
     assert_eq!(given.tls.as_deref(), Some(Path::new("/home/x/tls")));
@@ -122,7 +122,7 @@ fn settings_without_effect_are_reported() {
         );
     }
     let variables = [("FLOTILLA_ENGINES", "a"), ("FLOTILLA_HOST", "b")];
-    let given = Config::resolve(flags(""), None, &surroundings(&variables)).expect("valid");
+    let given = Config::resolve(flags(""), None, &environment(&variables)).expect("valid");
     assert_eq!(
         given.warnings,
         [

@@ -1,19 +1,19 @@
-//! The addresses on which a manager listens for clients. The default is a unix socket of the user.
+//! Listen addresses for clients. The default is a per-user Unix socket.
 //!
-//! **Invariant**: clients on other machines need a certificate, unless the operator wants none (`--insecure`).
+//! **Invariant**: remote clients need a certificate unless `--insecure` is set.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use flotilla_cli::{Surroundings, default_socket};
+use flotilla_cli::{Environment, default_socket};
 use flotilla_transport::certificates::is_name;
 
 use super::Error;
 use super::settings::Sources;
 use super::values::yes_or_no;
 
-/// The usual port for TLS.
+/// Docker's conventional TLS port.
 const TLS_PORT: u16 = 2376;
 
 /// An address on which a manager listens for clients.
@@ -38,7 +38,7 @@ impl fmt::Display for Listen {
 
 pub(super) fn listeners(
     sources: &Sources,
-    surroundings: &Surroundings,
+    environment: &Environment,
 ) -> Result<Vec<Listen>, Error> {
     let (texts, origin) = sources.many("listen", |from| &from.listen);
     let is_insecure = sources.one("insecure", |from| &from.insecure, yes_or_no)?;
@@ -58,8 +58,8 @@ pub(super) fn listeners(
         return Err(Error::Setting { origin, problem });
     }
     if listeners.is_empty() {
-        listeners.push(Listen::Unix(default_socket(surroundings).ok_or(Error::Missing("XDG_RUNTIME_DIR does not say where to make a socket: give one with --listen unix:///PATH"))?));
-        // The other managers must reach one that joins them.
+        listeners.push(Listen::Unix(default_socket(environment).ok_or(Error::Missing("XDG_RUNTIME_DIR does not say where to make a socket: give one with --listen unix:///PATH"))?));
+        // A joining manager must be reachable by its peers.
         if sources
             .one("join", |from| &from.join, |_| Ok(()))?
             .is_some()
@@ -70,7 +70,7 @@ pub(super) fn listeners(
     Ok(listeners)
 }
 
-/// Reads the names that the manager's certificate has besides those of the machine.
+/// Returns the additional subject alternative names for the manager's certificate.
 pub(super) fn tls_names(sources: &Sources) -> Result<Vec<String>, Error> {
     let (names, origin) = sources.many("tls-name", |from| &from.tls_name);
     match names.iter().find(|name| !is_name(name)) {

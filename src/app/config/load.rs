@@ -1,22 +1,22 @@
-//! Reads the file with settings.
+//! Loads the configuration file.
 
 use std::io;
 use std::path::PathBuf;
 
 use api_compat::lenient;
-use flotilla_cli::Surroundings;
+use flotilla_cli::Environment;
 use flotilla_transport::certificates::{TlsFiles, check_files};
 
 use super::{Config, Error, Listen, Settings, engines};
 
 impl Config {
-    /// Reads the file, if one is given, and checks everything.
+    /// Reads the file, if any, and validates all settings and the files they refer to.
     pub fn load(
         flags: Settings,
         file: Option<PathBuf>,
-        surroundings: &Surroundings,
+        environment: &Environment,
     ) -> Result<Self, Error> {
-        let named = surroundings.variables.get("FLOTILLA_CONFIG");
+        let named = environment.variables.get("FLOTILLA_CONFIG");
         let named = named
             .map(|name| lenient::trim(name))
             .filter(|name| !name.is_empty());
@@ -27,7 +27,7 @@ impl Config {
             },
             None => None,
         };
-        let config = Self::resolve(flags, file, surroundings)?;
+        let config = Self::resolve(flags, file, environment)?;
         config.check_joining()?;
         engines::check_files(&config.engines)?;
         config.read_switch_images()?;
@@ -37,7 +37,7 @@ impl Config {
         Ok(config)
     }
 
-    /// A manager that joins needs a token, and an address where the others reach it.
+    /// Checks that a joining manager has a token and a TLS listener for its peers.
     fn check_joining(&self) -> Result<(), Error> {
         if self.join.is_none() {
             return Ok(());

@@ -1,10 +1,9 @@
-//! All settings, read and checked before anything is opened.
+//! Parses and validates the manager's settings.
 //!
-//! A flag, an environment variable and a key of the file share one name: `--node-timeout`, `FLOTILLA_NODE_TIMEOUT`,
-//! `node-timeout = "3s"`. A flag overrides a variable, a variable overrides the file, and the file overrides the
-//! default.
+//! A flag, an environment variable and a file key share one name: `--node-timeout`, `FLOTILLA_NODE_TIMEOUT`,
+//! `node-timeout = "3s"`. They take precedence in that order.
 //!
-//! **Invariant**: a [`Config`] that exists is consistent; nothing here opens a socket.
+//! **Invariant**: every [`Config`] is consistent; nothing here opens a socket.
 
 mod dashboard;
 mod engines;
@@ -36,7 +35,7 @@ use flotilla_transport::certificates::BadFile;
 
 pub use dashboard::Dashboard;
 pub use engines::Engine;
-use flotilla_cli::Surroundings;
+use flotilla_cli::Environment;
 use flotilla_model::parse::{read_duration, read_size};
 
 pub use listen::Listen;
@@ -50,58 +49,58 @@ use values::{
     names, pull_to, services, token, yes_or_no,
 };
 
-/// The checked settings of a manager.
+/// The validated settings of a manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The addresses on which it listens for clients.
+    /// Listen addresses for clients.
     pub listen: Vec<Listen>,
-    /// Names and addresses by which clients reach it, besides those of the machine.
+    /// Certificate names and addresses in addition to the machine's own.
     pub tls_names: Vec<String>,
-    /// The folder with its TLS files; `None` uses certificates of the cluster's own authority.
+    /// The certificate directory; `None` uses certificates from the cluster CA.
     pub tls: Option<PathBuf>,
-    /// The listener for the browsers of a team.
+    /// The shared dashboard's listener.
     pub dashboard: Option<Dashboard>,
     /// The address of a manager whose cluster this one joins.
     pub join: Option<String>,
     /// Join even if engines cannot be reached.
     pub force: bool,
-    /// The token for that.
+    /// The join token.
     pub token: Option<Token>,
-    /// The address that other managers are told; `None` for that of the machine.
+    /// The address advertised to other managers; `None` uses the machine's.
     pub advertise: Option<String>,
     /// The engines that join the cluster.
     pub engines: Vec<Engine>,
     /// The directory for persistent data.
     pub data: PathBuf,
-    /// The form of container names in replies.
+    /// The format of container names in responses.
     pub names: Names,
     /// The number of nodes that get an image from a pull or a load.
     pub pull_to: PullTo,
-    /// The published ports on which it listens.
+    /// The published ports that the ingress serves.
     pub entry_point: Scope,
-    /// The address on which it listens for published ports; `None` for all addresses.
+    /// The ingress listen address; `None` for all addresses.
     pub entry_point_address: Option<IpAddr>,
-    /// True if the cluster takes services without being asked, and does not stop that.
+    /// True if services are enabled at startup and cannot be disabled.
     pub services: bool,
-    /// The settings that the cluster takes over, by name.
+    /// The cluster settings to apply, by name.
     pub policy: BTreeMap<String, String>,
-    /// Files with switches for nodes of other architectures.
+    /// Switch binaries for nodes of other architectures.
     pub switch_images: Vec<PathBuf>,
-    /// The cluster's name; `None` for the one that it was founded with.
+    /// The cluster's name; `None` keeps the name it was created with.
     pub cluster_name: Option<String>,
     /// The settings for logs.
     pub log: Log,
-    /// Time limit for open requests when it stops.
+    /// The grace period for requests in progress at shutdown.
     pub drain: Duration,
     /// Size limit in bytes of a request body that is held in memory.
     pub max_body: usize,
-    /// The API version that clients are told; `None` derives it from the nodes.
+    /// The API version advertised to clients; `None` derives it from the nodes.
     pub api_advertise: Option<ApiVersion>,
     /// One sentence for each setting or variable that has no effect.
     pub warnings: Vec<String>,
 }
 
-/// The form of container names in replies.
+/// The format of container names in responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Names {
     /// `/web`, as on a single engine.
@@ -114,31 +113,31 @@ pub enum Names {
 /// The settings for logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
-    /// The form of log lines.
+    /// The output format.
     pub format: LogFormat,
     /// A level, or filters by module in the syntax of `tracing`.
     pub filter: String,
 }
 
-/// The form of log lines.
+/// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// The error for settings that cannot be used.
+/// A configuration error.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A setting is wrong.
+    /// A setting is invalid.
     #[error("{origin}: {problem}")]
     Setting {
-        /// The place where it was set.
+        /// The setting's source.
         origin: Origin,
-        /// The problem, and a correct form.
+        /// The problem and the expected form.
         problem: String,
     },
     /// The file cannot be read.
@@ -159,7 +158,7 @@ pub enum Error {
         /// The problem.
         problem: String,
     },
-    /// The TLS files given for an engine do not work.
+    /// An engine's TLS files are unusable.
     #[error(
         "engine {engine} is to be reached by TLS, which needs ca.pem, cert.pem and key.pem: {problem}"
     )]
@@ -169,10 +168,10 @@ pub enum Error {
         /// The file, and the problem with it.
         problem: BadFile,
     },
-    /// The manager's own TLS files do not work.
+    /// The manager's own TLS files are unusable.
     #[error("clients are to come in by TLS, which needs ca.pem, cert.pem and key.pem: {0}")]
     OwnTls(BadFile),
-    /// A file has no switch.
+    /// A file is not a switch binary.
     #[error("--switch-image needs the program `flotilla-switch`, built for another architecture: {}: {problem}", path.display())]
     SwitchImage {
         /// The path of the file.
@@ -190,7 +189,7 @@ impl Config {
     pub fn resolve(
         flags: Settings,
         file: Option<(PathBuf, String)>,
-        surroundings: &Surroundings,
+        environment: &Environment,
     ) -> Result<Self, Error> {
         let file = match file {
             Some((path, content)) => Some((Settings::from_file(&path, &content)?, path)),
@@ -198,17 +197,17 @@ impl Config {
         };
         let sources = Sources {
             flags,
-            variables: Settings::from_env(&surroundings.variables),
+            variables: Settings::from_env(&environment.variables),
             file,
-            home: directory(surroundings, "HOME"),
+            home: directory(environment, "HOME"),
         };
-        let listen = listen::listeners(&sources, surroundings)?;
+        let listen = listen::listeners(&sources, environment)?;
         let engines = engines::engines(&sources, &listen)?;
         let mut config = Self {
             listen,
             tls_names: listen::tls_names(&sources)?,
             tls: sources.path("tls", |from| &from.tls)?,
-            dashboard: dashboard::given(&sources)?,
+            dashboard: dashboard::resolve(&sources)?,
             join: sources.one("join", |from| &from.join, manager_address)?,
             force: sources
                 .one("force", |from| &from.force, yes_or_no)?
@@ -216,7 +215,7 @@ impl Config {
             token: sources.one("token", |from| &from.token, token)?,
             advertise: sources.one("advertise", |from| &from.advertise, manager_address)?,
             engines,
-            data: data(&sources, surroundings)?,
+            data: data(&sources, environment)?,
             names: sources
                 .one("names", |from| &from.names, names)?
                 .unwrap_or_default(),
@@ -234,7 +233,7 @@ impl Config {
             services: sources
                 .one("services", |from| &from.services, services)?
                 .unwrap_or_default(),
-            policy: policy::given(&sources)?,
+            policy: policy::resolve(&sources)?,
             switch_images: switch_images::paths(&sources)?,
             cluster_name: sources.one("cluster-name", |from| &from.cluster_name, cluster_name)?,
             log: Log {
@@ -252,7 +251,7 @@ impl Config {
                 .one("max-body", |from| &from.max_body, read_size)?
                 .unwrap_or(16 << 20),
             api_advertise: sources.one("api-advertise", |from| &from.api_advertise, api_version)?,
-            warnings: crate::config::warnings::variables(surroundings),
+            warnings: crate::config::warnings::variables(environment),
         };
         let unused = crate::config::warnings::settings(&config, &sources);
         config.warnings.extend(unused);
@@ -261,7 +260,7 @@ impl Config {
 }
 
 impl Config {
-    /// The cluster that this manager joins, if it is to.
+    /// Returns the parameters for joining a cluster, if configured.
     pub fn invitation(&self) -> Option<Invitation> {
         Some(Invitation {
             address: self.join.clone()?,
@@ -270,8 +269,8 @@ impl Config {
         })
     }
 
-    /// The names that the settings give to engines. Host names must not take them, even before those engines have
-    /// joined.
+    /// Returns the configured node names. They are reserved even before their engines join, so no hostname can take
+    /// them.
     pub fn given_names(&self) -> BTreeMap<Endpoint, NodeName> {
         self.engines
             .iter()
@@ -280,16 +279,16 @@ impl Config {
     }
 }
 
-fn data(sources: &Sources, surroundings: &Surroundings) -> Result<PathBuf, Error> {
+fn data(sources: &Sources, environment: &Environment) -> Result<PathBuf, Error> {
     let given = sources.path("data", |from| &from.data)?;
     if let Some(given) = given {
         return Ok(given);
     }
-    if surroundings.root {
+    if environment.root {
         return Ok("/var/lib/flotilla".into());
     }
-    let home = || directory(surroundings, "HOME").map(|home| home.join(".local/share"));
-    directory(surroundings, "XDG_DATA_HOME")
+    let home = || directory(environment, "HOME").map(|home| home.join(".local/share"));
+    directory(environment, "XDG_DATA_HOME")
         .or_else(home)
         .map(|dir| dir.join("flotilla"))
         .ok_or(Error::Missing(

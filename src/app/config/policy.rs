@@ -1,4 +1,4 @@
-//! The settings by which the cluster decides, by their names in flags, in the file and in `flotilla settings`.
+//! Cluster settings. Flags, the file and `flotilla settings` use the same names.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use flotilla_model::policy_settings::{self, set_policy};
 use super::settings::Sources;
 use super::{Error, Settings};
 
-/// A setting's name, and where flags have it.
+/// A setting's name and its accessor.
 type Key = (&'static str, fn(&Settings) -> &Option<String>);
 
 const KEYS: [Key; policy_settings::KEYS.len()] = [
@@ -35,8 +35,8 @@ const KEYS: [Key; policy_settings::KEYS.len()] = [
     ("service-hostconfig", |from| &from.service_hostconfig),
 ];
 
-/// Reads the settings that are given, by name. Others stay as the cluster has them.
-pub(super) fn given(sources: &Sources) -> Result<BTreeMap<String, String>, Error> {
+/// Returns the configured cluster settings by name. The others keep their current values.
+pub(super) fn resolve(sources: &Sources) -> Result<BTreeMap<String, String>, Error> {
     let mut given = BTreeMap::new();
     for (key, get) in KEYS {
         let check = |text: &str| {

@@ -1,4 +1,4 @@
-//! The settings in the form in which users write them, and the priority of their sources.
+//! Raw settings and the precedence of their sources.
 //!
 //! **Invariant**: nothing here interprets a value.
 
@@ -12,285 +12,279 @@ use serde::Deserialize;
 
 use super::Error;
 
-/// The settings as text, from flags, the environment or the file. `flotilla serve --help` prints the comments of the
-/// fields.
+/// Unparsed settings from flags, the environment or the file. Field comments are the text of `flotilla serve --help`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct Settings {
-    /// Listen here for Docker clients; may be given more than once
+    /// Listen for Docker clients on this address (repeatable)
     ///
-    /// unix:///PATH, tcp://127.0.0.1:PORT for clients on this machine, or tcp://0.0.0.0:2376 for clients that have a
-    /// certificate (see `flotilla client-cert`). [default: unix:///run/flotilla.sock as root, else
+    /// unix:///PATH, tcp://127.0.0.1:PORT for local clients, or tcp://0.0.0.0:2376 for clients with a certificate (see
+    /// `flotilla client-cert`). [default: unix:///run/flotilla.sock as root, else
     /// unix://$XDG_RUNTIME_DIR/flotilla.sock]
     #[arg(long, value_name = "ADDRESS")]
     #[serde(deserialize_with = "many")]
     pub listen: Vec<String>,
 
-    /// Further host name or IP address by which clients reach this manager; may be given more than once
+    /// Add a hostname or IP address to the manager's certificate (repeatable)
     ///
-    /// The manager's certificate has it, besides the names and addresses of the machine. `flotilla client-cert` tells
-    /// clients the first one.
+    /// The machine's own names and addresses are always included. `flotilla client-cert` prints the first value as the
+    /// address to connect to.
     #[arg(long, value_name = "NAME")]
     #[serde(deserialize_with = "many")]
     pub tls_name: Vec<String>,
 
-    /// Meet clients with the ca.pem, cert.pem and key.pem in DIR, instead of certificates from `flotilla client-cert`
+    /// Serve TLS with the ca.pem, cert.pem and key.pem in DIR instead of using the cluster CA
     ///
-    /// Whoever has a certificate that the authority in ca.pem has signed comes in. The files may be renewed while the
-    /// manager runs.
+    /// Any client certificate signed by ca.pem is accepted. The files can be renewed without a restart.
     #[arg(long, value_name = "DIR")]
     pub tls: Option<String>,
 
-    /// Listen without TLS on addresses that other machines can reach: whoever reaches them is root on every node
+    /// Disable TLS on non-loopback addresses. Anyone who can connect has root access to every node
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(deserialize_with = "text_or_bool")]
     pub insecure: Option<String>,
 
-    /// Serve the dashboard to a team by TLS on this address, such as 0.0.0.0:8443
+    /// Serve a shared dashboard over TLS on this address, such as 0.0.0.0:8443
     ///
-    /// People sign in by a link from `flotilla dashboard --link`. For yourself, `flotilla dashboard` works without this.
+    /// Users sign in with a link from `flotilla dashboard --link`. Plain `flotilla dashboard` does not need this
+    /// setting.
     #[arg(long, value_name = "IP:PORT")]
     pub dashboard: Option<String>,
 
-    /// Meet browsers with the cert.pem and key.pem in DIR [default: a certificate that the cluster signs]
+    /// Serve the dashboard with the cert.pem and key.pem in DIR [default: a certificate from the cluster CA]
     #[arg(long, value_name = "DIR")]
     pub dashboard_tls: Option<String>,
 
-    /// Serve the dashboard only to the proxy that has the client certificate in FILE
+    /// Serve the dashboard only to the proxy with the client certificate in FILE
     ///
-    /// The proxy signs people in, and sets X-Forwarded-User and X-Flotilla-Role (look, operate or all).
+    /// The proxy authenticates users and sets X-Forwarded-User and X-Flotilla-Role (look, operate or all).
     #[arg(long, value_name = "FILE")]
     pub dashboard_proxy: Option<String>,
 
-    /// Become a manager of the cluster to which the manager at this address belongs
+    /// Join the cluster of the manager at this address
     ///
-    /// `flotilla manager token`, run where that manager is, prints the whole command. Once this one has joined, the setting may
-    /// stay and has no effect. [default for --listen: tcp://0.0.0.0:2376 besides the socket]
+    /// Run `flotilla manager token` on that manager for the full command. Ignored once this manager has joined. Adds
+    /// tcp://0.0.0.0:2376 to the default of --listen.
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
 
-    /// Join even if engines of the cluster cannot be reached from this machine
+    /// Join even if some engines are unreachable from this machine
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[serde(deserialize_with = "text_or_bool")]
     pub force: Option<String>,
 
-    /// The token for --join
+    /// Token for --join
     #[arg(long, value_name = "TOKEN")]
     pub token: Option<String>,
 
-    /// Tell the other managers this address of this one [default: that of the machine, with the port of --listen]
+    /// Address advertised to other managers [default: the machine's address, with the port of --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
 
-    /// Pool this Docker Engine; may be given more than once
+    /// Add this Docker Engine to the cluster (repeatable)
     ///
-    /// unix:///PATH, tcp://HOST:PORT (unencrypted, or with TLS: see --engine-tls, or tcp://HOST:PORT?tls=DIR), or
-    /// ssh://USER@HOST:PORT/SOCKET. For ssh only the host is required; like the docker CLI, it runs `docker system
-    /// dial-stdio` there. NAME is the name of its node, if it should differ from the engine's hostname. [default:
-    /// unix:///var/run/docker.sock, if an engine answers there and the cluster has no nodes yet]
+    /// unix:///PATH, tcp://HOST:PORT (unencrypted unless you use --engine-tls or append ?tls=DIR), or
+    /// ssh://USER@HOST:PORT/SOCKET. SSH requires only the host, and runs `docker system dial-stdio` there. NAME
+    /// overrides the engine's hostname as the node name. [default: unix:///var/run/docker.sock, if it responds and the
+    /// cluster has no nodes]
     #[arg(long, value_name = "[NAME=]ADDRESS")]
     #[serde(deserialize_with = "many")]
     pub engine: Vec<String>,
 
-    /// Connect to tcp:// engines with TLS, using the ca.pem, cert.pem and key.pem in DIR; may be given more than once
+    /// Connect to tcp:// engines with the ca.pem, cert.pem and key.pem in DIR (repeatable)
     ///
-    /// For engines that run dockerd --tlsverify. The files are those of DOCKER_CERT_PATH, and may be renewed while
-    /// the manager runs. Without NAME, DIR is for all tcp:// engines that have no files of their own; NAME=none
-    /// excludes one.
+    /// For engines that run dockerd --tlsverify; DIR corresponds to DOCKER_CERT_PATH. The files can be renewed without
+    /// a restart. Without NAME, DIR applies to all tcp:// engines without their own files; NAME=none excludes one.
     #[arg(long, value_name = "[NAME=]DIR")]
     #[serde(deserialize_with = "many")]
     pub engine_tls: Vec<String>,
 
-    /// Show published ports of this engine with this IP address
+    /// IP address reported for an engine's published ports (repeatable)
     ///
-    /// Clients on other machines need it for an engine that is connected through a unix socket. NAME is the name
-    /// given with --engine; it may be left out if there is only one engine.
+    /// Remote clients need it for engines connected through a Unix socket. NAME is the name from --engine, and is
+    /// optional with a single engine.
     #[arg(long, value_name = "[NAME=]IP")]
     #[serde(deserialize_with = "many")]
     pub address: Vec<String>,
 
-    /// Store data in this directory
+    /// Data directory
     ///
-    /// [default: /var/lib/flotilla as root, else $XDG_DATA_HOME/flotilla or
-    /// ~/.local/share/flotilla]
+    /// [default: /var/lib/flotilla as root, else $XDG_DATA_HOME/flotilla or ~/.local/share/flotilla]
     #[arg(long, value_name = "DIR")]
     pub data: Option<String>,
 
-    /// Form of container names in replies: `bare` (web) or `node` (host1/web) [default: bare]
-    #[arg(long, value_name = "FORM")]
+    /// Format of container names in responses: `bare` (web) or `node` (host1/web) [default: bare]
+    #[arg(long, value_name = "FORMAT")]
     pub names: Option<String>,
 
-    /// Number of nodes that get an image from `docker pull` and `docker load`: `all`, or a number
+    /// Number of nodes that receive an image on `docker pull` and `docker load`, or `all`
     ///
-    /// Other nodes get the image when one of their containers needs it. [default: all of up to 16 nodes, else 3]
+    /// Other nodes fetch the image on demand. [default: all in clusters of up to 16 nodes, else 3]
     #[arg(long, value_name = "COUNT")]
     #[serde(deserialize_with = "text")]
     pub pull_to: Option<String>,
 
-    /// Listen on published ports of containers and forward connections to their nodes: `all`, `services` or `off`
-    /// [default: all]
-    #[arg(long, value_name = "WHAT")]
+    /// Published ports that the manager's ingress forwards to nodes: `all`, `services` or `off` [default: all]
+    #[arg(long, value_name = "SCOPE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub entry_point: Option<String>,
 
-    /// Listen for published ports only on this address of the machine, such as 127.0.0.1 [default: all its addresses]
+    /// Bind the ingress to this address, such as 127.0.0.1 [default: all addresses]
     #[arg(long, value_name = "IP")]
     pub entry_point_address: Option<String>,
 
-    /// Take services (`docker service`, `docker stack`): `on` from the start and for good, or once `docker swarm init` is `asked`
-    /// [default: asked]
+    /// When to enable services and stacks: `on` (always) or `asked` (after `docker swarm init`) [default: asked]
     #[arg(long, value_name = "WHEN")]
     #[serde(deserialize_with = "text_or_bool")]
     pub services: Option<String>,
 
     /// Range for random host ports (`-p 80`) [default: 10000-29999]
     ///
-    /// They are unique in the cluster. Avoid the range that hosts use for outgoing connections
-    /// (net.ipv4.ip_local_port_range).
+    /// Ports are unique across the cluster. Avoid the hosts' ephemeral range (net.ipv4.ip_local_port_range).
     #[arg(long, value_name = "FIRST-LAST")]
     pub random_ports: Option<String>,
-    /// Addresses for networks that cross hosts (`docker network create -d overlay`) [default: 10.128.0.0/9]
+    /// Address pool for overlay networks [default: 10.128.0.0/9]
     ///
-    /// Each network gets a subnet of its own from them. Choose addresses that nothing else in your network uses.
+    /// Each network is allocated a subnet from the pool. Choose a range that is otherwise unused.
     #[arg(long, value_name = "SUBNET")]
     pub overlay_pool: Option<String>,
 
-    /// Driver of networks whose client names none, as those of compose projects: `bridge` or `overlay` [default: bridge]
+    /// Driver for networks created without one, as by Compose: `bridge` or `overlay` [default: bridge]
     ///
-    /// With `overlay`, a compose project spreads over all nodes as it is. `docker network create` always names a driver:
-    /// give it `-d overlay`.
+    /// With `overlay`, an unmodified Compose project can span nodes. `docker network create` always sends a driver, so
+    /// it still needs `-d overlay`.
     #[arg(long, value_name = "DRIVER")]
     pub default_network_driver: Option<String>,
 
-    /// File with the switch that networks across hosts need on nodes of another architecture; may be given more than once
+    /// flotilla-switch binary for nodes of another architecture (repeatable)
     ///
-    /// It is the program flotilla-switch, built for that architecture. docs/networks.md has the commands.
+    /// Overlay networks need it on those nodes. See docs/networking.md.
     #[arg(long, value_name = "FILE")]
     #[serde(deserialize_with = "many")]
     pub switch_image: Vec<String>,
-    /// When a container binds a path that does not exist on its node: `refuse` the container, or let the engine
-    /// `create` an empty folder, as it does by itself; a cluster of one node always creates it [default: refuse]
-    #[arg(long, value_name = "DEED")]
-    pub missing_bind: Option<String>,
-    /// What services may set by the label com.flotilla.hostconfig: `all`, only `resources` such as shared memory and
-    /// GPUs, or `none` [default: all]
-    #[arg(long, value_name = "WORD")]
-    pub service_hostconfig: Option<String>,
-    /// Strategy to choose among the nodes that have room: `spread`, `binpack` or `random` [default: spread]
+    /// Action when a bind mount's source is missing on the node: `refuse` the container or `create` an empty directory
+    /// [default: refuse]
     ///
-    /// spread takes the node with the most free CPU or memory, whichever is scarcer there; binpack takes the node
-    /// with the least free CPU and memory together. A container can choose another strategy with --label
-    /// com.flotilla.strategy=WORD.
-    #[arg(long, value_name = "WORD")]
+    /// A single-node cluster always creates it, as Docker does.
+    #[arg(long, value_name = "ACTION")]
+    pub missing_bind: Option<String>,
+    /// Options that services may set with the com.flotilla.hostconfig label: `all`, `resources` (such as shared memory
+    /// and GPUs) or `none` [default: all]
+    #[arg(long, value_name = "MODE")]
+    pub service_hostconfig: Option<String>,
+    /// Placement strategy: `spread`, `binpack` or `random` [default: spread]
+    ///
+    /// spread picks the node with the most free CPU or memory, whichever is scarcer there; binpack picks the node with
+    /// the least free CPU and memory combined. A container's com.flotilla.strategy label overrides it.
+    #[arg(long, value_name = "MODE")]
     pub strategy: Option<String>,
 
-    /// Maximum number of containers on a node [default: no limit]
+    /// Maximum number of containers per node [default: no limit]
     ///
-    /// The label com.flotilla.slots of a node (or of its engine) overrides it.
+    /// The node or engine label com.flotilla.slots overrides it.
     #[arg(long, value_name = "COUNT")]
     #[serde(deserialize_with = "text")]
     pub slots: Option<String>,
 
-    /// CPUs of each node to keep free for its system [default: 0]
+    /// CPUs reserved for the system on each node [default: 0]
     #[arg(long, value_name = "NUMBER")]
     #[serde(deserialize_with = "text")]
     pub reserve_cpu: Option<String>,
 
-    /// Memory of each node to keep free for its system [default: 0]
+    /// Memory reserved for the system on each node [default: 0]
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text")]
     pub reserve_memory: Option<String>,
 
-    /// Let containers reserve more CPU and memory than nodes have, by this share: 0.05 is 5 % more [default: 0]
-    #[arg(long, value_name = "SHARE")]
+    /// Fraction by which CPU and memory reservations may exceed capacity: 0.05 is 5% [default: 0]
+    #[arg(long, value_name = "FRACTION")]
     #[serde(deserialize_with = "text")]
     pub overcommit: Option<String>,
 
-    /// CPUs to reserve for a container that does not state any [default: 0]
+    /// CPUs reserved for a container without a CPU request [default: 0]
     #[arg(long, value_name = "NUMBER")]
     #[serde(deserialize_with = "text")]
     pub default_cpu: Option<String>,
 
-    /// Memory to reserve for a container that does not state any [default: 0]
+    /// Memory reserved for a container without a memory request [default: 0]
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text")]
     pub default_memory: Option<String>,
 
-    /// Reaction to a container after which the cluster could no longer survive the loss of any one node: `off`,
-    /// `warn` or `refuse` [default: off]
+    /// Action when a new container would leave too little capacity to survive a node failure: `off`, `warn` or `refuse`
+    /// [default: off]
     ///
-    /// The cluster survives if the reservations of any one node (CPU, memory, GPUs) fit on the others. Containers
-    /// with local volumes, named or not, do not count, because they cannot move.
-    #[arg(long, value_name = "WORD")]
+    /// The reservations of any one node (CPU, memory, GPUs) must fit on the others. Containers with named or anonymous
+    /// local volumes are excluded, because they cannot move.
+    #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub survive_node_loss: Option<String>,
 
-    /// What becomes of containers with a restart policy once their node is lost: `move` or `hold` [default: move]
+    /// Action for containers with a restart policy when their node is lost: `move` or `hold` [default: move]
     ///
-    /// `move` makes them anew on other nodes, and `hold` has them wait for their node. The label
-    /// `com.flotilla.on-node-loss` decides for one container. Data in local volumes does not move, so containers with
-    /// such volumes wait unless their label says `move`.
-    #[arg(long, value_name = "WORD")]
+    /// `move` reschedules them; `hold` waits for the node. A container's com.flotilla.on-node-loss label overrides it.
+    /// Local volumes do not move, so containers that use them wait unless labelled `move`.
+    #[arg(long, value_name = "MODE")]
     pub on_node_loss: Option<String>,
 
-    /// Time that an engine may be away while its host still answers, before its containers move [default: 30s]
+    /// Delay before rescheduling when an engine is down but its host responds [default: 30s]
     ///
-    /// The containers of an engine that hangs or is being upgraded may go on running. Those that still accept connections on
-    /// a published port stay where they are, also after this time.
-    #[arg(long, value_name = "TIME")]
+    /// Containers can outlive a hung or upgrading engine. Those that still accept connections on a published port stay
+    /// even after the delay.
+    #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub engine_grace: Option<String>,
 
-    /// Time before anything is rescheduled when most nodes become unreachable together [default: 10m]
+    /// Delay before rescheduling when most nodes become unreachable at once [default: 10m]
     ///
-    /// The manager may be the one that is cut off. `flotilla node confirm-lost NODE` skips the wait for one node.
-    #[arg(long, value_name = "TIME")]
+    /// The manager itself may be partitioned. `flotilla node confirm-lost NODE` skips the delay for one node.
+    #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub outage_grace: Option<String>,
 
-    /// Time for which a rescheduled container is kept, stopped, on its former node [default: 24h]
+    /// How long a rescheduled container is kept, stopped, on its former node [default: 24h]
     ///
-    /// Its logs and files can be recovered meanwhile. 0 removes it as soon as the node is back.
-    #[arg(long, value_name = "TIME")]
+    /// Its logs and files can be recovered until then. 0 removes it as soon as the node returns.
+    #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub keep_replaced: Option<String>,
 
-    /// Move containers when nodes are not as full as the strategy wants them: `off` or `auto` [default: off]
+    /// Rebalance containers according to the placement strategy: `off` or `auto` [default: off]
     ///
-    /// `auto` moves a few at a time, as `flotilla rebalance` does. With `off`, `docker info` has a warning when that
-    /// would pay.
-    #[arg(long, value_name = "WORD")]
+    /// `auto` moves a few at a time, like `flotilla rebalance`. With `off`, `docker info` warns when rebalancing would
+    /// help.
+    #[arg(long, value_name = "MODE")]
     #[serde(deserialize_with = "text_or_bool")]
     pub rebalance: Option<String>,
 
-    /// The cluster's name, as `docker info` shows it [default: flotilla]
+    /// Cluster name shown by `docker info` [default: flotilla]
     #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
 
-    /// Log level: error, warn, info, debug, trace, or filters as in `info,flotilla::engine=debug` [default: info]
+    /// Log level (error, warn, info, debug, trace), or a filter such as `info,flotilla::engine=debug` [default: info]
     #[arg(long, value_name = "LEVEL")]
     pub log: Option<String>,
 
-    /// Form of log lines: `text` or `json` [default: text]
+    /// Log format: `text` or `json` [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 
-    /// Time limit for open requests when the manager stops [default: 10s]
-    #[arg(long, value_name = "TIME")]
+    /// Grace period for requests in progress at shutdown [default: 10s]
+    #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub drain: Option<String>,
 
-    /// Treat a node as lost after this time without an answer [default: 3s]
-    #[arg(long, value_name = "TIME")]
+    /// Time without a response after which a node is considered lost [default: 3s]
+    #[arg(long, value_name = "DURATION")]
     #[serde(deserialize_with = "text")]
     pub node_timeout: Option<String>,
 
-    /// Size limit of request bodies that must be held in memory [default: 16MiB]
+    /// Maximum size of a request body that must be buffered in memory [default: 16MiB]
     #[arg(long, value_name = "SIZE")]
     #[serde(deserialize_with = "text")]
     pub max_body: Option<String>,
 
-    /// Tell clients this API version instead of the newest that all nodes speak
+    /// API version advertised to clients [default: the newest that all nodes support]
     #[arg(long, value_name = "VERSION")]
     pub api_advertise: Option<String>,
 }
@@ -359,7 +353,7 @@ impl Settings {
     }
 
     pub(super) fn from_file(path: &Path, content: &str) -> Result<Self, Error> {
-        let content = with_plain_keys(content);
+        let content = normalize_keys(content);
         toml::from_str(&content).map_err(|error| {
             let before = error.span().and_then(|span| content.get(..span.start));
             let line = before.map_or(1, |before| before.matches('\n').count() + 1);
@@ -372,8 +366,8 @@ impl Settings {
     }
 }
 
-/// Respells `Node_Timeout = …` as `node-timeout = …`, and removes a byte order mark. Line numbers stay the same.
-fn with_plain_keys(content: &str) -> String {
+/// Normalises `Node_Timeout = …` to `node-timeout = …` and strips a byte order mark. Preserves line numbers.
+fn normalize_keys(content: &str) -> String {
     let is_in_key = |c: char| c.is_ascii_alphanumeric() || "-_ \t".contains(c);
     let lines = content.trim_start_matches('\u{feff}').split_inclusive('\n');
     let lines = lines.map(|line| match line.split_once('=') {
@@ -385,12 +379,12 @@ fn with_plain_keys(content: &str) -> String {
     lines.collect()
 }
 
-/// The environment variable of a setting.
+/// Returns the name of a setting's environment variable.
 pub(crate) fn variable(key: &str) -> String {
     format!("FLOTILLA_{}", key.to_uppercase().replace('-', "_"))
 }
 
-/// Accepts a list, or a single text.
+/// Accepts a list or a single string.
 fn many<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a text or a list of texts")]
@@ -404,24 +398,24 @@ fn many<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Err
     })
 }
 
-/// Accepts a text, or a number.
+/// Accepts a string or a number.
 fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a text or a number")]
     enum TextOrNumber {
         Text(String),
-        Whole(i64),
+        Integer(i64),
         Decimal(f64),
     }
     Ok(Some(match TextOrNumber::deserialize(from)? {
         TextOrNumber::Text(text) => text,
-        TextOrNumber::Whole(number) => number.to_string(),
+        TextOrNumber::Integer(number) => number.to_string(),
         // Printed with the fewest digits that give the same number, so 0.1 stays 0.1.
         TextOrNumber::Decimal(number) => number.to_string(),
     }))
 }
 
-/// Accepts a text, or true and false.
+/// Accepts a string or a boolean.
 fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a text, true or false")]
@@ -437,7 +431,7 @@ fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Stri
     }))
 }
 
-/// The place where a setting was written.
+/// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
     /// On the command line.
@@ -487,7 +481,7 @@ impl Sources {
         self.first(key, get, |text, _| parse(text))
     }
 
-    /// A path, made absolute.
+    /// Returns a setting as an absolute path.
     pub(super) fn path(
         &self,
         key: &'static str,
@@ -496,7 +490,7 @@ impl Sources {
         self.first(key, get, |text, origin| self.base(origin).path(text))
     }
 
-    /// The base of the relative paths in a source.
+    /// Returns the base for a source's relative paths.
     pub(super) fn base<'a>(&'a self, origin: &'a Origin) -> Base<'a> {
         let home = self.home.as_deref();
         match origin {
@@ -522,7 +516,7 @@ impl Sources {
             .map_err(|problem| Error::Setting { origin, problem })
     }
 
-    /// The list from the first source that has one. Lists from several sources are not merged.
+    /// Returns the list from the first source that has one. Lists are not merged.
     pub(super) fn many(
         &self,
         key: &'static str,

@@ -1,6 +1,6 @@
-//! Reads the files with switches for nodes of other architectures.
+//! Loads switch binaries for nodes of other architectures.
 //!
-//! **Invariant**: a file that is no program of a known architecture is refused when the manager starts.
+//! **Invariant**: a file that is not an executable of a known architecture is rejected at startup.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use flotilla_planner::overlay::SwitchImage;
 use super::settings::Sources;
 use super::{Config, Error};
 
-/// The paths of the files.
+/// Returns the absolute paths of the binaries.
 pub(super) fn paths(sources: &Sources) -> Result<Vec<PathBuf>, Error> {
     let (paths, origin) = sources.many("switch-image", |from| &from.switch_image);
     let paths = paths.iter().map(|path| sources.base(&origin).path(path));
@@ -18,7 +18,7 @@ pub(super) fn paths(sources: &Sources) -> Result<Vec<PathBuf>, Error> {
 }
 
 impl Config {
-    /// Reads the files.
+    /// Reads and validates the binaries.
     pub fn read_switch_images(&self) -> Result<Vec<SwitchImage>, Error> {
         let read = |path: &PathBuf| {
             let program = std::fs::read(path).map_err(|error| error.to_string());

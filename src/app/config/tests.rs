@@ -13,31 +13,31 @@ pub(super) fn flags(line: &str) -> Settings {
     Settings::from_arg_matches(&matches).expect("settings")
 }
 
-pub(super) fn surroundings(variables: &[(&str, &str)]) -> Surroundings {
+pub(super) fn environment(variables: &[(&str, &str)]) -> Environment {
     let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-    Surroundings {
+    Environment {
         root: true,
         variables: variables.iter().map(pair).collect(),
     }
 }
 
 pub(super) fn config(line: &str) -> Config {
-    Config::resolve(flags(line), None, &surroundings(&[])).expect("sound")
+    Config::resolve(flags(line), None, &environment(&[])).expect("valid")
 }
 
 pub(super) fn refused(line: &str) -> String {
-    Config::resolve(flags(line), None, &surroundings(&[]))
+    Config::resolve(flags(line), None, &environment(&[]))
         .expect_err(line)
         .to_string()
 }
 
 pub(super) fn from_file(content: &str) -> Result<Config, Error> {
     let file = Some((PathBuf::from("f.toml"), content.to_owned()));
-    Config::resolve(Settings::default(), file, &surroundings(&[]))
+    Config::resolve(Settings::default(), file, &environment(&[]))
 }
 
 #[test]
-fn without_settings_it_pools_the_local_engine() {
+fn defaults_use_the_local_engine() {
     let root = config("");
     assert_eq!(root.listen, [Listen::Unix("/run/flotilla.sock".into())]);
     assert_eq!(root.engines.len(), 1);
@@ -57,22 +57,22 @@ fn without_settings_it_pools_the_local_engine() {
     );
 
     let user = |variables| {
-        let surroundings = Surroundings {
+        let environment = Environment {
             root: false,
-            ..surroundings(variables)
+            ..environment(variables)
         };
-        Config::resolve(Settings::default(), None, &surroundings)
+        Config::resolve(Settings::default(), None, &environment)
     };
     let session = user(&[("XDG_RUNTIME_DIR", "/run/user/7"), ("HOME", "/home/x")]);
-    let session = session.expect("sound");
+    let session = session.expect("valid");
     assert_eq!(
         session.listen,
         [Listen::Unix("/run/user/7/flotilla.sock".into())]
     );
     assert_eq!(session.data, Path::new("/home/x/.local/share/flotilla"));
-    let bare = user(&[]).expect_err("no place").to_string();
+    let bare = user(&[]).expect_err("no default path").to_string();
     assert!(bare.ends_with("--listen unix:///PATH"), "{bare}");
-    let no_home = user(&[("XDG_RUNTIME_DIR", "/run/user/7")]).expect_err("no place");
+    let no_home = user(&[("XDG_RUNTIME_DIR", "/run/user/7")]).expect_err("no default path");
     assert!(no_home.to_string().ends_with("--data DIR"), "{no_home}");
 }
 
@@ -81,7 +81,7 @@ fn duration_of(seconds: u64) -> Duration {
 }
 
 #[test]
-fn a_manager_in_the_place_of_the_local_engine_begins_without_engines() {
+fn listening_on_the_docker_socket_disables_the_default_engine() {
     let config = config("--listen unix:///var/run/docker.sock");
     assert_eq!(config.engines, []);
 }
@@ -100,9 +100,9 @@ fn flags_win_over_the_environment_over_the_file() {
     let config = Config::resolve(
         flags("--drain 3"),
         Some((PathBuf::from("f.toml"), file.to_owned())),
-        &surroundings(&variables),
+        &environment(&variables),
     );
-    let config = config.expect("sound");
+    let config = config.expect("valid");
     assert_eq!(config.drain, duration_of(3));
     assert_eq!(config.policy["node-timeout"], "5s");
     assert_eq!(config.log.filter, "warn");
@@ -174,11 +174,11 @@ fn every_flag_is_a_variable_and_a_key() {
         let bare = (is_bare && key != "api-advertise").then(|| value.to_owned());
         for value in std::iter::once(format!("\"{value}\"")).chain(bare) {
             let file = (PathBuf::from("f.toml"), format!("{key} = {value}"));
-            let file = Config::resolve(flags(base), Some(file), &surroundings(&[]));
+            let file = Config::resolve(flags(base), Some(file), &environment(&[]));
             assert_eq!(file.expect(key), flag);
         }
-        let surroundings = surroundings(&[(&variable(key), value)]);
-        let variable = Config::resolve(flags(base), None, &surroundings);
+        let environment = environment(&[(&variable(key), value)]);
+        let variable = Config::resolve(flags(base), None, &environment);
         assert_eq!(variable.expect(key), flag);
     }
 }
@@ -192,10 +192,10 @@ fn a_manager_that_joins_listens_for_the_others() {
         [Listen::Unix("/run/flotilla.sock".into()), tls]
     );
     let check = |line: &str, expected: &str| {
-        let loaded = Config::load(flags(line), None, &surroundings(&[]));
-        let said = loaded.map_or_else(|error| error.to_string(), |_| String::new());
-        let is_good = said.contains(expected) && said.is_empty() == expected.is_empty();
-        assert!(is_good, "{line}: {said}");
+        let loaded = Config::load(flags(line), None, &environment(&[]));
+        let message = loaded.map_or_else(|error| error.to_string(), |_| String::new());
+        let is_good = message.contains(expected) && message.is_empty() == expected.is_empty();
+        assert!(is_good, "{line}: {message}");
     };
     let token = format!("--token FLOTILLA-1-{0}-{0}", "0".repeat(32));
     check(&format!("--join m1:2376 {token}"), "");
@@ -207,7 +207,7 @@ fn a_manager_that_joins_listens_for_the_others() {
 }
 
 #[test]
-fn a_file_is_told_what_is_wrong_with_it() {
+fn file_errors_name_the_location_and_cause() {
     let problem = |content| from_file(content).expect_err(content).to_string();
     let unknown = problem("drain = 1\nlisen = \"unix:///x\"");
     assert!(
@@ -252,7 +252,7 @@ fn a_file_is_told_what_is_wrong_with_it() {
     assert_eq!(value, "`names` in f.toml: `long` must be `bare` or `node`");
     let load = |path: &str| {
         let file = Some(PathBuf::from(path));
-        Config::load(Settings::default(), file, &surroundings(&[]))
+        Config::load(Settings::default(), file, &environment(&[]))
     };
     let missing = load("/nowhere/f.toml").expect_err("missing").to_string();
     assert!(
@@ -277,7 +277,7 @@ fn tcp_beyond_loopback_needs_certificates() {
 }
 
 #[test]
-fn what_cannot_be_is_explained() {
+fn invalid_values_are_explained() {
     let check = |line: &str, expected: &str| assert_eq!(refused(line), expected);
     check(
         "--listen /x.sock",
@@ -400,7 +400,7 @@ fn an_address_belongs_to_one_engine() {
 }
 
 #[test]
-fn tls_is_for_the_engines_it_was_given_for() {
+fn engine_tls_applies_to_the_selected_engines() {
     let four = "--engine a=tcp://a:1 --engine b=tcp://b:1?tls=/own --engine c=tcp://c:1 \
                 --engine s=ssh://s --engine unix:///u.sock";
     let endpoints = |rest: &str| {
@@ -440,7 +440,7 @@ fn tls_is_for_the_engines_it_was_given_for() {
 #[test]
 fn missing_tls_files_are_named_at_the_start() {
     let given = flags("--engine tcp://h:2376 --engine-tls /nowhere");
-    let error = Config::load(given, None, &surroundings(&[])).expect_err("no files");
+    let error = Config::load(given, None, &environment(&[])).expect_err("no files");
     assert_eq!(
         error.to_string(),
         "engine tcp://h:2376 is to be reached by TLS, which needs ca.pem, cert.pem and key.pem: \
@@ -449,7 +449,7 @@ fn missing_tls_files_are_named_at_the_start() {
 }
 
 #[test]
-fn sizes_and_times_read_as_docker_reads_them() {
+fn sizes_and_durations_parse_as_in_docker() {
     for (text, bytes) in [
         ("4096", 4096),
         ("64m", 64 << 20),

@@ -1,4 +1,4 @@
-//! Parses the values of settings. Errors show a correct form.
+//! Parsers for setting values. Errors show the expected form.
 
 use std::net::IpAddr;
 
@@ -44,7 +44,7 @@ pub(super) fn yes_or_no(text: &str) -> Result<bool, String> {
     lenient::boolean(text).ok_or_else(|| format!("`{text}` must be `true` or `false`"))
 }
 
-/// Returns true if the cluster takes services from the start. There is no `off`: `docker swarm init` always works.
+/// Returns true if services are enabled at startup. There is no `off`, because `docker swarm init` always works.
 pub(super) fn services(text: &str) -> Result<bool, String> {
     match lenient::boolean(text) {
         Some(true) => Ok(true),
@@ -75,7 +75,7 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
         false => one,
     });
     let filter = directives.collect::<Vec<_>>().join(",");
-    // `tracing` takes any other word for the name of a module, and then logs nothing.
+    // `tracing` would treat any other word as a module name and log nothing.
     let is_word = filter.bytes().all(|byte| byte.is_ascii_alphabetic());
     let is_module = ["flotilla", "raft"].contains(&&*filter);
     if is_word
@@ -98,7 +98,7 @@ pub(super) fn api_version(text: &str) -> Result<ApiVersion, String> {
         .filter(|version| (min..=max).contains(version))
         .ok_or_else(|| format!("`{text}` is not an API version from {min} to {max}"))
 }
-/// Reads the address of a manager.
+/// Parses a manager's `HOST:PORT`.
 pub(super) fn manager_address(text: &str) -> Result<String, String> {
     match is_address(text) {
         true => Ok(text.to_owned()),
@@ -109,6 +109,6 @@ pub(super) fn manager_address(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn token(text: &str) -> Result<Token, String> {
-    // The text is not quoted, since most of it may be right.
+    // Do not echo the input: it may contain most of a valid token.
     text.parse().map_err(|error: BadToken| error.to_string())
 }

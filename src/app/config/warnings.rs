@@ -1,8 +1,8 @@
-//! Finds the settings and environment variables that are valid but have no effect. The manager logs them at its start.
+//! Startup warnings for settings and environment variables that have no effect.
 
 use api_compat::labels::closest;
 use clap::Args as _;
-use flotilla_cli::Surroundings;
+use flotilla_cli::Environment;
 use flotilla_ingress::Scope;
 use flotilla_model::Endpoint;
 
@@ -10,7 +10,7 @@ use super::settings::{Sources, variable};
 use super::values::yes_or_no;
 use super::{Config, Listen, Settings};
 
-/// One warning for each setting that needs another one.
+/// Returns a warning for each setting whose prerequisite is missing.
 pub(super) fn settings(config: &Config, sources: &Sources) -> Vec<String> {
     let has_tls_listener = config.listen.iter().any(|it| matches!(it, Listen::Tls(_)));
     let is_exposed = |listen: &Listen| matches!(listen, Listen::Tcp(at) if !at.ip().is_loopback());
@@ -67,19 +67,19 @@ pub(super) fn settings(config: &Config, sources: &Sources) -> Vec<String> {
         .collect()
 }
 
-/// One warning for each `FLOTILLA_*` variable that is not a setting.
-pub(super) fn variables(surroundings: &Surroundings) -> Vec<String> {
+/// Returns a warning for each unknown `FLOTILLA_*` variable.
+pub(super) fn variables(environment: &Environment) -> Vec<String> {
     let command = Settings::augment_args(clap::Command::new("serve"));
     let keys = command.get_arguments().filter_map(clap::Arg::get_long);
     let known: Vec<_> = keys.chain(["config", "host"]).map(variable).collect();
     let is_unknown = |name: &&String| {
         name.to_ascii_uppercase().starts_with("FLOTILLA_") && !known.contains(name)
     };
-    let unknown = surroundings.variables.keys().filter(is_unknown);
+    let unknown = environment.variables.keys().filter(is_unknown);
     unknown
         .map(|name| {
-            let meant = closest(name, known.iter().map(String::as_str));
-            let hint = meant.map(|meant| format!(": did you mean {meant}?"));
+            let suggestion = closest(name, known.iter().map(String::as_str));
+            let hint = suggestion.map(|suggestion| format!(": did you mean {suggestion}?"));
             format!(
                 "the variable {name} is not a setting and has no effect{}",
                 hint.unwrap_or_default()

@@ -1,16 +1,16 @@
-//! Says what an imported service does differently in the cluster.
+//! Describes how imported services behave differently than in Swarm.
 
 use serde_json::Value;
 
 use super::translate::{items, name_of, text};
 
-/// The differences of each import.
+/// Differences that apply to every import.
 pub(super) const ALWAYS: [&str; 2] = [
     "Networks have new subnets and no driver options, and do not reach those of the swarm: switch services over together that talk to each other",
     "Passwords of registries cannot be read: give them with `docker service update --with-registry-auth`",
 ];
 
-/// A sentence for each port, mount and constraint that needs a look.
+/// Returns a note for each port, mount and constraint that needs review.
 pub(super) fn of_service(service: &Value) -> Vec<String> {
     let task = &service["Spec"]["TaskTemplate"];
     let ports = items(&service["Endpoint"]["Ports"]).iter().filter_map(port);

@@ -1,7 +1,6 @@
-//! `flotilla import-swarm`: copies what a swarm has into the cluster.
+//! `flotilla import-swarm`: copies a swarm's objects into the cluster.
 //!
-//! **Invariant**: the swarm is not changed, no task starts, and what the cluster has already stays as it is. So the command may be
-//! repeated.
+//! **Invariant**: the command is idempotent. It starts no tasks, and modifies neither the swarm nor existing objects.
 
 mod differences;
 mod source;
@@ -16,7 +15,7 @@ use serde_json::Value;
 
 use crate::address::Target;
 use crate::client::Client;
-use crate::command::{Error, ask};
+use crate::command::{Error, with_client};
 use source::Swarm;
 use translate::{Ids, id_of, items, name_of, text};
 
@@ -24,10 +23,10 @@ use translate::{Ids, id_of, items, name_of, text};
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ImportSwarm {
-    /// The engine of a manager of the swarm: ssh://USER@HOST, tcp://HOST:PORT[?tls=DIR] or unix:///PATH
+    /// Engine of a swarm manager: ssh://USER@HOST, tcp://HOST:PORT[?tls=DIR] or unix:///PATH
     manager: Endpoint,
 
-    /// More engines of the swarm. A secret is read with `cat` in a task that runs on one of the given engines
+    /// Other engines of the swarm. Secrets are read with `cat` in tasks that run on the listed engines
     #[arg(value_name = "ENGINE")]
     others: Vec<Endpoint>,
 
@@ -44,8 +43,8 @@ Examples:
 impl ImportSwarm {
     /// Runs the command and prints to `out`.
     pub fn run(self, out: &mut dyn Write) -> Result<(), Error> {
-        ask(&self.target, async |client| {
-            // A cluster that takes no services says so before anything is made.
+        with_client(&self.target, async |client| {
+            // Fail before creating anything if services are disabled.
             client.get::<Value>("/swarm").await?;
             let swarm = Swarm::read(&self.manager, &self.others).await?;
             let mut import = Import {
@@ -87,22 +86,25 @@ struct Import<'a> {
     client: &'a Client,
     swarm: &'a Swarm,
     ids: Ids,
-    /// The differences that the user should know of.
+    /// Differences to report to the user.
     notes: Vec<String>,
     failures: usize,
 }
 
 impl Import<'_> {
     async fn copy_all(&mut self, kind: Kind, out: &mut dyn Write) -> Result<(), Error> {
-        let here: Vec<Value> = self.client.get(&format!("/{}s", kind.name())).await?;
-        let mut here: BTreeMap<_, _> = here.iter().map(|one| (name_of(one), id_of(one))).collect();
+        let existing: Vec<Value> = self.client.get(&format!("/{}s", kind.name())).await?;
+        let mut existing: BTreeMap<_, _> = existing
+            .iter()
+            .map(|one| (name_of(one), id_of(one)))
+            .collect();
         if matches!(kind, Kind::Network) {
             // Each node has these.
-            here.extend(["host", "bridge"].map(|name| (name, name)));
+            existing.extend(["host", "bridge"].map(|name| (name, name)));
         }
         for object in self.swarm.all(kind) {
-            let object = &self.with_free_name(object, &here);
-            let copied = match here.get(name_of(object)) {
+            let object = &self.with_free_name(object, &existing);
+            let copied = match existing.get(name_of(object)) {
                 Some(id) => Ok(((*id).to_owned(), "exists, and stays as it is")),
                 None => self.create(kind, object).await.map(|id| (id, "created")),
             };
@@ -112,10 +114,10 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Renames a network whose name the original has in the cluster too, because a node is a host of the swarm.
-    fn with_free_name(&mut self, object: &Value, here: &BTreeMap<&str, &str>) -> Value {
+    /// Renames a network if the original is visible in the cluster, which happens when a node is also in the swarm.
+    fn with_free_name(&mut self, object: &Value, existing: &BTreeMap<&str, &str>) -> Value {
         let (name, mut copy) = (name_of(object), object.clone());
-        if object["Scope"] == "swarm" && here.get(name) == Some(&id_of(object)) {
+        if object["Scope"] == "swarm" && existing.get(name) == Some(&id_of(object)) {
             copy["Name"] = format!("{name}-imported").into();
             self.notes.push(format!(
                 "Network {name} is called {name}-imported, since a node has that of the swarm"
@@ -124,7 +126,7 @@ impl Import<'_> {
         copy
     }
 
-    /// Returns the outcome in words.
+    /// Records the outcome and returns its description.
     fn record(&mut self, object: &Value, copied: Result<(String, &str), String>) -> String {
         match copied {
             Ok((id, words)) => {
@@ -138,7 +140,7 @@ impl Import<'_> {
         }
     }
 
-    /// Returns the id of the copy.
+    /// Creates the copy and returns its ID.
     async fn create(&mut self, kind: Kind, object: &Value) -> Result<String, String> {
         let body = match kind {
             Kind::Network => translate::network(object)?,

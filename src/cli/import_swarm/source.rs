@@ -1,6 +1,6 @@
 //! Reads a swarm through its engines.
 //!
-//! **Invariant**: nothing is written there. No API shows the data of a secret, so `cat` reads it in a task that has it.
+//! **Invariant**: the swarm is not modified. The API does not expose secret data, so `cat` reads it in a running task.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) struct Swarm {
     secrets: Vec<Value>,
     services: Vec<Value>,
     tasks: Vec<Value>,
-    /// The engines that the user has named, by the ids of their nodes.
+    /// The engines from the command line, by node ID.
     engines: BTreeMap<String, Engine>,
 }
 
@@ -55,7 +55,7 @@ impl Swarm {
         }
     }
 
-    /// The data of a secret, from the first task that shows it.
+    /// Reads a secret's data from the first task in which that succeeds.
     pub(super) async fn secret_data(&self, secret: &Value) -> Result<Vec<u8>, &'static str> {
         let mut why = "no running task has it";
         for task in &self.tasks {
@@ -109,7 +109,7 @@ impl Engine {
         Ok(all)
     }
 
-    /// The swarm's networks. Its own records of `host` and `bridge` are in no list.
+    /// Returns the swarm's networks, including its unlisted `host` and `bridge` records if services use them.
     async fn networks(&self, services: &[Value]) -> Result<Vec<Value>, Error> {
         let mut all = self.list("/networks").await?;
         all.retain(|one| one["Scope"] == "swarm" && one["Ingress"] != true);
@@ -125,7 +125,8 @@ impl Engine {
         Ok(all)
     }
 
-    /// Reads a file of a container. `None` unless `cat` ends with 0: an engine prints its own errors as output.
+    /// Reads a file in a container. Returns `None` unless `cat` exits with 0, because engines report exec errors as
+    /// output.
     async fn cat(&self, container: &str, path: &str) -> Option<Vec<u8>> {
         let body = json!({"Cmd": ["cat", path], "User": "0", "AttachStdout": true});
         let create = format!("/containers/{container}/exec");

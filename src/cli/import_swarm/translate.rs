@@ -1,6 +1,6 @@
-//! Turns the objects of a swarm into bodies of creates, and into the commands that switch over.
+//! Translates swarm objects into create requests and cutover commands.
 //!
-//! **Invariant**: a service that is made from such a body has no task. Fields of its spec that nobody here knows stay.
+//! **Invariant**: a translated service has no tasks. Unknown spec fields are preserved.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use base64::engine::general_purpose::STANDARD;
 use flotilla_model::Endpoint;
 use serde_json::{Value, json};
 
-/// A constraint that no node meets. Global services have no number of replicas that could be 0.
+/// An unsatisfiable constraint for global services, which cannot be scaled to 0.
 const NOWHERE: &str = "node.id==nowhere";
 
-/// The places where a spec has ids: the list, the member with the id, and the one that people know.
+/// References in a spec: the list's JSON pointer, the ID field and the name field.
 const REFERENCES: [(&str, &str, &str); 4] = [
     (
         "/TaskTemplate/ContainerSpec/Secrets",
@@ -29,7 +29,7 @@ const REFERENCES: [(&str, &str, &str); 4] = [
     ("/Networks", "Target", "Target"),
 ];
 
-/// The ids in the cluster, by those in the swarm.
+/// Maps swarm IDs to cluster IDs.
 pub(super) type Ids = BTreeMap<String, String>;
 
 pub(super) fn text(value: &Value) -> &str {
@@ -48,14 +48,14 @@ pub(super) fn name_of(object: &Value) -> &str {
     text(&object.get("Spec").unwrap_or(object)["Name"])
 }
 
-/// A network without its subnet, which the swarm still uses, perhaps on the same hosts.
+/// Translates a network. Omits the subnet, which the swarm still uses, possibly on the same hosts.
 pub(super) fn network(network: &Value) -> Result<Value, String> {
     let why = if network["Driver"] != "overlay" {
         "it is no overlay network"
     } else if network["Options"].get("encrypted").is_some() {
         "it is encrypted, and would not be here"
     } else {
-        let kept = [
+        let fields = [
             "Name",
             "Driver",
             "Labels",
@@ -63,7 +63,7 @@ pub(super) fn network(network: &Value) -> Result<Value, String> {
             "Attachable",
             "EnableIPv6",
         ];
-        return Ok(kept
+        return Ok(fields
             .into_iter()
             .map(|key| (key, network[key].clone()))
             .collect());
@@ -85,25 +85,25 @@ pub(super) fn secret(secret: &Value, data: Result<Vec<u8>, &str>) -> Result<Valu
     Ok(json!({"Name": name, "Labels": spec["Labels"], "Data": STANDARD.encode(data)}))
 }
 
-/// The path of a secret in a task, if that runs and has it.
+/// Returns a secret's path in a task, if the task is running and mounts it.
 pub(super) fn secret_path(task: &Value, secret: &str) -> Option<String> {
     let mut secrets = items(&task["Spec"]["ContainerSpec"]["Secrets"]).iter();
     let file = text(&secrets.find(|one| one["SecretID"] == secret)?["File"]["Name"]);
-    let folder = if file.starts_with('/') {
+    let dir = if file.starts_with('/') {
         ""
     } else {
         "/run/secrets/"
     };
-    (task["Status"]["State"] == "running").then(|| format!("{folder}{file}"))
+    (task["Status"]["State"] == "running").then(|| format!("{dir}{file}"))
 }
 
 pub(super) fn service(service: &Value, ids: &Ids) -> Result<Value, String> {
-    // From here on the members have the types of a spec.
+    // This also validates the field types that the code below relies on.
     let mode = mode_of(service)?;
     let mut spec = service["Spec"].clone();
     replace_ids(&mut spec, ids)?;
-    hold(&mut spec, mode);
-    // These have the numbers that the swarm has chosen, which clients know by now.
+    suspend(&mut spec, mode);
+    // Keep the ports that the swarm assigned, because clients depend on them.
     if let Some(ports) = service["Endpoint"].get("Ports") {
         spec["EndpointSpec"]["Ports"] = ports.clone();
     }
@@ -125,15 +125,15 @@ fn replace_ids(spec: &mut Value, ids: &Ids) -> Result<(), String> {
                     text(&reference[name])
                 )
             };
-            let here = ids.get(text(&reference[id])).ok_or_else(missing)?;
-            reference[id] = json!(here);
+            let new_id = ids.get(text(&reference[id])).ok_or_else(missing)?;
+            reference[id] = json!(new_id);
         }
     }
     Ok(())
 }
 
 /// Changes a spec so that it has no tasks.
-fn hold(spec: &mut Value, mode: Mode) {
+fn suspend(spec: &mut Value, mode: Mode) {
     match mode {
         Mode::Replicated { .. } => spec["Mode"] = json!({"Replicated": {"Replicas": 0}}),
         Mode::ReplicatedJob { max_concurrent, .. } => {
@@ -152,16 +152,21 @@ fn hold(spec: &mut Value, mode: Mode) {
     }
 }
 
-/// The line that stops a service in the swarm and starts it here. That of a job is a comment, since it would run the job again.
-pub(super) fn switch_over(service: &Value, there: &str) -> Option<String> {
+/// Returns the command that stops a service in the swarm and starts it in the cluster. For a job it is commented out,
+/// since it would rerun the job.
+pub(super) fn switch_over(service: &Value, swarm_docker: &str) -> Option<String> {
     let name = name_of(service);
     let release = format!("docker service update -d --constraint-rm {NOWHERE} {name}");
     Some(match mode_of(service).ok()? {
         Mode::Replicated { replicas } => {
-            format!("{there} service scale {name}=0 && docker service scale -d {name}={replicas}")
+            format!(
+                "{swarm_docker} service scale {name}=0 && docker service scale -d {name}={replicas}"
+            )
         }
         Mode::Global => {
-            format!("{there} service update -d --constraint-add {NOWHERE} {name} && {release}")
+            format!(
+                "{swarm_docker} service update -d --constraint-add {NOWHERE} {name} && {release}"
+            )
         }
         Mode::GlobalJob => format!("# runs the job: {release}"),
         Mode::ReplicatedJob { total, .. } => {
@@ -170,16 +175,14 @@ pub(super) fn switch_over(service: &Value, there: &str) -> Option<String> {
     })
 }
 
-/// The beginning of a command for an engine.
+/// Returns the `docker` command prefix that targets an engine.
 pub(super) fn docker_at(engine: &Endpoint) -> String {
     let shown = engine.shown();
     let address = shown.split('?').next().unwrap_or_default();
     match engine {
-        Endpoint::Tcp {
-            tls: Some(folder), ..
-        } => format!(
+        Endpoint::Tcp { tls: Some(dir), .. } => format!(
             "DOCKER_CERT_PATH='{}' docker --tlsverify -H {address}",
-            folder.display()
+            dir.display()
         ),
         _ => format!("docker -H {address}"),
     }
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_loses_its_meaning_in_silence() {
+    fn unsupported_objects_are_rejected() {
         assert!(network(&json!({"Driver": "overlay"})).is_ok());
         assert!(network(&json!({"Driver": "macvlan"})).is_err());
         assert!(network(&json!({"Driver": "overlay", "Options": {"encrypted": ""}})).is_err());

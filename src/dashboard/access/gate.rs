@@ -1,6 +1,6 @@
-//! One-time links, and the cookies for which they are exchanged.
+//! One-time sign-in links and session cookies.
 //!
-//! **Invariant**: a cookie is a sealed session, bound to its path. Only unused links are kept in memory.
+//! **Invariant**: a cookie is an encrypted session bound to its path. Only unused links are kept in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::notice::Notice;
-use super::requests::{Visitor, check_site, lead_to_page};
+use super::requests::{Visitor, check_origin, rewrite_to_page};
 
-/// The time within which a link has to be used.
+/// The lifetime of an unused link.
 pub const LINK_VALIDITY: SignedDuration = SignedDuration::from_mins(15);
-/// Most unused links. A further one replaces the oldest.
+/// Maximum number of unused links. The oldest are evicted.
 const LINKS_MAX: usize = 1000;
 const SIGN_IN: &str = "/sign-in/";
 const COOKIE_NAME: &str = "flotilla=";
 
-/// The way in which a link is used.
+/// The sign-in flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignIn {
     /// On a loopback port without TLS. Opening the link signs in.
     Local,
-    /// By TLS. A button signs in, because chat and mail programs open the links that pass through them.
+    /// Over TLS. Signing in takes a button press, because chat and mail programs prefetch links.
     Team,
 }
 
@@ -48,23 +48,23 @@ pub struct Session {
 pub struct Dice {
     /// The secret in the link.
     pub token: [u8; 24],
-    /// The path of the pages.
+    /// The session's path prefix.
     pub path: [u8; 18],
     /// The nonce of the cookie.
     pub nonce: [u8; NONCE_BYTES],
 }
 
 struct Link {
-    made: Timestamp,
+    created: Timestamp,
     path: String,
     cookie: String,
 }
 
-/// Lets in the browsers that have used a link.
+/// Issues sign-in links and authenticates browsers.
 pub struct Gate {
     seal: Arc<Seal>,
     sign_in: SignIn,
-    /// By the hash of their tokens, so that the time of a look-up tells nothing about them.
+    /// Keyed by token hash, so that lookup timing reveals nothing about tokens.
     links: BTreeMap<Vec<u8>, Link>,
 }
 
@@ -75,7 +75,7 @@ impl std::fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// Creates a gate. All gates with the same seal accept each other's cookies.
+    /// Creates a gate. Gates with the same key accept each other's cookies.
     pub fn new(seal: Arc<Seal>, sign_in: SignIn) -> Self {
         Self {
             seal,
@@ -84,16 +84,16 @@ impl Gate {
         }
     }
 
-    /// Makes a link for a session, and returns its path.
-    pub fn link(&mut self, session: &Session, dice: &Dice, now: Timestamp) -> String {
-        self.make_room();
-        let (token, path) = (BASE64.encode(dice.token), BASE64.encode(dice.path));
+    /// Creates a sign-in link and returns its path.
+    pub fn link(&mut self, session: &Session, random: &Dice, now: Timestamp) -> String {
+        self.evict_oldest();
+        let (token, path) = (BASE64.encode(random.token), BASE64.encode(random.path));
         let plain = serde_json::to_vec(session).expect("a session has only text and numbers");
-        let cookie = BASE64.encode(self.seal.seal(&context(&path), dice.nonce, &plain));
+        let cookie = BASE64.encode(self.seal.seal(&context(&path), random.nonce, &plain));
         self.links.insert(
             hash(&token),
             Link {
-                made: now,
+                created: now,
                 path,
                 cookie,
             },
@@ -101,33 +101,33 @@ impl Gate {
         format!("{SIGN_IN}{token}")
     }
 
-    /// Lets a request in and turns it into one for the manager's pages, or returns the notice that answers it.
-    pub fn admit(&mut self, head: &mut Parts, now: Timestamp) -> Result<Session, Notice> {
-        let uri = head.uri.clone();
+    /// Authenticates a request and rewrites it to the dashboard route, or returns the notice to respond with.
+    pub fn admit(&mut self, parts: &mut Parts, now: Timestamp) -> Result<Session, Notice> {
+        let uri = parts.uri.clone();
         if let Some(token) = uri.path().strip_prefix(SIGN_IN) {
-            return Err(self.use_link(token, head, now));
+            return Err(self.use_link(token, parts, now));
         }
-        check_site(&head.headers)?;
+        check_origin(&parts.headers)?;
         let below = uri
             .path()
             .strip_prefix('/')
             .and_then(|it| it.split_once('/'));
         let (path, page) = below.ok_or(self.unknown())?;
-        let session = cookies(&head.headers).find_map(|cookie| self.open(path, cookie));
+        let session = cookies(&parts.headers).find_map(|cookie| self.open(path, cookie));
         let session = session
             .filter(|it| now < it.expires)
             .ok_or(self.unknown())?;
-        lead_to_page(head, page)?;
+        rewrite_to_page(parts, page)?;
         Ok(session)
     }
 
-    fn use_link(&mut self, token: &str, head: &Parts, now: Timestamp) -> Notice {
+    fn use_link(&mut self, token: &str, parts: &Parts, now: Timestamp) -> Notice {
         let key = hash(token);
-        let is_fresh = |link: &&Link| now.duration_since(link.made) < LINK_VALIDITY;
+        let is_fresh = |link: &&Link| now.duration_since(link.created) < LINK_VALIDITY;
         let Some(link) = self.links.get(&key).filter(is_fresh) else {
             return Notice::UsedLink(self.sign_in);
         };
-        let is_pressed = head.method == Method::POST && check_site(&head.headers).is_ok();
+        let is_pressed = parts.method == Method::POST && check_origin(&parts.headers).is_ok();
         let secure = match self.sign_in {
             SignIn::Local => "",
             SignIn::Team if is_pressed => "; Secure",
@@ -151,15 +151,15 @@ impl Gate {
         Notice::NotSignedIn(self.sign_in)
     }
 
-    fn make_room(&mut self) {
+    fn evict_oldest(&mut self) {
         if self.links.len() >= LINKS_MAX {
-            let oldest = self.links.values().map(|link| link.made).min();
-            self.links.retain(|_, link| Some(link.made) != oldest);
+            let oldest = self.links.values().map(|link| link.created).min();
+            self.links.retain(|_, link| Some(link.created) != oldest);
         }
     }
 }
 
-/// All cookies with our name. A page on another port may have added some, with any bytes.
+/// Returns all session cookies. A page on another port may have added some with arbitrary content.
 fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(COOKIE).into_iter();
     let all = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));

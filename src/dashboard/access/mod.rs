@@ -1,9 +1,9 @@
-//! Decides who may open the dashboard, from the head of a request.
+//! Dashboard authentication, based on the request line and headers.
 //!
-//! A one-time link is exchanged for a cookie. Browsers send a host's cookies to all its ports, where any container may listen.
-//! So each sign-in gets a random path below which its pages lie, and the cookie is for that path alone.
+//! A one-time link is exchanged for a cookie. Browsers send a host's cookies to all its ports, where any container may
+//! listen, so each session gets a random path prefix and its cookie is scoped to that path.
 //!
-//! **Invariant**: a request that is let in leads to a page of the dashboard and to nothing else of the API.
+//! **Invariant**: an admitted request can reach only dashboard pages, never the rest of the API.
 
 mod gate;
 mod notice;

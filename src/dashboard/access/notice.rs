@@ -1,4 +1,4 @@
-//! The small pages that a browser gets before it is let in, or in place of that.
+//! Sign-in and access error pages.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, SET_COOKIE,
@@ -9,34 +9,34 @@ use super::gate::SignIn;
 
 const POLICY: &str = "default-src 'none'; img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// An answer that is none of the dashboard's pages.
+/// A response sent instead of a dashboard page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
-    /// The link is good, and a button uses it.
+    /// The link is valid and awaits confirmation with a button.
     Button,
-    /// The link was used now.
+    /// The link was redeemed.
     SignedIn {
         /// The path of the start page.
         path: String,
         /// The value of `Set-Cookie`.
         cookie: String,
     },
-    /// The link is used, too old or unknown.
+    /// The link is used, expired or unknown.
     UsedLink(SignIn),
     /// The request has no valid cookie.
     NotSignedIn(SignIn),
     /// A page of another origin sent the request.
-    OtherSite,
-    /// The proxy did not say who asks.
-    NobodyNamed,
-    /// The path or the method is none of the dashboard's.
+    CrossOrigin,
+    /// The proxy sent no valid user and role.
+    MissingIdentity,
+    /// The dashboard has no such path or method.
     NoPage,
-    /// The manager does not answer, for this reason.
+    /// The manager is unreachable, for this reason.
     NoManager(String),
 }
 
 impl Notice {
-    /// The whole answer.
+    /// Builds the HTTP response.
     pub fn reply(&self) -> Response<String> {
         let (status, title, text) = self.content();
         let mut reply = Response::builder()
@@ -46,7 +46,7 @@ impl Notice {
             .header(REFERRER_POLICY, "no-referrer")
             .header(CACHE_CONTROL, "no-store");
         if let Self::SignedIn { path, cookie } = self {
-            // A redirect would count as a request of the site where the link was, and come without the cookie.
+            // A redirect would count as a cross-site request from the link's origin, and omit the cookie.
             reply = reply
                 .header(SET_COOKIE, cookie)
                 .header("refresh", format!("0; url={path}"));
@@ -61,18 +61,18 @@ impl Notice {
         match self {
             Self::Button => (S::OK, "Sign in", r#"<form method="post"><p>This link works once.</p><button>Open the dashboard</button></form>"#.into()),
             Self::SignedIn { path, .. } => (S::OK, "Signed in", format!(r#"<a href="{path}">Go on to the dashboard</a>"#)),
-            Self::UsedLink(way) => (S::FORBIDDEN, "This link is used, too old, or of another manager", advice(*way)),
-            Self::NotSignedIn(way) => (S::FORBIDDEN, "You are not signed in", advice(*way)),
-            Self::OtherSite => (S::FORBIDDEN, "Another site sent you here", "The dashboard takes requests from its own pages only.".into()),
-            Self::NobodyNamed => (S::FORBIDDEN, "The proxy did not say who you are", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
+            Self::UsedLink(sign_in) => (S::FORBIDDEN, "This link is used, too old, or of another manager", advice(*sign_in)),
+            Self::NotSignedIn(sign_in) => (S::FORBIDDEN, "You are not signed in", advice(*sign_in)),
+            Self::CrossOrigin => (S::FORBIDDEN, "Another site sent you here", "The dashboard takes requests from its own pages only.".into()),
+            Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not say who you are", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
             Self::NoPage => (S::NOT_FOUND, "No such page", String::new()),
             Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not answer", why.replace('&', "&amp;").replace('<', "&lt;")),
         }
     }
 }
 
-fn advice(way: SignIn) -> String {
-    let command = match way {
+fn advice(sign_in: SignIn) -> String {
+    let command = match sign_in {
         SignIn::Local => "flotilla dashboard",
         SignIn::Team => "flotilla dashboard --link",
     };

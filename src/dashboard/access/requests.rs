@@ -1,4 +1,4 @@
-//! Reads from a request which site sent it, which page it means, and whom a proxy names.
+//! Origin checks, proxy authentication and request rewriting.
 
 use flotilla_model::{Serial, admin_api};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HOST, IF_NONE_MATCH};
@@ -9,46 +9,46 @@ use serde::{Deserialize, Serialize};
 use super::notice::Notice;
 use crate::Role;
 
-/// The headers that reach the pages. Cookies and all that could switch protocols stay behind.
-const PASSED_ON: [HeaderName; 5] = [
+/// Headers that are forwarded. Cookies and protocol upgrade headers are dropped.
+const FORWARDED_HEADERS: [HeaderName; 5] = [
     ACCEPT,
     ACCEPT_ENCODING,
     CONTENT_TYPE,
     IF_NONE_MATCH,
     HeaderName::from_static("last-event-id"),
 ];
-/// Longest name that a proxy may give, in bytes.
+/// Maximum length of a user name from a proxy.
 const NAME_MAX_BYTES: usize = 256;
 
-/// A person who may open the dashboard.
+/// An authenticated dashboard user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Visitor {
     /// The name under which changes are recorded.
     pub name: String,
-    /// The person's rights.
+    /// The user's role.
     pub role: Role,
-    /// The certificate of the client that made the link. Revoking it ends the visit.
+    /// The certificate of the client that created the link. Revoking it ends the session.
     pub certificate: Option<Serial>,
 }
 
-/// Lets in a request of a known proxy, and turns it into one for the manager's pages.
-pub fn behind_proxy(head: &mut Parts) -> Result<Visitor, Notice> {
+/// Authenticates a request from the trusted proxy and rewrites it to the manager's dashboard route.
+pub fn behind_proxy(parts: &mut Parts) -> Result<Visitor, Notice> {
     // The proxy's own sign-in ends with a redirect from another site.
-    let opens_a_page =
-        head.method == Method::GET && sole(&head.headers, "sec-fetch-dest") == Some("document");
+    let opens_a_page = parts.method == Method::GET
+        && single_header(&parts.headers, "sec-fetch-dest") == Some("document");
     if !opens_a_page {
-        check_site(&head.headers)?;
+        check_origin(&parts.headers)?;
     }
-    let visitor = named(&head.headers).ok_or(Notice::NobodyNamed)?;
-    let uri = head.uri.clone();
-    lead_to_page(head, uri.path().trim_start_matches('/'))?;
+    let visitor = forwarded_user(&parts.headers).ok_or(Notice::MissingIdentity)?;
+    let uri = parts.uri.clone();
+    rewrite_to_page(parts, uri.path().trim_start_matches('/'))?;
     Ok(visitor)
 }
 
-/// The role has no default: a proxy that does not set the header would pass on the one that a browser made up.
-fn named(headers: &HeaderMap) -> Option<Visitor> {
-    let name = sole(headers, "x-forwarded-user")?;
-    let role = serde_json::from_value(sole(headers, "x-flotilla-role")?.into()).ok()?;
+/// Reads the identity headers. The role has no default: a proxy that does not set it would forward a forged one.
+fn forwarded_user(headers: &HeaderMap) -> Option<Visitor> {
+    let name = single_header(headers, "x-forwarded-user")?;
+    let role = serde_json::from_value(single_header(headers, "x-flotilla-role")?.into()).ok()?;
     (1..=NAME_MAX_BYTES).contains(&name.len()).then(|| Visitor {
         name: format!("{name} (by proxy)"),
         role,
@@ -56,42 +56,46 @@ fn named(headers: &HeaderMap) -> Option<Visitor> {
     })
 }
 
-/// Refuses a request that a page of another origin has caused. Another port of the same host is another origin.
-pub(super) fn check_site(headers: &HeaderMap) -> Result<(), Notice> {
-    let is_ours = match (headers.get("sec-fetch-site"), headers.get("origin")) {
+/// Rejects cross-origin requests, including those from another port of the same host.
+pub(super) fn check_origin(headers: &HeaderMap) -> Result<(), Notice> {
+    let is_same_origin = match (headers.get("sec-fetch-site"), headers.get("origin")) {
         (Some(site), _) => site == "same-origin" || site == "none",
         (None, Some(origin)) => {
             let origin = origin.to_str().ok().and_then(|it| it.split_once("://"));
-            origin.is_some_and(|(_, host)| Some(host) == sole(headers, "host"))
+            origin.is_some_and(|(_, host)| Some(host) == single_header(headers, "host"))
         }
         (None, None) => true,
     };
-    is_ours.then_some(()).ok_or(Notice::OtherSite)
+    is_same_origin.then_some(()).ok_or(Notice::CrossOrigin)
 }
 
-/// Makes a request one for this page of the manager.
-pub(super) fn lead_to_page(head: &mut Parts, page: &str) -> Result<(), Notice> {
+/// Rewrites a request to the manager's route for `page`.
+pub(super) fn rewrite_to_page(parts: &mut Parts, page: &str) -> Result<(), Notice> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     let is_page = page.chars().all(is_plain) && !page.starts_with('.');
-    if !is_page || !matches!(head.method, Method::GET | Method::HEAD | Method::POST) {
+    if !is_page || !matches!(parts.method, Method::GET | Method::HEAD | Method::POST) {
         return Err(Notice::NoPage);
     }
-    let query = head.uri.query().map(|query| format!("?{query}"));
+    let query = parts.uri.query().map(|query| format!("?{query}"));
     let target = format!(
         "{}{page}{}",
         admin_api::DASHBOARD,
         query.unwrap_or_default()
     );
-    head.uri = target.parse().map_err(|_| Notice::NoPage)?;
-    let kept = |name| Some((HeaderName::clone(&name), head.headers.get(name)?.clone()));
-    head.headers = PASSED_ON.into_iter().filter_map(kept).collect();
-    head.headers
+    parts.uri = target.parse().map_err(|_| Notice::NoPage)?;
+    let forwarded = |name| Some((HeaderName::clone(&name), parts.headers.get(name)?.clone()));
+    parts.headers = FORWARDED_HEADERS
+        .into_iter()
+        .filter_map(forwarded)
+        .collect();
+    parts
+        .headers
         .insert(HOST, HeaderValue::from_static("localhost"));
     Ok(())
 }
 
-/// The value of a header that is there exactly once.
-fn sole<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+/// Returns a header's value if it occurs exactly once.
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut all = headers.get_all(name).into_iter();
     let first = all.next().filter(|_| all.next().is_none())?;
     std::str::from_utf8(first.as_bytes()).ok()

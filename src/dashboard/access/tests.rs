@@ -19,7 +19,7 @@ fn gate(key: u8) -> Gate {
 }
 
 /// Reads `METHOD PATH|name: value|…`.
-fn head(text: &str) -> Parts {
+fn parts(text: &str) -> Parts {
     let mut lines = text.split('|');
     let (method, path) = lines.next().unwrap().split_once(' ').unwrap();
     let mut request = http::Request::builder().method(method).uri(path);
@@ -29,11 +29,11 @@ fn head(text: &str) -> Parts {
     request.body(()).unwrap().into_parts().0
 }
 
-fn ask(gate: &mut Gate, text: &str, at: i64) -> Result<String, Notice> {
-    let mut head = head(text);
-    gate.admit(&mut head, minute(at))?;
-    assert!(!head.headers.contains_key("cookie"));
-    Ok(head.uri.to_string())
+fn admit(gate: &mut Gate, text: &str, at: i64) -> Result<String, Notice> {
+    let mut parts = parts(text);
+    gate.admit(&mut parts, minute(at))?;
+    assert!(!parts.headers.contains_key("cookie"));
+    Ok(parts.uri.to_string())
 }
 
 fn link(gate: &mut Gate, seed: u8) -> String {
@@ -42,7 +42,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
         role: Role::Look,
         certificate: None,
     };
-    let dice = Dice {
+    let random = Dice {
         token: [seed; 24],
         path: [seed; 18],
         nonce: [seed; 12],
@@ -52,7 +52,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
             visitor,
             expires: minute(60),
         },
-        &dice,
+        &random,
         minute(0),
     )
 }
@@ -60,7 +60,7 @@ fn link(gate: &mut Gate, seed: u8) -> String {
 /// Returns path and cookie.
 fn sign_in(gate: &mut Gate, seed: u8) -> (String, String) {
     let link = link(gate, seed);
-    let Err(Notice::SignedIn { path, cookie }) = ask(gate, &format!("POST {link}"), 0) else {
+    let Err(Notice::SignedIn { path, cookie }) = admit(gate, &format!("POST {link}"), 0) else {
         panic!("not signed in");
     };
     let (cookie, rest) = cookie.split_once("; ").unwrap();
@@ -72,27 +72,30 @@ fn sign_in(gate: &mut Gate, seed: u8) -> (String, String) {
 }
 
 #[test]
-fn a_link_works_once_and_soon_and_not_for_a_preview() {
+fn link_is_single_use_expires_and_survives_previews() {
     let gate = &mut gate(1);
     let link = link(gate, 1);
     let post = format!("POST {link}");
-    assert_eq!(ask(gate, &format!("GET {link}"), 0), Err(Notice::Button));
+    assert_eq!(admit(gate, &format!("GET {link}"), 0), Err(Notice::Button));
     assert_eq!(
-        ask(gate, &format!("{post}|sec-fetch-site: cross-site"), 0),
+        admit(gate, &format!("{post}|sec-fetch-site: cross-site"), 0),
         Err(Notice::Button)
     );
-    assert_eq!(ask(gate, &format!("{post}x"), 0), Err(USED));
-    assert_eq!(ask(gate, &post, 15), Err(USED));
-    assert!(matches!(ask(gate, &post, 14), Err(Notice::SignedIn { .. })));
-    assert_eq!(ask(gate, &post, 14), Err(USED));
+    assert_eq!(admit(gate, &format!("{post}x"), 0), Err(USED));
+    assert_eq!(admit(gate, &post, 15), Err(USED));
+    assert!(matches!(
+        admit(gate, &post, 14),
+        Err(Notice::SignedIn { .. })
+    ));
+    assert_eq!(admit(gate, &post, 14), Err(USED));
 }
 
 #[test]
-fn a_cookie_is_good_for_its_path_its_time_and_its_cluster() {
+fn cookie_is_bound_to_path_lifetime_and_cluster() {
     let (path, cookie) = sign_in(&mut gate(1), 1);
     let (other, _) = sign_in(&mut gate(1), 2);
     let check = |key, path: &str, cookie: &str, at| {
-        ask(
+        admit(
             &mut gate(key),
             &format!("GET {path}node?name=a|cookie: {cookie}"),
             at,
@@ -109,7 +112,7 @@ fn a_cookie_is_good_for_its_path_its_time_and_its_cluster() {
 }
 
 #[test]
-fn a_cookie_opens_only_pages_and_only_for_them() {
+fn cookie_allows_only_same_origin_page_requests() {
     let gate = &mut gate(1);
     let (path, cookie) = sign_in(gate, 1);
     for (request, refusal) in [
@@ -118,22 +121,25 @@ fn a_cookie_opens_only_pages_and_only_for_them() {
             None,
         ),
         ("POST @create|origin: https://m:1", None),
-        ("POST @create|origin: https://m:2", Some(Notice::OtherSite)),
-        ("POST @create|origin: null", Some(Notice::OtherSite)),
-        ("GET @|sec-fetch-site: same-site", Some(Notice::OtherSite)),
+        (
+            "POST @create|origin: https://m:2",
+            Some(Notice::CrossOrigin),
+        ),
+        ("POST @create|origin: null", Some(Notice::CrossOrigin)),
+        ("GET @|sec-fetch-site: same-site", Some(Notice::CrossOrigin)),
         ("GET @../v1/backup", Some(Notice::NoPage)),
         ("GET @..", Some(Notice::NoPage)),
         ("GET @%2e%2e%2fv1", Some(Notice::NoPage)),
         ("DELETE @node", Some(Notice::NoPage)),
     ] {
         let text = format!("{}|host: m:1|cookie: {cookie}", request.replace('@', &path));
-        assert_eq!(ask(gate, &text, 0).err(), refusal, "{request}");
+        assert_eq!(admit(gate, &text, 0).err(), refusal, "{request}");
     }
 }
 
 #[test]
-fn a_proxy_names_person_and_role() {
-    let check = |text: &str| behind_proxy(&mut head(text)).map(|visitor| visitor.role);
+fn proxy_must_send_user_and_role() {
+    let check = |text: &str| behind_proxy(&mut parts(text)).map(|visitor| visitor.role);
     let bob = "x-forwarded-user: bob|x-flotilla-role: operate";
     let far = "sec-fetch-site: cross-site|sec-fetch-dest";
     assert_eq!(check(&format!("POST /create|{bob}")), Ok(Role::Operate));
@@ -143,11 +149,11 @@ fn a_proxy_names_person_and_role() {
     );
     assert_eq!(
         check(&format!("GET /|{bob}|{far}: script")),
-        Err(Notice::OtherSite)
+        Err(Notice::CrossOrigin)
     );
     assert_eq!(
         check(&format!("POST /|{bob}|{far}: document")),
-        Err(Notice::OtherSite)
+        Err(Notice::CrossOrigin)
     );
     for wrong in [
         "x-forwarded-user: bob",
@@ -155,6 +161,9 @@ fn a_proxy_names_person_and_role() {
         "x-forwarded-user: bob|x-flotilla-role: root",
         &format!("x-flotilla-role: all|{bob}"),
     ] {
-        assert_eq!(check(&format!("GET /|{wrong}")), Err(Notice::NobodyNamed));
+        assert_eq!(
+            check(&format!("GET /|{wrong}")),
+            Err(Notice::MissingIdentity)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Each screen of a made-up cluster, held against its file in `tests/screens`. `UPDATE=1` rewrites those.
+//! Compares the pages of a sample cluster with the snapshots in `tests/screens`. `UPDATE=1` rewrites them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::waiting::Trouble;
 
 const GIB: u64 = 1 << 30;
 
-/// Holds the parts of a page against the file of this name.
+/// Compares a page's parts with the named snapshot.
 pub(super) fn check(name: &str, page: &Page) {
     let parts = page
         .parts
@@ -50,7 +50,7 @@ fn check_text(name: &str, html: &str) {
     );
 }
 
-fn reports(world: &mut World, node: NodeId) {
+fn report_engine(world: &mut World, node: NodeId) {
     let engine = EngineFacts {
         engine_id: node.to_string(),
         capacity: Resources::new(4_000_000_000, 8 * GIB),
@@ -71,7 +71,7 @@ fn shop() -> World {
     let mut world = World::new(2);
     let mut item = json!({"Image": "shop", "ImageID": "sha256:1", "Status": "Up 2 hours", "Labels": {"com.docker.compose.project": "shop"}});
     for (number, name) in [(1, "shop-web-1"), (2, "shop-db-1")] {
-        reports(&mut world, id(number));
+        report_engine(&mut world, id(number));
         let mut reserved = reservation(number, number, name, &[], &[]);
         reserved.claim = Resources::new(1_000_000_000, 4 * GIB);
         world.starts(reserved, item.clone());
@@ -198,7 +198,7 @@ fn the_pool_has_a_card_for_each_node() {
 }
 
 #[test]
-fn the_sentence_on_top_promises_only_what_was_planned() {
+fn headline_reports_fault_tolerance_only_if_simulated() {
     let check = |troubles: usize, losses: Option<&[Loss]>, expected: &str| {
         let troubles = vec![Trouble::new("what", "advice"); troubles];
         let page =
@@ -217,7 +217,7 @@ fn the_sentence_on_top_promises_only_what_was_planned() {
 }
 
 #[test]
-fn what_waits_says_why_and_what_would_help() {
+fn waiting_page_shows_reasons_and_remedies() {
     let mut world = with_service();
     world.apply(
         serde_json::from_value(
@@ -251,7 +251,7 @@ fn a_down_node_shows_why_nothing_is_rescheduled() {
 }
 
 #[test]
-fn a_service_shows_how_far_it_is() {
+fn service_page_shows_progress() {
     with_service().view(|view| {
         let api = view.cluster.service_named("api").unwrap();
         let page = |role| {
@@ -298,7 +298,7 @@ fn containers_and_their_project_are_shown() {
 }
 
 #[test]
-fn a_node_says_what_its_loss_would_do() {
+fn node_page_previews_failure() {
     shop().view(|view| {
         let host = view.cluster.node(id(2)).unwrap();
         check("node", &node::page(view, host, None, Role::All));
@@ -307,7 +307,7 @@ fn a_node_says_what_its_loss_would_do() {
 }
 
 #[test]
-fn the_form_says_where_it_would_go() {
+fn create_form_previews_placement() {
     let fields = &Query::parse_lossy("name=web&image=nginx&cpus=1");
     let plan = Plan {
         placed: vec!["host1".to_owned()],
@@ -326,7 +326,7 @@ fn the_form_says_where_it_would_go() {
 }
 
 #[test]
-fn answers_of_the_api_are_lists() {
+fn api_responses_render_as_lists() {
     let search = &Search::default();
     let items = json!([{"Id": "0123456789abcdef", "Name": "data", "RepoTags": ["nginx:1"], "Size": GIB, "Driver": "local", "Scope": "local"}]);
     check("images", &lists::images(&items, search, Role::All));
@@ -339,7 +339,7 @@ fn answers_of_the_api_are_lists() {
 }
 
 #[test]
-fn an_open_page_gets_only_what_has_changed() {
+fn live_updates_contain_only_changed_parts() {
     let page =
         |used| shop().view(|view| pool::page(view, &Search::default(), &[], None, &|_| used));
     let (before, now) = (page(None), page(Some(Resources::ZERO)));
@@ -351,7 +351,7 @@ fn an_open_page_gets_only_what_has_changed() {
 #[test]
 fn pages_of_a_thousand_nodes_are_small() {
     let mut world = World::new(0);
-    (0..1000).for_each(|number| adds_full_node(&mut world, number));
+    (0..1000).for_each(|number| add_full_node(&mut world, number));
     let assets: usize = assets::ALL.iter().map(|asset| asset.2.len()).sum();
     world.view(|view| {
         let search = &Search::default();
@@ -368,14 +368,14 @@ fn pages_of_a_thousand_nodes_are_small() {
     });
 }
 
-fn adds_full_node(world: &mut World, number: u16) {
+fn add_full_node(world: &mut World, number: u16) {
     let node = NodeId::from_bytes(u128::from(number).to_le_bytes());
     world.adds_node(
         node,
         &format!("worker-{number}.example.org"),
         format!("tcp://worker-{number}:2375"),
     );
-    reports(world, node);
+    report_engine(world, node);
     let info = Arc::clone(&world.inventory.node(node).unwrap().info);
     for index in 0..100 {
         let item = format!(
