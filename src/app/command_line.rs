@@ -77,11 +77,11 @@ Examples:
     flotilla serve --engine tcp://10.0.0.1:2375 --engine tcp://10.0.0.2:2375
     DOCKER_HOST=unix:///run/flotilla.sock docker ps
 
-  See its nodes, and take in one more:
+  List the nodes and add one:
     flotilla node ls
     flotilla node add tcp://10.0.0.3:2375
 
-  See what can be set:
+  List all settings:
     flotilla serve --help";
 
 /// The output of `flotilla version`.

@@ -20,7 +20,7 @@ Examples:
   For bash, for all users:
     flotilla completions bash > /etc/bash_completion.d/flotilla
 
-  For zsh, in a folder of $fpath:
+  For zsh, in a directory on $fpath:
     flotilla completions zsh > /usr/local/share/zsh/site-functions/_flotilla
 
   For fish:

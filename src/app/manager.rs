@@ -59,7 +59,7 @@ pub(crate) enum Error {
     #[error("the store has failed: {0}")]
     Store(String),
     /// Installing a signal handler failed.
-    #[error("signals cannot be received: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signal(io::Error),
 }
 
@@ -199,20 +199,20 @@ pub(crate) async fn run(config: Config) -> Result<(), Error> {
     let outcome = wait_for_shutdown(&managers).await;
     tracing::info!(
         open = proxy.open().count(),
-        "stopping: what is under way may finish"
+        "stopping: waiting for requests in progress"
     );
     if !manager.is_alone()
         && managers.leads()
         && let Err(error) = managers.step_down().await
     {
-        tracing::warn!(%error, "this manager leads until it has stopped");
+        tracing::warn!(%error, "leadership transfer failed during shutdown");
     }
     let unfinished = tasks.stop_and_wait(proxy.open().none(), config.drain).await;
     if unfinished > 0 {
         tracing::warn!(
             tasks = unfinished,
             connections = proxy.open().count(),
-            "stopped with work under way"
+            "stopped with work in progress"
         );
     }
     manager.shut_down().await;
@@ -267,7 +267,7 @@ async fn enable_services(config: &Config, manager: &Manager) {
     }
     let me = manager.as_caller();
     if let Err(error) = manager.init_swarm(String::new(), &me).await {
-        tracing::warn!(%error, "the cluster does not take services yet: `docker swarm init` tries again");
+        tracing::warn!(%error, "failed to enable services: run `docker swarm init` to retry");
     }
 }
 
@@ -314,7 +314,7 @@ async fn bind(listen: &Listen) -> Result<Listener, Error> {
         Listen::Unix(path) => Listener::unix(path).await.map_err(failed),
         Listen::Tcp(address) => {
             if !address.ip().is_loopback() {
-                tracing::warn!(%address, "whoever reaches this address is root on every node");
+                tracing::warn!(%address, "TLS is disabled: anyone who can connect is root on every node");
             }
             TcpListener::bind(address)
                 .await

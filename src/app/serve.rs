@@ -29,15 +29,15 @@ impl Serve {
 
 const EXAMPLES: &str = "\
 Examples:
-  Try it on this machine alone:
+  Run a single-node cluster:
     flotilla serve
     DOCKER_HOST=unix:///run/flotilla.sock docker run --rm hello-world
 
-  Pool this machine and another one, under names of your choice:
+  Use a local and a remote engine, with custom node names:
     flotilla serve --engine here=unix:///var/run/docker.sock \\
                    --engine there=tcp://10.0.0.2:2375 --address here=10.0.0.1
 
-  Reach engines by TLS, with the ca.pem, cert.pem and key.pem in a folder, and by ssh:
+  Connect to engines over TLS and SSH:
     flotilla serve --engine-tls /etc/flotilla/tls --engine tcp://10.0.0.2:2376 \\
                    --engine build=ssh://ci@10.0.0.3
 

@@ -13,7 +13,7 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 pub(crate) fn notify_ready() {
     let socket: Option<OsString> = std::env::var_os(SOCKET);
     if let Some(Err(error)) = socket.map(|socket| notify(&socket, b"READY=1")) {
-        tracing::warn!(%error, "systemd cannot be told that the manager has started");
+        tracing::warn!(%error, "failed to notify systemd");
     }
 }
 

@@ -41,7 +41,7 @@ pub struct Target {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The given text is not a valid address.
-    #[error("{origin}: {} is no address of a manager: {}", .text, .source.why())]
+    #[error("{origin}: {} is not a valid manager address: {}", .text, .source.why())]
     Bad {
         /// The source of the text.
         origin: Origin,
@@ -51,7 +51,7 @@ pub enum Error {
         source: BadEndpoint,
     },
     /// Docker has no such context.
-    #[error("docker has no context `{name}`: `docker context ls` shows those that there are")]
+    #[error("docker has no context `{name}`: see `docker context ls`")]
     NoContext {
         /// Its name.
         name: String,
@@ -65,9 +65,7 @@ pub enum Error {
         source: io::Error,
     },
     /// No address is given, and there is no default.
-    #[error(
-        "it is not known where the manager listens: give --host unix:///PATH or set FLOTILLA_HOST"
-    )]
+    #[error("no manager address: use --host unix:///PATH or set FLOTILLA_HOST")]
     Unknown,
 }
 

@@ -26,16 +26,16 @@ pub struct Backup {
 }
 
 const EXAMPLES: &str = "\
-The file has the cluster's key: whoever reads it is root on every node. Only its owner can, so keep it that way where you copy it.
+The backup contains the cluster key, which grants root access to every node. The file is readable only by its owner; protect copies in the same way.
 
 Examples:
-  Keep one for each day:
+  Take a daily backup:
     flotilla backup /root/flotilla-$(date +%F)
 
-  Keep it on another machine, encrypted:
+  Store an encrypted backup on another machine:
     flotilla backup - | gpg -er ops@example.com | ssh backup 'cat > flotilla.gpg'
 
-  Begin anew with it, on a machine without the cluster's data:
+  Restore it on a new machine:
     flotilla restore /root/flotilla-2027-01-31 --data /var/lib/flotilla";
 
 impl Backup {
@@ -44,7 +44,10 @@ impl Backup {
         let file = &self.file;
         if file == Path::new("-") {
             if io::stdout().is_terminal() {
-                return Err(io::Error::other("a backup is no text: give a file, or a pipe").into());
+                return Err(io::Error::other(
+                    "refusing to write a binary backup to a terminal; redirect it or name a file",
+                )
+                .into());
             }
             return with_client(&self.target, async |client| {
                 let out = &mut count_bytes("Backing up", out);
@@ -86,9 +89,6 @@ impl Backup {
 }
 
 fn already_exists(file: &Path) -> io::Error {
-    let text = format!(
-        "{} exists, and nothing is overwritten: give another name",
-        file.display()
-    );
+    let text = format!("{} already exists: choose another name", file.display());
     io::Error::new(io::ErrorKind::AlreadyExists, text)
 }

@@ -45,8 +45,7 @@ pub enum Error {
     Address(#[from] address::Error),
     /// The manager is unreachable.
     #[error(
-        "no manager answers at {address}: {source} (is `flotilla serve` running? --host or FLOTILLA_HOST say where it \
-         listens)"
+        "no manager answers at {address}: {source} (is `flotilla serve` running? set its address with --host or FLOTILLA_HOST)"
     )]
     Unreachable {
         /// The address.
@@ -56,7 +55,7 @@ pub enum Error {
     },
     /// The server is not a manager, or does not support the request.
     #[error(
-        "what answers at {address} is no Flotilla manager, or an older one: give --host or set FLOTILLA_HOST to the \
+        "the server at {address} is not a Flotilla manager, or is too old: use --host or set FLOTILLA_HOST to the \
          manager's address"
     )]
     NotAManager {
@@ -108,7 +107,7 @@ impl Client {
         body: &impl serde::Serialize,
     ) -> Result<T, Error> {
         let body = serde_json::to_vec(body)
-            .map_err(|error| Error::Refused(format!("the request cannot be written: {error}")))?;
+            .map_err(|error| Error::Refused(format!("cannot encode the request: {error}")))?;
         self.fetch_json(Method::POST, path, body.into()).await
     }
 

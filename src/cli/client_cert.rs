@@ -66,13 +66,13 @@ struct Revoke {
 }
 
 const EXAMPLES: &str = "\
-Whoever has the files is root on every node, until the certificate expires or is revoked.
+The files grant root access to every node until the certificate expires or is revoked.
 
 Examples:
-  Let a client on another machine in. The manager listens with `--listen tcp://0.0.0.0:2376`:
+  Issue a certificate for a manager that runs with `--listen tcp://0.0.0.0:2376`:
     flotilla client-cert alice
 
-  See who may come in, and shut one out:
+  List certificates and revoke one:
     flotilla client-cert ls
     flotilla client-cert revoke alice";
 

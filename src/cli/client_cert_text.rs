@@ -21,7 +21,7 @@ pub(super) fn instructions(name: &str, files: &TlsFiles, signed: &SignedCertific
     };
     format!(
         "The certificate of {name} is in {dir}, and valid until {until}.\n{hint}\n\
-         Move the folder to the client's machine, and there:\n  \
+         Move the directory to the client's machine and run:\n  \
          docker context create {cluster} --docker \"host=tcp://{address},ca={ca},cert={cert},key={key}\"\n  \
          docker --context {cluster} ps\n"
     )
@@ -79,7 +79,7 @@ mod tests {
         let expected = "\
 The certificate of alice is in a b, and valid until 1971-01-01.
 
-Move the folder to the client's machine, and there:
+Move the directory to the client's machine and run:
   docker context create shop --docker \"host=tcp://10.0.0.1:2376,ca=a b/ca.pem,cert=a b/cert.pem,key=a b/key.pem\"
   docker --context shop ps
 ";

@@ -20,10 +20,10 @@ pub enum Error {
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Some(Vec<client::Error>),
     /// The text is not a valid label.
-    #[error("`{0}` is no label: give KEY=VALUE")]
+    #[error("`{0}` is not a valid label: use KEY=VALUE")]
     Label(String),
     /// The text is not a valid setting.
-    #[error("`{0}` is no setting: give KEY=VALUE, as in strategy=binpack")]
+    #[error("`{0}` is not a valid setting: use KEY=VALUE, as in strategy=binpack")]
     Setting(String),
     /// Some containers cannot leave a node.
     #[error("these containers stay on {node}:{why}")]
@@ -34,13 +34,13 @@ pub enum Error {
         why: String,
     },
     /// The user cancelled a node's removal during its drain.
-    #[error("{0} was not removed, and takes containers as before")]
+    #[error("{0} was not removed, and has its previous availability")]
     NotRemoved(String),
     /// Networks have problems, which were printed.
-    #[error("not all is well with {0}")]
+    #[error("problems found in {0}")]
     Networks(String),
     /// Rebalancing is currently blocked.
-    #[error("nothing moves now: {0}")]
+    #[error("rebalancing is blocked: {0}")]
     RebalanceBlocked(String),
     /// A volume move failed or was cancelled.
     #[error("not moved: {volumes} stays on {node}: {why}")]
@@ -54,7 +54,7 @@ pub enum Error {
     },
     /// Containers did not start on their new node in time.
     #[error(
-        "the data is on {node}, and these containers do not run there yet: {containers}; `docker ps -a` says more"
+        "the data is on {node}, and these containers do not run there yet: {containers}; see `docker ps -a`"
     )]
     NotRunning {
         /// The new node.
@@ -77,7 +77,7 @@ pub enum Error {
     #[error("{0} not imported: see above, then run the same command again")]
     NotImported(usize),
     /// The command would replace a file.
-    #[error("{} exists: give --out another folder, or --force to replace it", .0.display())]
+    #[error("{} exists: use --out with another directory, or --force to replace it", .0.display())]
     FileExists(PathBuf),
     /// Output or the async runtime failed.
     #[error(transparent)]

@@ -48,10 +48,10 @@ const LINK_OPTIONS: [&str; 3] = ["link", "role", "read_only"];
 
 const EXAMPLES: &str = "\
 Examples:
-  Open it here, until Ctrl-C:
+  Serve the dashboard locally until Ctrl-C:
     flotilla dashboard
 
-  Let a colleague look, if the manager runs with --dashboard:
+  Share read-only access (the manager needs --dashboard):
     flotilla dashboard --link --read-only";
 
 impl Dashboard {
@@ -123,7 +123,7 @@ fn open(link: &str) -> io::Result<NamedTempFile> {
 
 fn role(text: &str) -> Result<Role, &'static str> {
     let all = [Role::Look, Role::Operate, Role::All].map(|role| (role.name(), role));
-    api_compat::lenient::keyword(text, &all).ok_or("give look, operate or all")
+    api_compat::lenient::keyword(text, &all).ok_or("expected look, operate or all")
 }
 
 #[cfg(test)]

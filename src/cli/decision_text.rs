@@ -33,9 +33,9 @@ pub(super) fn text(decision: &Decision) -> String {
     let generic = decision.generic.iter();
     requests.extend(generic.map(|(name, amount)| format!("{amount} {name}")));
     line(if requests.is_empty() {
-        "It claims nothing".to_owned()
+        "It requests no resources".to_owned()
     } else {
-        format!("It claims {}", requests.join(", "))
+        format!("It requests {}", requests.join(", "))
     });
     for (kind, rules) in [
         ("constraint", &decision.constraints),
@@ -47,13 +47,12 @@ pub(super) fn text(decision: &Decision) -> String {
     }
     if let Some(ports_taken) = &decision.ports_taken {
         line(format!(
-            "Its host ports are free on no node that would do, so it has to wait for them: {ports_taken}"
+            "Its host ports are in use on every eligible node, so it has to wait for them: {ports_taken}"
         ));
     }
     if let Some(exposed_taken) = &decision.exposed_taken {
         line(format!(
-            "On each node that would do another one may have the ports that it exposes on its host's network; it runs there \
-             all the same, for what is exposed is a hint: {exposed_taken}"
+            "Its exposed host network ports may be in use on every eligible node; it runs anyway, because exposed ports are only a hint: {exposed_taken}"
         ));
     }
     // If no node fits, the per-node reasons are sufficient.
@@ -158,7 +157,7 @@ mod tests {
         assert_eq!(
             text(&decision),
             "web goes to host1, decided 2026-01-02 03:04:05 UTC by spread among 4 nodes\n\
-             It claims 0 CPUs and 1GiB, all gpu\n\
+             It requests 0 CPUs and 1GiB, all gpu\n\
              It has the constraint zone==b\n\
              It has the affinity container!=~db\n\
              3 fit, best first:\n\

@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(find("", &variables[1..]), "tcp://127.0.0.1:1 (DOCKER_HOST)");
         assert_eq!(
             find("", &variables[2..]),
-            "docker has no context `other`: `docker context ls` shows those that there are"
+            "docker has no context `other`: see `docker context ls`"
         );
         assert_eq!(find("", &variables[3..]), of_pool);
         assert_eq!(
@@ -191,11 +191,11 @@ mod tests {
     fn invalid_address_error_names_its_source() {
         assert_eq!(
             find("-H /x.sock", &[]),
-            "--host: /x.sock is no address of a manager: it must begin with unix://, tcp:// or ssh://"
+            "--host: /x.sock is not a valid manager address: it must begin with unix://, tcp:// or ssh://"
         );
         let message = find("", &[("DOCKER_HOST", "tcp://host")]);
         assert!(
-            message.starts_with("DOCKER_HOST: tcp://host is no"),
+            message.starts_with("DOCKER_HOST: tcp://host is not a valid"),
             "{message}"
         );
     }

@@ -70,7 +70,7 @@ impl Drain {
             result = wait_until_drained(client, &self.node, self.with_volumes, jobs, out) => result,
             _ = interrupts.recv() => {
                 set_availability(client, &self.node, Availability::Active).await?;
-                writeln!(out, "stopped: {} takes containers again", self.node)?;
+                writeln!(out, "stopped: {} accepts containers again", self.node)?;
                 Ok(())
             }
         }
@@ -150,7 +150,7 @@ async fn wait_until_drained(
             .map(|one| (one.container.clone(), one.node.clone()))
             .collect();
         for (container, to) in leaving.iter().filter(|(name, _)| !now.contains_key(*name)) {
-            writeln!(out, "{container} has left for {to}")?;
+            writeln!(out, "{container} moved to {to}")?;
         }
         leaving = now;
         let running = loss.stranded.iter().filter(|one| one.is_job);
@@ -165,7 +165,7 @@ async fn wait_until_drained(
         let waits = match names.len() {
             0 => String::new(),
             _ => format!(
-                "waiting for the end of {}: --force stops them",
+                "waiting for {} to exit: --force stops them",
                 names.join(", ")
             ),
         };
@@ -186,7 +186,7 @@ async fn wait_until_drained(
 
 fn finished(node: &str, loss: &Loss, out: &mut dyn Write) -> Result<(), Error> {
     if loss.stranded.is_empty() {
-        writeln!(out, "{node} has no containers to run any more")?;
+        writeln!(out, "{node} is drained")?;
         return Ok(());
     }
     let stay = loss.stranded.iter();

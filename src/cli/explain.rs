@@ -28,10 +28,10 @@ pub struct Explain {
 }
 
 const EXAMPLES: &str = "\
-The manager remembers its newest 256 decisions, until it ends.
+The manager keeps its latest 256 decisions in memory.
 
 Examples:
-  See why web is where it is:
+  Explain the placement of web:
     flotilla explain web";
 
 /// A placement or autoscaling decision.

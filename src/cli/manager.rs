@@ -53,13 +53,13 @@ enum Command {
 }
 
 const EXAMPLES: &str = "\
-With three managers the cluster survives the loss of one, with five that of two. Two are no safer than one.
+Three managers tolerate one failure, and five tolerate two. Two are no safer than one.
 
 Examples:
-  Print what to type on the next machine, which then becomes a manager:
+  Print the join command for a new manager:
     flotilla manager token
 
-  See the managers, and remove one whose machine is gone:
+  List the managers and remove a failed one:
     flotilla manager ls
     flotilla manager rm 10.0.0.3:2376";
 

@@ -44,7 +44,7 @@ struct Check {
 
 const EXAMPLES: &str = "\
 Examples:
-  Two containers do not reach each other: is it the network?
+  Check connectivity in the network shop:
     flotilla network check shop";
 
 impl Network {

@@ -11,7 +11,7 @@ const COLUMNS: usize = 10;
 /// Formats all checks.
 pub(super) fn text(checks: &[NetworkCheck]) -> String {
     if checks.is_empty() {
-        return "No network crosses hosts\n".to_owned();
+        return "No overlay networks\n".to_owned();
     }
     let texts: Vec<_> = checks.iter().map(one).collect();
     texts.join("\n")
@@ -28,7 +28,7 @@ fn one(check: &NetworkCheck) -> String {
         _ => text.push_str(&list(check)),
     }
     if check.problems.is_empty() {
-        text.push_str("Nothing is wrong\n");
+        text.push_str("No problems found\n");
     }
     let problems = check.problems.iter();
     text.extend(problems.map(|one| format!("- {}; {}\n", one.problem, one.to_do)));
@@ -59,11 +59,11 @@ fn list(check: &NetworkCheck) -> String {
     let (good, others): (Vec<_>, Vec<_>) = check.paths.iter().partition(is_good);
     let slowest = good.iter().filter_map(|path| path.round_trip_micros).max();
     let slowest = slowest.map_or_else(String::new, |micros| {
-        format!(", the slowest with {} there and back", time(micros))
+        format!(", the slowest with {} round trip", time(micros))
     });
     let count = good.len();
     let mut text = format!(
-        "{} nodes, {count} ways between them are good{slowest}\n",
+        "{} nodes, {count} healthy links{slowest}\n",
         check.nodes.len()
     );
     let mut rows = vec![["FROM", "TO", "LOSS, ROUND TRIP"].map(str::to_owned)];
@@ -102,7 +102,7 @@ fn switch(node: &NetworkNode) -> String {
         SwitchState::NotConnected => "not connected",
         SwitchState::Silent => "does not answer",
         SwitchState::Stopped => "does not run",
-        SwitchState::NodeDown => "node not reached",
+        SwitchState::NodeDown => "node unreachable",
     };
     format!("{} {state}", node.switch).trim_start().to_owned()
 }
@@ -162,7 +162,7 @@ mod tests {
              host2       100%    -          flotilla-switch-1 connected\n\
              - no way from host2 to host1: UDP port 4793 is closed; open it\n"
         );
-        assert_eq!(text(&[]), "No network crosses hosts\n");
+        assert_eq!(text(&[]), "No overlay networks\n");
     }
 
     #[test]
@@ -170,10 +170,10 @@ mod tests {
         assert_eq!(
             text(&[check(50)]),
             "shop: UDP port 4793, packets of up to 1450 bytes\n\
-             50 nodes, 2449 ways between them are good, the slowest with 0.2ms there and back\n\
+             50 nodes, 2449 healthy links, the slowest with 0.2ms round trip\n\
              FROM    TO      LOSS, ROUND TRIP\n\
              host2   host1   100%\n\
-             Nothing is wrong\n"
+             No problems found\n"
         );
     }
 }

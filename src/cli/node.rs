@@ -171,28 +171,28 @@ struct Inspect {
 
 const EXAMPLES: &str = "\
 Examples:
-  See what the cluster consists of:
+  List the nodes:
     flotilla node ls
 
-  Take in an engine, with a label that containers can ask for:
+  Add an engine with a label, and use it in a constraint:
     flotilla node add tcp://10.0.0.3:2375 --name gamma --label zone=b
     docker run -d -e constraint:zone==b nginx
 
-  Take in engines by TLS, with the files of a folder at the manager, and by ssh:
+  Add engines over TLS (with certificates on the manager) and SSH:
     flotilla node add tcp://10.0.0.4:2376?tls=/etc/flotilla/tls
     flotilla node add ssh://ci@10.0.0.5
 
-  Have the containers of a node go elsewhere, and take it out:
+  Drain and remove a node:
     flotilla node drain gamma --wait
     flotilla node rm gamma
 
-  Follow a machine to its new address:
+  Change a node's endpoint:
     flotilla node update gamma --endpoint tcp://10.0.1.3:2375
 
   Restart a machine without moving anything:
     flotilla node maintenance gamma --for 10m
 
-  A manager elsewhere:
+  Connect to a remote manager:
     flotilla node ls --host ssh://me@manager/run/flotilla.sock
     flotilla node ls --context pool";
 
@@ -275,7 +275,7 @@ impl Rm {
                 Err(error) => {
                     if let Some(before) = before {
                         set_availability(client, node, before).await?;
-                        writeln!(io::stderr(), "{node} takes containers as before")?;
+                        writeln!(io::stderr(), "{node} has its previous availability")?;
                     }
                     failed.push(error);
                 }
@@ -418,7 +418,7 @@ mod tests {
         let all = read(&["zone=b", "expr=a==b", "bare"]).expect("labels");
         assert_eq!(all, r#"{"bare": "", "expr": "a==b", "zone": "b"}"#);
         let message = read(&["=b"]).expect_err("no key").to_string();
-        assert_eq!(message, "`=b` is no label: give KEY=VALUE");
+        assert_eq!(message, "`=b` is not a valid label: use KEY=VALUE");
     }
 
     #[test]

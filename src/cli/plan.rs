@@ -67,13 +67,13 @@ pub struct Plan {
 
 const EXAMPLES: &str = "\
 Examples:
-  Would ten more of these fit, and where?
+  Place ten more containers:
     flotilla plan --count 10 --memory 2g --cpus 0.5 --constraint zone==b
 
-  What could no longer run without host1?
+  Simulate losing host1:
     flotilla plan --lose host1
 
-  And if the ten were there?
+  Combine both:
     flotilla plan --count 10 --memory 2g --lose host1";
 
 impl Plan {

@@ -35,14 +35,14 @@ pub struct Rebalance {
 }
 
 const EXAMPLES: &str = "\
-Only containers move that would also move if their node was lost, and that have no volumes. Each runs on its new node before
-it stops on the old one. None moves within 10 minutes after its start or last move. Ctrl-C stops what has not begun.
+Only containers that are rescheduled on node loss and have no volumes are moved. Each runs on its new node before
+it stops on the old one. None moves within 10 minutes after its start or last move. Ctrl-C prevents further moves.
 
 Examples:
-  A host was added: what would it take over?
+  Preview the moves after adding a node:
     flotilla rebalance --dry-run
 
-  Have containers move by themselves from now on:
+  Enable automatic rebalancing:
     flotilla settings rebalance=auto";
 
 impl Rebalance {
@@ -62,7 +62,7 @@ impl Rebalance {
             tokio::select! {
                 done = move_all(client, self.max_moves, out) => done,
                 _ = interrupts.recv() => {
-                    writeln!(out, "stopped: what is moving goes on, nothing else moves")?;
+                    writeln!(out, "stopped: moves in progress will finish")?;
                     Ok(())
                 }
             }

@@ -57,7 +57,9 @@ pub(super) fn finished(planned: &Rebalance) -> String {
 
 fn not_now(planned: &Rebalance) -> String {
     let why = planned.not_now.as_ref();
-    why.map_or_else(String::new, |why| format!("Nothing moves now: {why}\n"))
+    why.map_or_else(String::new, |why| {
+        format!("Rebalancing is blocked: {why}\n")
+    })
 }
 
 fn capitalize(text: &str) -> String {

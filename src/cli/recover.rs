@@ -22,12 +22,10 @@ pub struct Recover {
 }
 
 const EXAMPLES: &str = "\
-For a cluster that cannot decide any more, because most of its managers are lost for good. If they can be started again, start them
-instead: nothing is lost then. If several managers are left, take the one whose log goes furthest; this command says how far before it
-asks.
+Use this only if the cluster has permanently lost quorum. If the other managers can be restarted, do that instead: it loses no data. If several managers survive, pick the one with the longest log; the command shows the last entry before it prompts.
 
 Examples:
-  Go on with the manager of this machine:
+  Recover with this machine's manager:
     systemctl stop flotilla
     flotilla recover --data /var/lib/flotilla
     systemctl start flotilla";
@@ -46,8 +44,8 @@ impl Recover {
         // The recovery has succeeded even if printing fails.
         let _ = write!(
             out,
-            "This manager is the only one now. The log of before is in {}.\n\n\
-             Start it, and have other machines join it:\n  \
+            "This manager is the only one now. The previous log is in {}.\n\n\
+             Start it, then join other managers to it:\n  \
              flotilla serve --data {data}\n  \
              flotilla manager token\n",
             copy.display()
@@ -58,9 +56,9 @@ impl Recover {
 
 fn is_confirmed(out: &mut dyn Write) -> anyhow::Result<bool> {
     if !io::stdin().is_terminal() {
-        anyhow::bail!("nothing was changed: give --yes to go on without being asked");
+        anyhow::bail!("nothing was changed: use --yes to skip the confirmation");
     }
-    write!(out, "Type `yes` to go on: ")?;
+    write!(out, "Type `yes` to continue: ")?;
     out.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
@@ -76,15 +74,15 @@ fn plan(survivor: &Left) -> String {
     let contents = &survivor.contents;
     format!(
         "\
-Manager {} will be the only one of its cluster. These are given up for ever:
+Manager {} will be the only one of its cluster. These managers will be removed permanently:
 
 {}
-Do this only if most of them are lost for good. One that still runs, or is started again, may act on the same
+Do this only if most of them are permanently lost. One that still runs, or is started again, may act on the same
 containers until this manager tells it that it was removed. To be a manager again, it needs an empty data directory.
 
 The log of this manager goes up to entry {}, of {}:
 {}.
-What was promised later and is not on the engines is lost: labels of nodes, settings, certificates and their
+Later changes that are not stored on the engines are lost: labels of nodes, settings, certificates and their
 revocations, removals that wait for a lost host. Containers are not touched.
 ",
         survivor.manager,

@@ -20,11 +20,11 @@ pub struct Restore {
 }
 
 const EXAMPLES: &str = "\
-Only for a cluster whose managers are all lost: no manager of before may run again. The new one knows nodes, names, networks,
-volumes, settings and certificates; it finds on the engines what was created since the backup.
+Use this only if all managers are lost; none of them may ever run again. It restores nodes, names, networks,
+volumes, settings and certificates. Objects created after the backup are discovered on the engines.
 
 Examples:
-  Begin anew on a machine:
+  Restore on a new machine:
     flotilla restore /root/flotilla-2027-01-31 --data /var/lib/flotilla
     systemctl start flotilla";
 

@@ -44,10 +44,10 @@ enum Command {
 
 const EXAMPLES: &str = "\
 Examples:
-  Replace the tasks that have a config, one after the other:
+  Rotate a config with a rolling update:
     flotilla config rotate site site.conf
 
-  Give a server a new certificate while it runs:
+  Rotate a certificate without restarting tasks:
     flotilla secret rotate --signal HUP site.pem renewed.pem";
 
 impl Files {
@@ -93,7 +93,7 @@ fn line(RotatedService { name, by }: &RotatedService) -> String {
             format!("{name}: an update has begun; `docker service ps {name}` shows it")
         }
         RotatedBy::Signal => format!("{name}: by signal"),
-        RotatedBy::NextRun => format!("{name}: from its next task on"),
+        RotatedBy::NextRun => format!("{name}: applies to its next task"),
         RotatedBy::Nothing => format!("{name}: its spec has this data already"),
     }
 }

@@ -23,8 +23,8 @@ pub struct Settings {
 }
 
 const EXAMPLES: &str = "\
-They take effect at once at all managers, and stay when these restart. Containers stay where they are.
-What `flotilla serve` is given by a flag, a variable or its file counts again at its next start.
+Changes are persistent and apply to all managers immediately. Existing containers do not move.
+A single manager reapplies its flags, variables and file when it restarts.
 `flotilla serve --help` explains each.
 
 Examples:

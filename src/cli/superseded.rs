@@ -21,8 +21,7 @@ pub(super) fn about(node: &Node) -> String {
         names.join(" ")
     };
     let mut text = format!(
-        "\nWhile {} was out, other containers or volumes took the place of these, or they were removed. They are kept, stopped, and \
-         nothing uses them:\n",
+        "\nWhile {} was out of the cluster, these were replaced or removed. They are kept, stopped and unused:\n",
         node.spec.name.as_deref().unwrap_or("the node")
     );
     let mut line = |words: &str| {
@@ -39,7 +38,7 @@ pub(super) fn about(node: &Node) -> String {
         is_any.then(|| format!("  docker {verb} {names}"))
     };
     if let Some(example) = of(Kind::Container).next() {
-        line("\nTo look at one:");
+        line("\nTo inspect one:");
         line(&format!("  docker {} {}", verb(example), example.name));
     }
     line("\nTo remove them:");
@@ -49,7 +48,7 @@ pub(super) fn about(node: &Node) -> String {
     ] {
         removal.iter().for_each(|removal| line(removal));
     }
-    line("\nTo use them again, which removes the others and their data:");
+    line("\nTo use them again, which removes their replacements and their data:");
     for removal in [
         command("rm -f", &replacements(Kind::Container)),
         command("volume rm", &replacements(Kind::Volume)),
@@ -119,19 +118,19 @@ mod tests {
             one(Kind::Volume, "host1/data", "data", Some("host2")),
         ];
         let expected = "
-While host1 was out, other containers or volumes took the place of these, or they were removed. They are kept, stopped, and nothing uses them:
+While host1 was out of the cluster, these were replaced or removed. They are kept, stopped and unused:
   container db.superseded: db is on host2 now
   container tmp.superseded
   volume host1/data: data is on host2 now
 
-To look at one:
+To inspect one:
   docker start db.superseded
 
 To remove them:
   docker rm -f db.superseded tmp.superseded
   docker volume rm host1/data
 
-To use them again, which removes the others and their data:
+To use them again, which removes their replacements and their data:
   docker rm -f db
   docker volume rm data
   docker volume create host1/data

@@ -67,11 +67,11 @@ struct Move {
 
 const EXAMPLES: &str = "\
 Examples:
-  See what would go along with a volume, then move it:
+  Preview a move, then run it:
     flotilla volume move data host2 --dry-run
     flotilla volume move data host2
 
-  Move everything away from a node, data too:
+  Drain a node, including its volumes:
     flotilla node drain host1 --with-volumes --wait";
 
 impl Volume {
@@ -143,9 +143,9 @@ async fn watch(client: &Client, path: &str, out: &mut dyn Write) -> Result<(), E
                         containers: status.waiting.join(", "),
                     });
                 }
-                format!("{} start on {}", status.waiting.join(", "), status.to)
+                format!("{} starting on {}", status.waiting.join(", "), status.to)
             }
-            VolumeMoveState::Returning => format!("given up: {}", status.message),
+            VolumeMoveState::Returning => format!("aborted: {}", status.message),
             VolumeMoveState::Planned | VolumeMoveState::Copying => progress(&status),
         };
         out.set_status(line.clone());

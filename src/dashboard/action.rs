@@ -65,7 +65,7 @@ const ALL: [(Action, &str, &str, Role); 11] = [
         Role::All,
     ),
     (Action::Drain, "drain", "Drain", Role::All),
-    (Action::Activate, "activate", "Take work again", Role::All),
+    (Action::Activate, "activate", "Activate", Role::All),
 ];
 
 /// The buttons and links of one object.

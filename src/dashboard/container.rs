@@ -61,7 +61,7 @@ pub fn page(
 
 /// Adds the container's usage to its page.
 pub fn with_usage(page: Page, used: Option<Resources>) -> Page {
-    let words = used.map(|used| format!("It uses {used} now"));
+    let words = used.map(|used| format!("Current usage: {used}"));
     page.live("used", &Cell::text(words.unwrap_or_default()))
 }
 
@@ -138,12 +138,12 @@ fn headline(view: &View<'_>, container: &Container) -> Headline {
     lines.extend(
         container
             .label(SERVICE)
-            .map(|name| of("service", "Of service", &name)),
+            .map(|name| of("service", "Service", &name)),
     );
     lines.extend(
         container
             .label(labels::GROUP)
-            .map(|name| of("project", "Of project", &name)),
+            .map(|name| of("project", "Project", &name)),
     );
     lines.extend(
         container
@@ -207,7 +207,7 @@ fn sentences(decision: &Decision) -> Vec<String> {
         decision.at.strftime("%F at %T UTC"),
     );
     let rules = decision.constraints.iter().chain(&decision.affinities);
-    let rules = rules.map(|rule| format!("It asks for {rule}"));
+    let rules = rules.map(|rule| format!("Placement rule: {rule}"));
     [chosen]
         .into_iter()
         .chain(rules)
@@ -223,7 +223,7 @@ pub(super) fn remaining(decision: &Decision, standing: &Standing) -> Resources {
 }
 
 fn best(decision: &Decision) -> Table {
-    let columns = &["Node", "Left with it", "Containers", "Against it"];
+    let columns = &["Node", "Free after placement", "Containers", "Drawbacks"];
     Table::of(
         "Nodes that fit, best first",
         columns,

@@ -39,7 +39,7 @@ impl Form<'_> {
     /// Renders the form with its preview or validation error.
     pub fn page(&self, planned: &Result<(NewWorkload, Plan), String>) -> Page {
         let ranking = Ranking {
-            heading: "Where it would go",
+            heading: "Placement preview",
             sentences: planned
                 .as_ref()
                 .map_or_else(|why| vec![why.clone()], |(new, plan)| sentences(new, plan)),

@@ -94,9 +94,9 @@ impl Text {
     fn of_directory(items: &[Item], is_complete: bool) -> Self {
         Self::note(Cell::text(match (items, is_complete) {
             (_, false) => {
-                "This folder could not be read to its end, so entries may be missing. Type a path to open it."
+                "This directory was only partly read, so entries may be missing. Type a path to open it."
             }
-            ([], true) => "This folder is empty.",
+            ([], true) => "This directory is empty.",
             (_, true) => "",
         }))
     }

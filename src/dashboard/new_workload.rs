@@ -167,7 +167,7 @@ fn replicas(text: &str) -> Result<u32, String> {
         .parse()
         .ok()
         .filter(|number| (1..=MAX_REPLICAS).contains(number));
-    number.ok_or_else(|| format!("Replicas: {text} is no number from 1 to {MAX_REPLICAS}"))
+    number.ok_or_else(|| format!("Replicas: {text} is not a number from 1 to {MAX_REPLICAS}"))
 }
 
 fn port(text: &str) -> Result<(u16, u16), String> {
@@ -177,9 +177,7 @@ fn port(text: &str) -> Result<(u16, u16), String> {
         .parse()
         .ok()
         .zip(target.trim().parse().ok());
-    ports.ok_or_else(|| {
-        format!("Ports: {text} is not like 8080:80, where 80 is the container's own")
-    })
+    ports.ok_or_else(|| format!("Ports: {text} must be PUBLISHED:TARGET, as in 8080:80"))
 }
 
 #[cfg(test)]
@@ -217,12 +215,12 @@ mod tests {
         check(
             "image=a&replicas=0",
             true,
-            "Replicas: 0 is no number from 1 to 1000",
+            "Replicas: 0 is not a number from 1 to 1000",
         );
         check(
             "image=a&ports=99999",
             true,
-            "Ports: 99999 is not like 8080:80, where 80 is the container's own",
+            "Ports: 99999 must be PUBLISHED:TARGET, as in 8080:80",
         );
     }
 }

@@ -58,7 +58,7 @@ fn facts(node: &Node) -> Table {
             .iter()
             .map(|(key, value)| [format!("Label {key}"), value.clone()]),
     );
-    Table::of("About it", &["Name", "Value"], &facts, |fact| {
+    Table::of("Details", &["Name", "Value"], &facts, |fact| {
         fact.iter().map(Cell::text).collect()
     })
 }

@@ -78,7 +78,7 @@ impl Page {
 
     /// Creates an error page.
     pub fn refusal(why: &str) -> Self {
-        Self::new("That did not work").fixed("refusal", &Refusal { why })
+        Self::new("Request failed").fixed("refusal", &Refusal { why })
     }
 
     /// Adds a part with live updates.

@@ -100,7 +100,7 @@ impl Headline {
 
     fn of_troubles(troubles: &[Trouble]) -> Self {
         let need = if troubles.len() == 1 { "needs" } else { "need" };
-        let sentence = format!("{} {need} you", pluralize(troubles.len(), "thing"));
+        let sentence = format!("{} {need} attention", pluralize(troubles.len(), "problem"));
         Self {
             sentence: Cell::state(sentence, Tone::Bad).to("waiting".to_owned()),
             lines: troubles
@@ -118,8 +118,8 @@ impl Headline {
             .filter(|loss| !loss.stranded.is_empty());
         let lines: Vec<_> = risks.take(LINES).map(risk).collect();
         let sentence = match losses.is_some() && lines.is_empty() {
-            true => "All is well: any one node can be lost",
-            false => "Nothing needs you now",
+            true => "Healthy: any one node can be lost",
+            false => "No current problems",
         };
         Self {
             sentence: Cell::state(sentence, Tone::Good),

@@ -56,7 +56,7 @@ impl Trouble {
             title: Cell::text(format!("{} is {}{delay}", node.name, node.status))
                 .to(link("node", node.name.as_str())),
             advice: format!(
-                "Bring the host back. If it is gone for good: flotilla node rm --force {}",
+                "Bring the host back. If it is permanently lost: flotilla node rm --force {}",
                 node.name
             ),
             details: Some(Table::of(
@@ -92,9 +92,9 @@ impl Trouble {
         let title = format!("no node for {}", pluralize(waiting.count(), "task"));
         let advice = match obstacle.nodes.is_empty() {
             true => &obstacle.why,
-            false => "Tasks start by themselves as soon as a node fits.",
+            false => "Tasks start automatically as soon as a node fits.",
         };
-        let columns = &["Node", "Why not there", "What would make it fit"];
+        let columns = &["Node", "Reason", "Remedy"];
         let details = Some(Table::of(
             "Node by node",
             columns,

@@ -127,7 +127,7 @@ fn check_engine(engine: &Engine, before: &[Engine], listen: &[Listen]) -> Result
     };
     if itself {
         return Err(format!(
-            "{shown} is where flotilla itself would listen: let one of them be elsewhere"
+            "{shown} is also a listen address of this manager: change one of them"
         ));
     }
     Ok(())
@@ -142,14 +142,12 @@ fn apply_address(text: &str, engines: &mut [Engine]) -> Result<(), String> {
         .parse()
         .map_err(|_| format!("`{address}` is not an IP address, as in host1=10.0.0.5"))?;
     if address.is_unspecified() {
-        return Err(format!("{address} is no address that a client could reach"));
+        return Err(format!("{address} is not reachable by clients"));
     }
     let engine = match (name, &mut *engines) {
         (None, [only]) => only,
         (None, _) => {
-            return Err(format!(
-                "{text} does not say which engine it is of: give NAME={text}"
-            ));
+            return Err(format!("{text} needs an engine name: use NAME={text}"));
         }
         (Some(name), engines) => engines
             .iter_mut()
@@ -173,7 +171,7 @@ fn apply_tls(texts: &[&str], base: Base<'_>, engines: &mut [Engine]) -> Result<(
         if given[..at].iter().any(|before| before.name == tls.name) {
             return Err(match &tls.name {
                 Some(name) => format!("{name} is given twice"),
-                None => "there are two folders for all engines".to_owned(),
+                None => "more than one default directory is given".to_owned(),
             });
         }
         let Some(name) = tls.name else { continue };
@@ -222,7 +220,7 @@ fn tls<'a>(text: &'a str, base: Base<'_>) -> Result<Tls<'a>, String> {
 }
 
 fn unknown_engine(name: &str) -> String {
-    format!("no engine was given the name {name}: use --engine {name}=ADDRESS")
+    format!("no engine is named {name}: use --engine {name}=ADDRESS")
 }
 
 /// Checks the TLS files of each engine that needs them.

@@ -58,7 +58,11 @@ pub(super) fn listeners(
         return Err(Error::Setting { origin, problem });
     }
     if listeners.is_empty() {
-        listeners.push(Listen::Unix(default_socket(environment).ok_or(Error::Missing("XDG_RUNTIME_DIR does not say where to make a socket: give one with --listen unix:///PATH"))?));
+        listeners.push(Listen::Unix(default_socket(environment).ok_or(
+            Error::Missing(
+                "XDG_RUNTIME_DIR is not set to an absolute path: use --listen unix:///PATH",
+            ),
+        )?));
         // A joining manager must be reachable by its peers.
         if sources
             .one("join", |from| &from.join, |_| Ok(()))?
@@ -90,7 +94,7 @@ fn listener(text: &str, is_insecure: bool) -> Result<Listen, String> {
             return Ok(Listen::Unix(path.into()));
         }
         return Err(format!(
-            "{text} is no path of a socket: it must be absolute, as in unix:///run/flotilla.sock, or begin with ./"
+            "{text} is not a valid socket path: it must be absolute, as in unix:///run/flotilla.sock, or begin with ./"
         ));
     }
     let Some(address) = text.strip_prefix("tcp://") else {

@@ -44,7 +44,7 @@ impl Config {
         }
         if self.token.is_none() {
             return Err(Error::Missing(
-                "--join needs --token: `flotilla manager token`, run where a manager is, prints both",
+                "--join needs --token: `flotilla manager token`, run on a manager, prints both",
             ));
         }
         if !self.listen.iter().any(|it| matches!(it, Listen::Tls(_))) {

@@ -159,9 +159,7 @@ pub enum Error {
         problem: String,
     },
     /// An engine's TLS files are unusable.
-    #[error(
-        "engine {engine} is to be reached by TLS, which needs ca.pem, cert.pem and key.pem: {problem}"
-    )]
+    #[error("engine {engine} uses TLS, which needs ca.pem, cert.pem and key.pem: {problem}")]
     Tls {
         /// The engine's address.
         engine: String,
@@ -169,7 +167,7 @@ pub enum Error {
         problem: BadFile,
     },
     /// The manager's own TLS files are unusable.
-    #[error("clients are to come in by TLS, which needs ca.pem, cert.pem and key.pem: {0}")]
+    #[error("serving TLS needs ca.pem, cert.pem and key.pem: {0}")]
     OwnTls(BadFile),
     /// A file is not a switch binary.
     #[error("--switch-image needs the program `flotilla-switch`, built for another architecture: {}: {problem}", path.display())]
@@ -292,6 +290,6 @@ fn data(sources: &Sources, environment: &Environment) -> Result<PathBuf, Error> 
         .or_else(home)
         .map(|dir| dir.join("flotilla"))
         .ok_or(Error::Missing(
-            "HOME does not say where to keep state: give --data DIR",
+            "HOME is not set to an absolute path: use --data DIR",
         ))
 }

@@ -387,7 +387,7 @@ pub(crate) fn variable(key: &str) -> String {
 /// Accepts a list or a single string.
 fn many<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a text or a list of texts")]
+    #[serde(untagged, expecting = "expected a string or a list of strings")]
     enum OneOrMany {
         One(String),
         Many(Vec<String>),
@@ -401,7 +401,7 @@ fn many<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Err
 /// Accepts a string or a number.
 fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a text or a number")]
+    #[serde(untagged, expecting = "expected a string or a number")]
     enum TextOrNumber {
         Text(String),
         Integer(i64),
@@ -418,7 +418,7 @@ fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::
 /// Accepts a string or a boolean.
 fn text_or_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a text, true or false")]
+    #[serde(untagged, expecting = "expected a string, true or false")]
     enum TextOrBool {
         Text(String),
         Bool(bool),

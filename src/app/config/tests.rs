@@ -215,7 +215,7 @@ fn file_errors_name_the_location_and_cause() {
         "{unknown}"
     );
     let kind = problem("drain = true");
-    assert_eq!(kind, "f.toml, line 1: expected a text or a number");
+    assert_eq!(kind, "f.toml, line 1: expected a string or a number");
     let count = problem("pull-to = \"0\"");
     assert_eq!(
         count,
@@ -285,7 +285,7 @@ fn invalid_values_are_explained() {
     );
     check(
         "--listen unix://x.sock",
-        "--listen: unix://x.sock is no path of a socket: it must be absolute, as in \
+        "--listen: unix://x.sock is not a valid socket path: it must be absolute, as in \
          unix:///run/flotilla.sock, or begin with ./",
     );
     check(
@@ -316,13 +316,11 @@ fn invalid_values_are_explained() {
     );
     check(
         "--listen unix:///var/run/docker.sock --engine unix:///var/run/docker.sock",
-        "--engine: unix:///var/run/docker.sock is where flotilla itself would listen: let one \
-         of them be elsewhere",
+        "--engine: unix:///var/run/docker.sock is also a listen address of this manager: change one of them",
     );
     check(
         "--listen tcp://127.0.0.1:1 --engine tcp://localhost:1",
-        "--engine: tcp://localhost:1 is where flotilla itself would listen: let one of them be \
-         elsewhere",
+        "--engine: tcp://localhost:1 is also a listen address of this manager: change one of them",
     );
     check("--data=", "--data: the path is empty");
     check("--tls ~/x", "--tls: cannot expand ~/x: HOME is not set");
@@ -379,20 +377,17 @@ fn an_address_belongs_to_one_engine() {
     };
     check(
         "--address 10.0.0.5",
-        "10.0.0.5 does not say which engine it is of: give NAME=10.0.0.5",
+        "10.0.0.5 needs an engine name: use NAME=10.0.0.5",
     );
     check(
         "--address b=10.0.0.5",
-        "no engine was given the name b: use --engine b=ADDRESS",
+        "no engine is named b: use --engine b=ADDRESS",
     );
     check(
         "--address a=h",
         "`h` is not an IP address, as in host1=10.0.0.5",
     );
-    check(
-        "--address a=0.0.0.0",
-        "0.0.0.0 is no address that a client could reach",
-    );
+    check("--address a=0.0.0.0", "0.0.0.0 is not reachable by clients");
     check(
         "--address a=10.0.0.5 --address a=10.0.0.6",
         "tcp://h:1 has two addresses",
@@ -423,12 +418,12 @@ fn engine_tls_applies_to_the_selected_engines() {
     };
     check(
         "--engine-tls d=/x",
-        "no engine was given the name d: use --engine d=ADDRESS",
+        "no engine is named d: use --engine d=ADDRESS",
     );
     check("--engine-tls s=/x", "s is ssh://s: TLS is for tcp:// only");
     check(
         "--engine-tls /x --engine-tls /y",
-        "there are two folders for all engines",
+        "more than one default directory is given",
     );
     check("--engine-tls a=/x --engine-tls a=none", "a is given twice");
     check(
@@ -443,7 +438,7 @@ fn missing_tls_files_are_named_at_the_start() {
     let error = Config::load(given, None, &environment(&[])).expect_err("no files");
     assert_eq!(
         error.to_string(),
-        "engine tcp://h:2376 is to be reached by TLS, which needs ca.pem, cert.pem and key.pem: \
+        "engine tcp://h:2376 uses TLS, which needs ca.pem, cert.pem and key.pem: \
          /nowhere/ca.pem: No such file or directory (os error 2)"
     );
 }

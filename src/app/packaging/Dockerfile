@@ -1,4 +1,4 @@
-# `docker build -t flotilla .` in the unpacked archive. Engines that are reached by ssh need a base that has `ssh`:
+# `docker build -t flotilla .` in the unpacked archive. SSH endpoints need a base image with `ssh`:
 # `docker build -t flotilla --build-arg BASE=IMAGE .`
 ARG BASE=scratch
 FROM ${BASE}

@@ -6,8 +6,8 @@ use super::translate::{items, name_of, text};
 
 /// Differences that apply to every import.
 pub(super) const ALWAYS: [&str; 2] = [
-    "Networks have new subnets and no driver options, and do not reach those of the swarm: switch services over together that talk to each other",
-    "Passwords of registries cannot be read: give them with `docker service update --with-registry-auth`",
+    "Networks have new subnets and no driver options, and do not reach those of the swarm: switch dependent services over together",
+    "Registry credentials cannot be read: provide them with `docker service update --with-registry-auth`",
 ];
 
 /// Returns a note for each port, mount and constraint that needs review.
@@ -50,7 +50,7 @@ fn constraint(constraint: &Value) -> Option<String> {
         .take(2)
         .collect::<Vec<_>>()[..]
     {
-        ["node", "id"] => "nodes have other ids here",
+        ["node", "id"] => "node IDs are different here",
         ["node", "role"] => "a manager is a host on which `flotilla serve` runs",
         ["node", "labels"] => {
             "labels of nodes are not copied; use `docker node update --label-add`"

@@ -35,7 +35,7 @@ pub struct ImportSwarm {
 }
 
 const EXAMPLES: &str = "\
-The swarm is not changed. The command prints what differs here, and the commands that switch each service over.
+The swarm is not changed. The command prints the differences in behaviour, and the commands that switch each service over.
 
 Examples:
   flotilla import-swarm ssh://root@manager1 ssh://root@worker1 ssh://root@worker2";
@@ -120,7 +120,7 @@ impl Import<'_> {
         if object["Scope"] == "swarm" && existing.get(name) == Some(&id_of(object)) {
             copy["Name"] = format!("{name}-imported").into();
             self.notes.push(format!(
-                "Network {name} is called {name}-imported, since a node has that of the swarm"
+                "Network {name} is called {name}-imported, because the original exists on a node"
             ));
         }
         copy

@@ -51,7 +51,7 @@ pub(super) fn name_of(object: &Value) -> &str {
 /// Translates a network. Omits the subnet, which the swarm still uses, possibly on the same hosts.
 pub(super) fn network(network: &Value) -> Result<Value, String> {
     let why = if network["Driver"] != "overlay" {
-        "it is no overlay network"
+        "it is not an overlay network"
     } else if network["Options"].get("encrypted").is_some() {
         "it is encrypted, and would not be here"
     } else {
@@ -69,7 +69,7 @@ pub(super) fn network(network: &Value) -> Result<Value, String> {
             .collect());
     };
     Err(format!(
-        "{why}; `docker network create` makes one of this name by hand"
+        "{why}; create it manually with `docker network create`"
     ))
 }
 
@@ -77,11 +77,12 @@ pub(super) fn secret(secret: &Value, data: Result<Vec<u8>, &str>) -> Result<Valu
     let spec = &secret["Spec"];
     let data = match spec["Templating"].is_null() && spec["Driver"].is_null() {
         true => data,
-        false => Err("a template or a driver makes its data for each task"),
+        false => Err("a template or a driver generates its data for each task"),
     };
     let name = name_of(secret);
-    let data =
-        data.map_err(|why| format!("{why}; `docker secret create {name} FILE` makes it by hand"))?;
+    let data = data.map_err(|why| {
+        format!("{why}; create it manually with `docker secret create {name} FILE`")
+    })?;
     Ok(json!({"Name": name, "Labels": spec["Labels"], "Data": STANDARD.encode(data)}))
 }
 

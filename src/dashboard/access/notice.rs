@@ -60,11 +60,11 @@ impl Notice {
         use StatusCode as S;
         match self {
             Self::Button => (S::OK, "Sign in", r#"<form method="post"><p>This link works once.</p><button>Open the dashboard</button></form>"#.into()),
-            Self::SignedIn { path, .. } => (S::OK, "Signed in", format!(r#"<a href="{path}">Go on to the dashboard</a>"#)),
-            Self::UsedLink(sign_in) => (S::FORBIDDEN, "This link is used, too old, or of another manager", advice(*sign_in)),
+            Self::SignedIn { path, .. } => (S::OK, "Signed in", format!(r#"<a href="{path}">Continue to the dashboard</a>"#)),
+            Self::UsedLink(sign_in) => (S::FORBIDDEN, "This link is used, expired, or from another manager", advice(*sign_in)),
             Self::NotSignedIn(sign_in) => (S::FORBIDDEN, "You are not signed in", advice(*sign_in)),
-            Self::CrossOrigin => (S::FORBIDDEN, "Another site sent you here", "The dashboard takes requests from its own pages only.".into()),
-            Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not say who you are", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
+            Self::CrossOrigin => (S::FORBIDDEN, "Cross-site request blocked", "The dashboard accepts requests from its own pages only.".into()),
+            Self::MissingIdentity => (S::FORBIDDEN, "The proxy did not identify you", "It must set X-Forwarded-User, and X-Flotilla-Role to look, operate or all.".into()),
             Self::NoPage => (S::NOT_FOUND, "No such page", String::new()),
             Self::NoManager(why) => (S::BAD_GATEWAY, "The manager does not answer", why.replace('&', "&amp;").replace('<', "&lt;")),
         }
@@ -76,7 +76,7 @@ fn advice(sign_in: SignIn) -> String {
         SignIn::Local => "flotilla dashboard",
         SignIn::Team => "flotilla dashboard --link",
     };
-    format!("<code>{command}</code> makes a new link.")
+    format!("<code>{command}</code> creates a new link.")
 }
 
 fn page(title: &str, text: &str) -> String {

@@ -58,7 +58,7 @@ async function preview(form) {
   if (request !== timer) return;
   const parts = [...new DOMParser().parseFromString(html, "text/html").querySelectorAll(form.dataset.preview)];
   show({
-    notice: parts.length ? "" : "The manager does not say where this would go. Load the page again.",
+    notice: parts.length ? "" : "The preview failed. Reload the page.",
     parts: Object.fromEntries(parts.map((part) => [part.id, part.innerHTML])),
   });
 }

@@ -210,10 +210,10 @@ fn headline_reports_fault_tolerance_only_if_simulated() {
         );
     };
     check(0, Some(&[Loss::default()]), "any one node can be lost");
-    check(0, Some(&[Loss::default(), loss()]), "Nothing needs you now");
-    check(0, None, "Nothing needs you now");
-    check(1, None, "1 thing needs you");
-    check(2, Some(&[]), "2 things need you");
+    check(0, Some(&[Loss::default(), loss()]), "No current problems");
+    check(0, None, "No current problems");
+    check(1, None, "1 problem needs attention");
+    check(2, Some(&[]), "2 problems need attention");
 }
 
 #[test]
