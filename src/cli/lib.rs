@@ -1,16 +1,16 @@
-//! The command line of `flotilla`.
+//! The administrative commands of `flotilla`, one file per command.
 //!
-//! **Invariant**: one file per command defines its arguments. `flotilla-app` runs `serve`, and `restore` and `recover` are for
-//! managers that do not run; all other commands are clients of a running manager.
+//! `restore` and `recover` work on a stopped manager's data; the others are clients of a running manager. `serve` is in
+//! `flotilla-app`.
 
 mod address;
-mod asking;
 mod backup;
 mod client;
 mod client_cert;
 mod client_cert_text;
+mod command;
 mod dashboard;
-mod dashboard_port;
+mod dashboard_proxy;
 mod decision_text;
 mod docker_contexts;
 mod drain;
@@ -26,6 +26,7 @@ mod node_table;
 mod paths;
 mod plan;
 mod plan_text;
+mod progress;
 mod rebalance;
 mod rebalance_text;
 mod recover;
@@ -36,8 +37,8 @@ mod superseded;
 mod volume;
 mod volume_text;
 
+pub use crate::command::Error;
 pub use address::{Address, Error as AddressError, Origin, Target};
-pub use asking::Error;
 pub use backup::Backup;
 pub use client::Error as ClientError;
 pub use client_cert::ClientCert;
@@ -55,5 +56,5 @@ pub use rotate::Files;
 pub use settings::Settings;
 pub use volume::Volume;
 
-pub use environment::{Surroundings, default_socket, directory};
+pub use environment::{Environment, default_socket, directory};
 pub use paths::Base;

@@ -1,19 +1,17 @@
-//! Formats the checks of networks for people.
-//!
-//! **Invariant**: the text depends only on the manager's answer.
+//! Text output of `flotilla network check`.
 
 use flotilla_model::admin_api::{NetworkCheck, NetworkNode, NetworkPath, SwitchState};
 use flotilla_planner::overlay::protocol::configuration::Condition;
 
 use crate::node_table::aligned;
 
-/// Limit for the nodes that are columns. With more of them, only ways that are not good are shown.
+/// Maximum number of nodes in the matrix. Larger networks list only their unhealthy links.
 const COLUMNS: usize = 10;
 
 /// Formats all checks.
 pub(super) fn text(checks: &[NetworkCheck]) -> String {
     if checks.is_empty() {
-        return "No network crosses hosts\n".to_owned();
+        return "No overlay networks\n".to_owned();
     }
     let texts: Vec<_> = checks.iter().map(one).collect();
     texts.join("\n")
@@ -30,18 +28,18 @@ fn one(check: &NetworkCheck) -> String {
         _ => text.push_str(&list(check)),
     }
     if check.problems.is_empty() {
-        text.push_str("Nothing is wrong\n");
+        text.push_str("No problems found\n");
     }
     let problems = check.problems.iter();
     text.extend(problems.map(|one| format!("- {}; {}\n", one.problem, one.to_do)));
     text
 }
 
-/// A row and a column for each node.
+/// Formats a matrix with a row and a column per node.
 fn table(check: &NetworkCheck) -> String {
     let names = check.nodes.iter().map(|one| one.node.clone());
-    let head = std::iter::once("FROM \\ TO".to_owned()).chain(names);
-    let mut rows: Vec<Vec<String>> = vec![head.chain(["SWITCH".to_owned()]).collect()];
+    let header = std::iter::once("FROM \\ TO".to_owned()).chain(names);
+    let mut rows: Vec<Vec<String>> = vec![header.chain(["SWITCH".to_owned()]).collect()];
     for from in &check.nodes {
         let cells = check.nodes.iter().map(|to| {
             let mut paths = check.paths.iter();
@@ -55,17 +53,17 @@ fn table(check: &NetworkCheck) -> String {
     aligned(&rows, &columns)
 }
 
-/// A row for each way that is not good.
+/// Formats a summary and a row per unhealthy link.
 fn list(check: &NetworkCheck) -> String {
     let is_good = |path: &&NetworkPath| path.condition == Condition::Good;
     let (good, others): (Vec<_>, Vec<_>) = check.paths.iter().partition(is_good);
     let slowest = good.iter().filter_map(|path| path.round_trip_micros).max();
     let slowest = slowest.map_or_else(String::new, |micros| {
-        format!(", the slowest with {} there and back", time(micros))
+        format!(", the slowest with {} round trip", time(micros))
     });
     let count = good.len();
     let mut text = format!(
-        "{} nodes, {count} ways between them are good{slowest}\n",
+        "{} nodes, {count} healthy links{slowest}\n",
         check.nodes.len()
     );
     let mut rows = vec![["FROM", "TO", "LOSS, ROUND TRIP"].map(str::to_owned)];
@@ -83,7 +81,7 @@ fn list(check: &NetworkCheck) -> String {
 fn cell(path: &NetworkPath) -> String {
     let loss = match path.condition {
         Condition::Unknown => return "?".to_owned(),
-        // The last ones count: what was lost before the cut says nothing.
+        // The link is down now, so its earlier loss rate is irrelevant.
         Condition::Silent => return "100%".to_owned(),
         Condition::Good | Condition::Lossy | Condition::SmallOnly => path.loss_percent,
     };
@@ -104,7 +102,7 @@ fn switch(node: &NetworkNode) -> String {
         SwitchState::NotConnected => "not connected",
         SwitchState::Silent => "does not answer",
         SwitchState::Stopped => "does not run",
-        SwitchState::NodeDown => "node not reached",
+        SwitchState::NodeDown => "node unreachable",
     };
     format!("{} {state}", node.switch).trim_start().to_owned()
 }
@@ -164,18 +162,18 @@ mod tests {
              host2       100%    -          flotilla-switch-1 connected\n\
              - no way from host2 to host1: UDP port 4793 is closed; open it\n"
         );
-        assert_eq!(text(&[]), "No network crosses hosts\n");
+        assert_eq!(text(&[]), "No overlay networks\n");
     }
 
     #[test]
-    fn a_large_one_shows_what_is_not_good() {
+    fn large_network_lists_only_unhealthy_links() {
         assert_eq!(
             text(&[check(50)]),
             "shop: UDP port 4793, packets of up to 1450 bytes\n\
-             50 nodes, 2449 ways between them are good, the slowest with 0.2ms there and back\n\
+             50 nodes, 2449 healthy links, the slowest with 0.2ms round trip\n\
              FROM    TO      LOSS, ROUND TRIP\n\
              host2   host1   100%\n\
-             Nothing is wrong\n"
+             No problems found\n"
         );
     }
 }
