@@ -23,12 +23,12 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use crate::RequestMetrics;
 use crate::client::Client;
 use crate::error::Error;
+use crate::event_log::Ring;
 use crate::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
 use crate::host::Host;
 use crate::reads::read_facts;
-use crate::ring::Ring;
 use crate::shared_inventory::SharedInventory;
-use crate::turns::Turns;
+use crate::throttle::Turns;
 use crate::usage::Usage;
 use crate::watcher::Watcher;
 

@@ -29,8 +29,8 @@ use crate::call::{EngineCall, EngineReply};
 use crate::client::Client;
 use crate::error::Error;
 use crate::shared_inventory::SharedInventory;
-use crate::sizes::call_past_removals;
-use crate::typed::{from_bollard, typed};
+use crate::size_retry::call_past_removals;
+use crate::typed_client::{from_bollard, typed};
 
 /// Time for which requests wait for the first lists of a node, from the moment at which this manager has met it.
 const FIRST_LISTS: Duration = Duration::from_secs(30);

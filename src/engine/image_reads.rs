@@ -29,8 +29,8 @@ use jiff::Timestamp;
 use crate::call::EngineCall;
 use crate::error::Error;
 use crate::host::{Host, ListKind};
-use crate::images_due::{Key, Task, Touched, key, names_left};
 use crate::reads::{in_time, read_list};
+use crate::stale_images::{Key, Task, Touched, key, names_left};
 
 /// With more touched images than this, the list is read instead.
 const SINGLY_MAX: usize = 32;

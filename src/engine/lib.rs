@@ -6,28 +6,30 @@
 //!
 //! **Invariant**: nothing here decides where work goes.
 
+mod attach;
 mod call;
 mod changes;
 mod client;
 mod error;
+mod event_log;
 mod facts;
 mod fleet;
 mod health;
 mod host;
 mod image_reads;
-mod images_due;
 mod metrics;
 mod reads;
-mod rereads;
-mod ring;
-mod say;
+mod refresh_queue;
 mod shared_inventory;
-mod sizes;
-mod turns;
-mod typed;
+mod size_retry;
+mod stale_images;
+mod throttle;
+mod typed_client;
 mod usage;
 mod watcher;
 
+pub use crate::event_log::{Happened, Ring};
+pub use crate::throttle::Turns;
 pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::Client;
@@ -35,7 +37,5 @@ pub use error::Error;
 pub use fleet::{Absence, Fleet};
 pub use host::{Change, Creation, Host, ImageChange, ListKind, another_engine};
 pub use metrics::{RequestMetrics, duration_histogram};
-pub use ring::{Happened, Ring};
 pub use shared_inventory::SharedInventory;
-pub use turns::Turns;
 pub use usage::Used;

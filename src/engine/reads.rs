@@ -26,7 +26,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::facts;
 use crate::host::{Host, ListKind};
-use crate::typed::{from_bollard, typed};
+use crate::typed_client::{from_bollard, typed};
 
 /// Time limit for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

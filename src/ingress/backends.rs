@@ -17,10 +17,10 @@ use flotilla_runtime::clock;
 use jiff::Timestamp;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::book::Backend;
 use crate::lock;
+use crate::port_table::Backend;
+use crate::round_robin::Turns;
 use crate::traffic::{Counted, Counters};
-use crate::turns::Turns;
 use crate::web::Idle;
 
 /// Most clients of one port that wait for a task.

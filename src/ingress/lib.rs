@@ -24,17 +24,17 @@
 
 mod backends;
 mod bind;
-mod book;
-mod bulk;
+mod host_ports;
 mod keepalive;
 mod linger;
 mod local_addresses;
+mod port_table;
 mod proxy_protocol;
+mod round_robin;
 mod services;
-mod taken;
+mod splice;
 mod tcp;
 mod traffic;
-mod turns;
 mod udp;
 mod warnings;
 mod web;
@@ -62,18 +62,18 @@ use tokio::sync::Semaphore;
 
 use self::backends::{Backends, Target};
 use self::bind::{bind_tcp, bind_udp, is_taken};
-use self::book::{Backend, Book, EntryPort, Serving};
 use self::local_addresses::resolves_here;
 use self::services::{Publisher, proxy_protocol_of};
-use self::taken::TakenElsewhere;
 use self::traffic::Counters;
 use self::warnings::{
     closed_by_networks, is_closed, is_closed_to_service, leads_to, leads_to_container, why_closed,
 };
 use self::web::{Sites, Web};
+use crate::host_ports::TakenElsewhere;
+use crate::port_table::{Backend, Book, EntryPort, Serving};
 
-pub use self::taken::TAKEN_PORTS_PATH;
 pub use self::web::certificate_failures;
+pub use crate::host_ports::TAKEN_PORTS_PATH;
 
 /// Most open connections through the entry point, with two sockets each. The process's limit may lower it.
 const CONNECTIONS: u64 = 32_768;

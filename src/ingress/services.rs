@@ -14,7 +14,7 @@ use flotilla_state::Cluster;
 use jiff::Timestamp;
 
 use crate::backends::Backends;
-use crate::book::EntryPort;
+use crate::port_table::EntryPort;
 use crate::web::{Site, Sites};
 use crate::{Behind, EntryPoint, lock};
 

@@ -20,8 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::Instrument as _;
 
 use crate::backends::{Backends, Target};
-use crate::book::EntryPort;
-use crate::bulk::Pipe;
+use crate::port_table::EntryPort;
+use crate::splice::Pipe;
 use crate::{Behind, keepalive, linger, proxy_protocol, web};
 
 /// Time limit for one container to accept a connection while others could be tried.

@@ -11,7 +11,7 @@ use flotilla_model::{NodeName, PortClaim};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
 
-use crate::book::EntryPort;
+use crate::port_table::EntryPort;
 
 /// The warning for a container on `node` if its port leads to `other`. On the same node the engine refuses the port.
 pub(super) fn leads_to(other: &Container, node: &NodeName, claim: &PortClaim) -> Option<String> {

@@ -14,8 +14,8 @@ use flotilla_state::FEATURE_LEVEL;
 use rustls::CertificateError;
 use tokio_rustls::TlsConnector;
 
-use crate::by_fingerprint::ByFingerprint;
-use crate::reached::unreachable;
+use crate::engine_check::unreachable;
+use crate::fingerprint_verifier::ByFingerprint;
 use crate::storage::data_dir::{self, Folder};
 use crate::stream::{in_time, reach};
 use crate::token::Token;

@@ -16,26 +16,26 @@
 //! **Invariant**: whoever comes in here has shown a certificate of the managers' issuer, or has a token. A client's certificate
 //! opens nothing.
 
+mod admission;
+mod engine_check;
+mod fingerprint_verifier;
+mod inbound;
+mod membership_loop;
+mod membership_plan;
+mod startup;
 pub mod storage;
 
-mod admit;
-mod by_fingerprint;
 mod contact;
-mod duties;
 mod join;
 mod links;
 mod members;
 mod outbox;
 mod purpose;
-mod reached;
-mod ready;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod token;
 mod trust;
-mod upkeep;
-mod visits;
 mod wire;
 
 use std::io;
@@ -46,15 +46,15 @@ use std::time::Duration;
 use raft_store::{ProposeError, Store, WaitError};
 use tokio::sync::Semaphore;
 
+pub use crate::inbound::Visit;
+pub use crate::startup::Error as ReadyError;
 pub use contact::{address_in, is_address};
 pub use join::{Error as JoinError, Invitation, prepare};
 pub use links::Links;
 pub use members::{Error as MemberError, Known, Role};
 pub use purpose::Purpose;
-pub use ready::Error as ReadyError;
 pub use token::{BadToken, Token};
 pub use trust::Trust;
-pub use visits::Visit;
 
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;

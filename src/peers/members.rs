@@ -10,7 +10,7 @@ use raft_store::{Change, ChangeError, MemberId, Peer, ProposeError, Status};
 
 use crate::Managers;
 use crate::contact::Contact;
-use crate::upkeep::CHANGE_TIMEOUT;
+use crate::membership_loop::CHANGE_TIMEOUT;
 
 /// Time limit for a removal. If one of three was lost, both others have to agree, and they may be busy.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -23,9 +23,6 @@ mod peer_dialer;
 mod plain;
 mod resolve;
 mod ssh;
-mod ssh_knock;
-mod ssh_link;
-mod ssh_process;
 mod tls;
 
 use std::future::Future;

@@ -12,7 +12,7 @@ use flotilla_runtime::spawn::to_its_end;
 use parking_lot::Mutex;
 
 use crate::certificates::outward_address;
-use crate::ssh_process::Destination;
+use crate::ssh::process::Destination;
 
 /// The address that Debian and its derivatives give to the machine's own name in `/etc/hosts`.
 const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));

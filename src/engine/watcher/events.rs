@@ -17,8 +17,8 @@ use flotilla_runtime::clock;
 use super::subject::{Subject, changes_list_item, is_told_early, subject};
 use super::{IMAGES, Object, Watcher};
 use crate::error::Error;
-use crate::images_due::key;
-use crate::rereads::Step;
+use crate::refresh_queue::Step;
+use crate::stale_images::key;
 
 /// Longest line of an event stream.
 const EVENT_MAX_BYTES: usize = 4 << 20;

@@ -9,9 +9,9 @@
 mod commands;
 mod events;
 mod links;
-mod missed;
 mod reads;
-mod recent;
+mod recent_events;
+mod resync;
 mod session;
 mod subject;
 
@@ -33,14 +33,14 @@ use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::error::Error;
+use crate::event_log::Ring;
 use crate::host::{Command, Host, ListKind};
-use crate::images_due::{Due, Key};
 use crate::reads::Inspected;
-use crate::rereads::{Read, Rereads};
-use crate::ring::Ring;
+use crate::refresh_queue::{Read, Rereads};
 use crate::shared_inventory::SharedInventory;
-use crate::turns::Turns;
-use recent::RecentEvents;
+use crate::stale_images::{Due, Key};
+use crate::throttle::Turns;
+use crate::watcher::recent_events::RecentEvents;
 
 /// Time within which an engine replays past events after a stream is opened.
 const HISTORY_COMES_FIRST: Duration = Duration::from_secs(5);
@@ -241,7 +241,10 @@ impl Watcher {
         let mut stream = opened.events;
         let mut lines = BytesMut::new();
         self.sync(opened.containers)?;
-        let mut next_look = clock::deadline(missed::first_pause(self.host.info.id, self.nodes()));
+        let mut next_look = clock::deadline(crate::watcher::resync::first_pause(
+            self.host.info.id,
+            self.nodes(),
+        ));
         loop {
             self.launch_inspects();
             let overdue = self
@@ -258,7 +261,7 @@ impl Watcher {
                     }
                 }
                 () = sleep_until(Some(next_look.into())) => {
-                    next_look = clock::deadline(missed::pause(self.nodes()));
+                    next_look = clock::deadline(crate::watcher::resync::pause(self.nodes()));
                     self.look_for_missed();
                 }
                 Some(command) = self.commands.recv() => self.obey(command),

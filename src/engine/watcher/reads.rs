@@ -14,7 +14,7 @@ use super::{IMAGES, Landed, Object, Watcher};
 use crate::error::Error;
 use crate::image_reads::read_images;
 use crate::reads::{Inspected, inspect, read_container, read_list};
-use crate::rereads::{Read, Step};
+use crate::refresh_queue::{Read, Step};
 
 /// Inspects under way on this engine, to fill in what list items lack.
 const INSPECTS_AT_ONCE: usize = 2;

@@ -21,8 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::eviction::Usage;
 use self::socket::Peer;
 use crate::backends::{Backends, Target};
-use crate::book::EntryPort;
 use crate::lock;
+use crate::port_table::EntryPort;
 
 pub(super) use self::socket::PortSocket;
 

@@ -12,7 +12,7 @@
 
 mod acme;
 mod body;
-mod heads;
+mod headers;
 mod routes;
 mod sites;
 mod socket;
@@ -45,9 +45,9 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use self::body::Body;
-use self::heads::Origin;
 use self::socket::{Peer, Socket, Transport};
 use self::upstream::Lease;
+use crate::web::headers::Origin;
 use crate::{Behind, linger};
 
 pub use self::acme::certificate_failures;
@@ -166,7 +166,8 @@ impl Client {
     async fn shake_hands(&self, stream: Transport) -> io::Result<TlsStream<Transport>> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let host =
-            heads::host_name(begun.client_hello().server_name().unwrap_or_default()).into_owned();
+            crate::web::headers::host_name(begun.client_hello().server_name().unwrap_or_default())
+                .into_owned();
         let config = self.config_for(&host).await;
         let config = config
             .ok_or_else(|| io::Error::other(format!("there is no certificate for {host:?}")))?;
@@ -232,9 +233,9 @@ impl Client {
         if request.method() == Method::CONNECT {
             return Err(Failure::Connect);
         }
-        let authority = heads::authority(&request).ok_or(Failure::BadHost)?;
+        let authority = crate::web::headers::authority(&request).ok_or(Failure::BadHost)?;
         let with_port = authority.to_str().map_err(|_| Failure::BadHost)?;
-        let host = heads::host_name(with_port);
+        let host = crate::web::headers::host_name(with_port);
         if let Some(proof) = self.proof(&host, request.uri().path()) {
             return Ok(text(StatusCode::OK, proof));
         }
@@ -258,9 +259,9 @@ impl Client {
             true => self.local_authority().ok_or(Failure::BadHost)?,
             false => authority.clone(),
         };
-        heads::for_task(&mut request, host, &origin);
-        if heads::needs_http2(request.headers(), site.spec.backend_protocol) {
-            heads::to_http2(&mut request).ok_or(Failure::BadHost)?;
+        crate::web::headers::for_task(&mut request, host, &origin);
+        if crate::web::headers::needs_http2(request.headers(), site.spec.backend_protocol) {
+            crate::web::headers::to_http2(&mut request).ok_or(Failure::BadHost)?;
         }
         self.pass_on(&site, request).await
     }
@@ -312,7 +313,7 @@ impl Client {
             spawn_stream(tracing::Span::current(), tunnel);
             return Ok(response.map(|_| Body::Own(None)));
         }
-        heads::for_client(&mut response);
+        crate::web::headers::for_client(&mut response);
         Ok(response.map(|body| Body::of_task(body, lease)))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: a task in a [`Process`] spawns into the same process, and no task survives its kill.
 
-mod lanes;
+mod pinned_pool;
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -15,7 +15,7 @@ use raft_store::watch;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tracing::Instrument as _;
 
-pub use self::lanes::Lanes;
+pub use crate::spawn::pinned_pool::Lanes;
 
 /// The tasks that live as long as the manager. Cheap to clone; all clones share one set.
 #[derive(Debug, Clone)]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Writes the fixture of a release: runs that release on the engines of a lab, and packs its data directories.
-#   tests/stored/write.sh 3f221b0|dae70c0 PROGRAM
+#   src/peers/tests/stored/write.sh 3f221b0|dae70c0 PROGRAM
 # PROGRAM is the `flotilla` built from that commit. Needs root, `docker` 28 on the PATH, and `target/debug/lab` (or $LAB).
 # Fixtures record what a release wrote: add one for each new release, and do not write old ones again.
 set -euo pipefail
@@ -35,7 +35,7 @@ prints() { [[ $("${@:2}") == "$1" ]]; }
 
 # start_lab ARGUMENT…: sets `engines` to the endpoints.
 start_lab() {
-    "${LAB:-$here/../../target/debug/lab}" up "$@" >"$work/lab" &
+    "${LAB:-$here/../../../../target/debug/lab}" up "$@" >"$work/lab" &
     lab=$!
     await grep -q Ctrl-C "$work/lab"
     mapfile -t engines < <(awk '$2 ~ /^tcp:/ { print $2 }' "$work/lab")

@@ -20,7 +20,7 @@ use raft_store::watch;
 use tempfile::TempDir;
 
 use crate::advice;
-use crate::ssh_process::{Ended, Process, Purpose};
+use crate::ssh::process::{Ended, Process, Purpose};
 
 /// Time limit for a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,9 +34,9 @@ const IDLE: Duration = Duration::from_secs(10);
 /// Pause between checks for that.
 const LOOK_FOR_IDLE: Duration = Duration::from_secs(2);
 /// Connections per login. By default a host accepts ten (`MaxSessions`), the login's own included.
-pub(super) const CONNECTIONS: usize = 8;
+pub(crate) const CONNECTIONS: usize = 8;
 /// The last connection is reserved for the health probe, which has no time to wait for an additional login.
-pub(super) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
+pub(crate) const CONNECTIONS_WITH_PROBE: usize = CONNECTIONS + 1;
 /// Time after which a login counts as stuck. It starts when a connection is given up that received nothing, and data on
 /// any connection resets it.
 const SILENCE: Duration = Duration::from_secs(6);
@@ -47,7 +47,7 @@ const FOLDER_MAX_BYTES: usize = 60;
 static LINKS: Mutex<BTreeMap<SshTarget, Vec<Weak<Link>>>> = Mutex::new(BTreeMap::new());
 
 /// One login to one host.
-pub(super) struct Link {
+pub(crate) struct Link {
     target: SshTarget,
     /// How long a connection waits for this login.
     dial_timeout: Duration,
@@ -72,7 +72,7 @@ enum Login {
 
 impl Link {
     /// Returns a login to `target`: an existing one if it has fewer than `limit` connections, else a new one.
-    pub(super) fn to(target: &SshTarget, limit: usize) -> Arc<Self> {
+    pub(crate) fn to(target: &SshTarget, limit: usize) -> Arc<Self> {
         let now = clock::instant();
         let mut all = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, links| links.iter().any(|link| link.strong_count() > 0));
@@ -117,12 +117,12 @@ impl Link {
     }
 
     /// The host of this login.
-    pub(super) const fn target(&self) -> &SshTarget {
+    pub(crate) const fn target(&self) -> &SshTarget {
         &self.target
     }
 
     /// Waits for the login. Returns its socket, or `None` if the connection must log in by itself.
-    pub(super) async fn socket(&self) -> io::Result<Option<Arc<Path>>> {
+    pub(crate) async fn socket(&self) -> io::Result<Option<Arc<Path>>> {
         let mut login = self.login.subscribe();
         let known = login.wait_for(|login| !matches!(login, Login::Begun));
         // The sender cannot be gone, since `self` holds it.
@@ -136,12 +136,12 @@ impl Link {
     }
 
     /// Notes that data came by a connection.
-    pub(super) fn heard(&self) {
+    pub(crate) fn heard(&self) {
         self.traffic().heard();
     }
 
     /// Notes that a connection ended without having received any data.
-    pub(super) fn unheard(&self) {
+    pub(crate) fn unheard(&self) {
         self.traffic().unheard(clock::instant());
     }
 

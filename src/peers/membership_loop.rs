@@ -7,7 +7,7 @@ use std::time::Duration;
 use flotilla_runtime::clock;
 use raft_store::{Change, ChangeError};
 
-use crate::duties::{Duty, duty};
+use crate::membership_plan::{Duty, duty};
 use crate::{Managers, join};
 
 /// Time limit for a change of the members.

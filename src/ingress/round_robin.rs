@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::book::Backend;
+use crate::port_table::Backend;
 
 /// Time for which a failed container is set aside.
 const EJECTED: Duration = Duration::from_secs(5);

@@ -20,7 +20,7 @@ const WORDS_MAX_BYTES: usize = 4 << 10;
 const SSH_FAILED: i32 = 255;
 
 /// The purpose of an `ssh` process.
-pub(super) enum Purpose<'a> {
+pub(crate) enum Purpose<'a> {
     /// Logs in, and lets others use this login by a socket at this path.
     LogIn(&'a Path),
     /// Runs a command that does nothing, through the login with this socket if there is one.
@@ -109,16 +109,16 @@ fn add_destination(command: &mut Command, target: &SshTarget) {
 
 /// Where `ssh` connects to for a target, after applying `ssh_config`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Destination {
-    pub(super) host: String,
-    pub(super) port: u16,
+pub(crate) struct Destination {
+    pub(crate) host: String,
+    pub(crate) port: u16,
     /// True if the connection goes through a jump host or a proxy command.
-    pub(super) is_proxied: bool,
+    pub(crate) is_proxied: bool,
 }
 
 impl Destination {
     /// Asks `ssh`, which opens no connection for this.
-    pub(super) async fn of(target: &SshTarget) -> Option<Self> {
+    pub(crate) async fn of(target: &SshTarget) -> Option<Self> {
         let mut command = Command::new("ssh");
         add_destination(command.arg("-G"), target);
         let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
@@ -142,7 +142,7 @@ impl Destination {
 }
 
 /// A running `ssh`, and its messages so far.
-pub(super) struct Process {
+pub(crate) struct Process {
     child: Child,
     stderr: Option<ChildStderr>,
     words: Vec<u8>,
@@ -150,7 +150,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts `ssh`, and returns the process with its input and output.
-    pub(super) fn start(
+    pub(crate) fn start(
         target: &SshTarget,
         purpose: &Purpose<'_>,
     ) -> io::Result<(Self, ChildStdin, ChildStdout)> {
@@ -169,7 +169,7 @@ impl Process {
     }
 
     /// Reads the process's messages, so that it never blocks on them. Ready when there are no more.
-    pub(super) fn poll_words(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_words(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(stderr) = &mut self.stderr {
             let mut bytes = [0; 1024];
             let mut buf = ReadBuf::new(&mut bytes);
@@ -186,7 +186,7 @@ impl Process {
     }
 
     /// Waits until the process has ended. Nothing is lost if this future is dropped and the function called again.
-    pub(super) async fn end(&mut self) -> Ended {
+    pub(crate) async fn end(&mut self) -> Ended {
         std::future::poll_fn(|cx| self.poll_words(cx)).await;
         let status = self.child.wait().await.ok();
         Ended {
@@ -197,19 +197,19 @@ impl Process {
 }
 
 /// The result of an `ssh` process.
-pub(super) struct Ended {
+pub(crate) struct Ended {
     status: Option<ExitStatus>,
     said: String,
 }
 
 impl Ended {
     /// Returns true if the process succeeded.
-    pub(super) fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         self.status.is_some_and(|status| status.success())
     }
 
     /// Returns true if the login worked, so the failure is at the other end.
-    pub(super) fn had_logged_in(&self) -> bool {
+    pub(crate) fn had_logged_in(&self) -> bool {
         self.code().is_some_and(|code| code != SSH_FAILED)
     }
 
@@ -218,7 +218,7 @@ impl Ended {
     }
 
     /// The error that the result means.
-    pub(super) fn error(&self, target: &SshTarget) -> io::Error {
+    pub(crate) fn error(&self, target: &SshTarget) -> io::Error {
         let (kind, words) = advice::of_ssh(&self.said, self.code(), target);
         io::Error::new(kind, words)
     }

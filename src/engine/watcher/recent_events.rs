@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use api_compat::event::Event;
 
-use crate::images_due::{Key, key};
+use crate::stale_images::{Key, key};
 
 /// Nanoseconds for which an event is remembered.
 const REMEMBERED: i64 = 2_000_000_000;

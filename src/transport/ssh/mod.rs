@@ -1,7 +1,11 @@
 //! Connections by `ssh` to a host with an engine. Each runs one `ssh` process with `docker system dial-stdio` at the
-//! other end, as the docker CLI does. Several of them share a login, see [`crate::ssh_link`].
+//! other end, as the docker CLI does. Several of them share a login, see [`crate::ssh::master`].
 //!
 //! **Invariant**: an `ssh` process ends with its connection. If it fails, its message is the connection's error.
+
+pub(crate) mod host_check;
+pub(crate) mod master;
+pub(crate) mod process;
 
 use std::io;
 use std::pin::Pin;
@@ -13,9 +17,9 @@ use flotilla_model::SshTarget;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
-use crate::ssh_knock::SshHost;
-use crate::ssh_link::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Link};
-use crate::ssh_process::{Ended, Process, Purpose};
+use crate::ssh::host_check::SshHost;
+use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Link};
+use crate::ssh::process::{Ended, Process, Purpose};
 use crate::{Connection, Dial, Dialling, Knocking};
 
 /// Time for a process to end after its output has ended.

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 use crate::Managers;
 use crate::contact::{Contact, is_address};
+use crate::membership_loop::CHANGE_TIMEOUT;
 use crate::stream::{in_time, reach};
-use crate::upkeep::CHANGE_TIMEOUT;
 use crate::wire::{self, Answer, QUESTION_BYTES, Question};
 
 /// Time limit for a question, once the connection is there.

@@ -10,8 +10,8 @@ use flotilla_runtime::clock;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::plain::TcpDial;
-use crate::ssh_link::{CONNECTIONS, Link};
-use crate::ssh_process::{Destination, Process, Purpose};
+use crate::ssh::master::{CONNECTIONS, Link};
+use crate::ssh::process::{Destination, Process, Purpose};
 use crate::{Dial as _, Knock};
 
 /// The time after which `ssh_config` and the host's name are read again.
@@ -19,7 +19,7 @@ const ROUTE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The host of an ssh endpoint.
 #[derive(Debug)]
-pub(super) struct SshHost {
+pub(crate) struct SshHost {
     target: SshTarget,
     /// The direct route to its sshd, or `None` if there is none, with the time at which that expires.
     route: Mutex<Option<(Option<TcpDial>, Instant)>>,
@@ -28,7 +28,7 @@ pub(super) struct SshHost {
 }
 
 impl SshHost {
-    pub(super) fn new(target: SshTarget) -> Self {
+    pub(crate) fn new(target: SshTarget) -> Self {
         Self {
             target,
             route: Mutex::default(),
@@ -37,7 +37,7 @@ impl SshHost {
     }
 
     /// Connects to the host, and closes the connection.
-    pub(super) async fn knock(&self) -> Knock {
+    pub(crate) async fn knock(&self) -> Knock {
         match self.direct_route().await {
             Some(tcp) => tcp.knock().await,
             None if self.runs_a_command().await.is_some() => Knock::Accepted,
