@@ -14,6 +14,7 @@ use flotilla_model::{ApiRange, NodeName, OLDEST_ENGINE_API};
 use flotilla_transport::{
     Body, BoxError, Connection, Dial, Dialling, Knock, empty, full, io_cause,
 };
+use futures_util::future::BoxFuture;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
 use http::{HeaderValue, Method, Request, Response, Uri};
 use http_body_util::{BodyExt as _, Limited};
@@ -152,13 +153,15 @@ impl Client {
     }
 
     /// Like [`Self::send`], but without a version, for other managers.
-    pub async fn send_bare(
-        &self,
-        target: &str,
+    pub fn send_bare<'a>(
+        &'a self,
+        target: &'a str,
         mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
-        *request.uri_mut() = self.uri(&self.origin(), target)?;
-        self.request(&self.streams, request).await
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            *request.uri_mut() = self.uri(&self.origin(), target)?;
+            self.request(&self.streams, request).await
+        })
     }
 
     /// Like [`Self::send`], for a long body. It uses a connection of its own, which this task drives until the reply

@@ -14,7 +14,7 @@ use flotilla_model::{ContainerId, Endpoint, NodeId, NodeName, Policy};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
 use flotilla_transport::{Dials, Knock, Resolving, empty};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::Request;
 use jiff::Timestamp;
 use raft_store::watch;
@@ -206,22 +206,28 @@ impl Fleet {
     }
 
     /// Makes the first contact with an engine, and returns its facts. `name` is its name in errors until it has one.
-    pub async fn contact(&self, endpoint: &Endpoint, name: &NodeName) -> Result<Facts, Error> {
-        let client = Arc::new(Client::new(name.clone(), self.dials.dialler(endpoint)));
-        tokio::time::timeout(CONTACT_TIMEOUT, read_facts(&client))
-            .await
-            .unwrap_or_else(|_| {
-                Err(Error::Unreachable {
-                    node: name.clone(),
-                    source: std::io::Error::new(
-                        std::io::ErrorKind::TimedOut,
-                        format!(
-                            "connected, but no answer within {}s",
-                            CONTACT_TIMEOUT.as_secs()
+    pub fn contact<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        name: &'a NodeName,
+    ) -> BoxFuture<'a, Result<Facts, Error>> {
+        Box::pin(async move {
+            let client = Arc::new(Client::new(name.clone(), self.dials.dialler(endpoint)));
+            tokio::time::timeout(CONTACT_TIMEOUT, read_facts(&client))
+                .await
+                .unwrap_or_else(|_| {
+                    Err(Error::Unreachable {
+                        node: name.clone(),
+                        source: std::io::Error::new(
+                            std::io::ErrorKind::TimedOut,
+                            format!(
+                                "connected, but no answer within {}s",
+                                CONTACT_TIMEOUT.as_secs()
+                            ),
                         ),
-                    ),
+                    })
                 })
-            })
+        })
     }
 
     /// Returns the IP addresses for a host name of the machine with this endpoint.
@@ -341,26 +347,28 @@ impl Fleet {
     }
 
     /// Removes a node. Pending requests to it fail, and when this returns none of its objects are listed any more.
-    pub async fn remove(&self, id: &NodeId) {
-        let Some(host) = self.host(id) else { return };
-        let without = |hosts: &Arc<BTreeMap<NodeId, Arc<Host>>>| {
-            let mut hosts = BTreeMap::clone(hosts);
-            hosts.remove(id);
-            hosts
-        };
-        self.hosts.rcu(without);
-        self.lost.rcu(without);
-        self.inventory.remove_node(*id);
-        self.inventory.changes().note(*id);
-        self.size.send_replace(self.hosts.load().len());
-        host.left.send_replace(true);
-        host.show_health(|health| {
-            health.liveness = Liveness::Down;
-            health.reason = "it was removed from the cluster".to_owned();
-            true
-        });
-        // The watcher owns the listed objects. It is done once its end of the queue is closed.
-        host.commands.closed().await;
+    pub fn remove<'a>(&'a self, id: &'a NodeId) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(host) = self.host(id) else { return };
+            let without = |hosts: &Arc<BTreeMap<NodeId, Arc<Host>>>| {
+                let mut hosts = BTreeMap::clone(hosts);
+                hosts.remove(id);
+                hosts
+            };
+            self.hosts.rcu(without);
+            self.lost.rcu(without);
+            self.inventory.remove_node(*id);
+            self.inventory.changes().note(*id);
+            self.size.send_replace(self.hosts.load().len());
+            host.left.send_replace(true);
+            host.show_health(|health| {
+                health.liveness = Liveness::Down;
+                health.reason = "it was removed from the cluster".to_owned();
+                true
+            });
+            // The watcher owns the listed objects. It is done once its end of the queue is closed.
+            host.commands.closed().await;
+        })
     }
 
     /// Hides a container that the cluster removed while its engine was away, and tells those who follow events: the engine

@@ -19,6 +19,7 @@ use flotilla_model::{ContainerId, RequestId};
 use flotilla_runtime::clock;
 use flotilla_transport::{Body, Connection};
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use raft_store::watch;
@@ -310,14 +311,16 @@ impl Host {
 
     /// Waits for its first lists. Gives up if the node is lost, or was met long ago: an engine that cannot list must not keep
     /// requests waiting for ever.
-    pub async fn first_lists(&self) {
-        let late = tokio::time::sleep_until((self.met + FIRST_LISTS).into());
-        tokio::select! {
-            biased;
-            () = self.until_synced() => {}
-            _ = self.lost() => {}
-            () = late => {}
-        }
+    pub fn first_lists(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let late = tokio::time::sleep_until((self.met + FIRST_LISTS).into());
+            tokio::select! {
+                biased;
+                () = self.until_synced() => {}
+                _ = self.lost() => {}
+                () = late => {}
+            }
+        })
     }
 
     /// Returns true if the usage of all its containers is known, and so its free resources are.
@@ -424,21 +427,23 @@ impl Host {
     }
 
     /// Performs a call, see `Client::call`.
-    pub async fn call(&self, call: EngineCall) -> Result<EngineReply, Error> {
-        self.ready()?;
-        let kind = if call.method.is_safe() {
-            "read"
-        } else {
-            "change"
-        };
-        let began = clock::instant();
-        tokio::select! {
-            biased;
-            reply = call_past_removals(call, |call| self.client.call(call)) => {
-                self.noted(reply).inspect(|_| self.metrics.observe(kind, began))
+    pub fn call(&self, call: EngineCall) -> BoxFuture<'_, Result<EngineReply, Error>> {
+        Box::pin(async move {
+            self.ready()?;
+            let kind = if call.method.is_safe() {
+                "read"
+            } else {
+                "change"
+            };
+            let began = clock::instant();
+            tokio::select! {
+                biased;
+                reply = call_past_removals(call, |call| self.client.call(call)) => {
+                    self.noted(reply).inspect(|_| self.metrics.observe(kind, began))
+                }
+                lost = self.lost() => Err(lost),
             }
-            lost = self.lost() => Err(lost),
-        }
+        })
     }
 
     /// Like [`Self::call`], but any status other than 2xx is an error with the engine's message.
@@ -475,58 +480,66 @@ impl Host {
     }
 
     /// Sends a request unchanged, see `Client::send`.
-    pub async fn send(
-        &self,
+    pub fn send<'a>(
+        &'a self,
         version: ApiVersion,
-        target: &str,
+        target: &'a str,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
-        self.ready()?;
-        tokio::select! {
-            biased;
-            reply = self.client.send(version, target, request) => self.noted(reply),
-            lost = self.lost() => Err(lost),
-        }
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            self.ready()?;
+            tokio::select! {
+                biased;
+                reply = self.client.send(version, target, request) => self.noted(reply),
+                lost = self.lost() => Err(lost),
+            }
+        })
     }
 
     /// Like [`Self::send`], for a long body, see `Client::send_long`.
-    pub async fn send_long(
-        &self,
+    pub fn send_long<'a>(
+        &'a self,
         version: ApiVersion,
-        target: &str,
+        target: &'a str,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
-        self.ready()?;
-        tokio::select! {
-            biased;
-            reply = self.client.send_long(version, target, request) => self.noted(reply),
-            lost = self.lost() => Err(lost),
-        }
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            self.ready()?;
+            tokio::select! {
+                biased;
+                reply = self.client.send_long(version, target, request) => self.noted(reply),
+                lost = self.lost() => Err(lost),
+            }
+        })
     }
 
     /// Sends a request that may be upgraded, see `Client::send_upgradable`.
-    pub async fn send_upgradable(
-        &self,
+    pub fn send_upgradable<'a>(
+        &'a self,
         version: ApiVersion,
-        target: &str,
+        target: &'a str,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, Error> {
-        self.ready()?;
-        tokio::select! {
-            biased;
-            reply = self.client.send_upgradable(version, target, request) => self.noted(reply),
-            lost = self.lost() => Err(lost),
-        }
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Error>> {
+        Box::pin(async move {
+            self.ready()?;
+            tokio::select! {
+                biased;
+                reply = self.client.send_upgradable(version, target, request) => self.noted(reply),
+                lost = self.lost() => Err(lost),
+            }
+        })
     }
 
     /// Opens a raw connection to the engine.
-    pub async fn dial(&self) -> Result<Connection, Error> {
-        self.ready()?;
-        tokio::select! {
-            biased;
-            connection = self.client.dial() => self.noted(connection),
-            lost = self.lost() => Err(lost),
-        }
+    pub fn dial(&self) -> BoxFuture<'_, Result<Connection, Error>> {
+        Box::pin(async move {
+            self.ready()?;
+            tokio::select! {
+                biased;
+                connection = self.client.dial() => self.noted(connection),
+                lost = self.lost() => Err(lost),
+            }
+        })
     }
 
     /// Triggers a probe if a connection failed.
@@ -545,13 +558,15 @@ impl Host {
 
     /// Reads a container again whose events may have been missed. Returns once the lists show it, or the node is lost. Its
     /// resources count as outdated until it has been inspected, as after an update.
-    pub async fn refresh(&self, container: ContainerId) {
-        let read = async { self.change(container).await.finish(Some("update")).await };
-        tokio::select! {
-            biased;
-            () = read => {}
-            _ = self.lost() => {}
-        }
+    pub fn refresh(&self, container: ContainerId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let read = async { self.change(container).await.finish(Some("update")).await };
+            tokio::select! {
+                biased;
+                () = read => {}
+                _ = self.lost() => {}
+            }
+        })
     }
 
     /// Announces that a container is being created.
@@ -566,9 +581,11 @@ impl Host {
     }
 
     /// Reads one of the short lists again, and returns once it is up to date.
-    pub async fn reread(&self, kind: ListKind) {
-        let place = self.commands.clone().reserve_owned().await.ok();
-        end(place, |done| Command::Reread { kind, done }).await;
+    pub fn reread(&self, kind: ListKind) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let place = self.commands.clone().reserve_owned().await.ok();
+            end(place, |done| Command::Reread { kind, done }).await;
+        })
     }
 
     /// Sends the command that begins a change, and reserves a place in the queue for the one that ends it. Without that

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use flotilla_model::{ManagerId, Protocol};
 use flotilla_runtime::spawn::Stopping;
 use flotilla_transport::full;
+use futures_util::future::BoxFuture;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
@@ -53,23 +54,25 @@ impl EntryPoint {
     }
 
     /// Asks the other managers from time to time which ports are taken on their machines, until this one stops.
-    pub async fn follow_taken_ports(self: Arc<Self>, mut stopping: Stopping) {
-        loop {
-            let others = self.manager.other_managers();
-            let asked = others.iter().map(|other| self.ask_for_taken(*other));
-            let answers = futures_util::future::join_all(asked).await;
-            {
-                let mut taken = lock(&self.taken_elsewhere);
-                taken.retain(|manager, _| others.contains(manager));
-                // A manager that does not answer now will have the same ports taken when it is back.
-                taken.extend(answers.into_iter().flatten());
+    pub fn follow_taken_ports(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                let others = self.manager.other_managers();
+                let asked = others.iter().map(|other| self.ask_for_taken(*other));
+                let answers = futures_util::future::join_all(asked).await;
+                {
+                    let mut taken = lock(&self.taken_elsewhere);
+                    taken.retain(|manager, _| others.contains(manager));
+                    // A manager that does not answer now will have the same ports taken when it is back.
+                    taken.extend(answers.into_iter().flatten());
+                }
+                tokio::select! {
+                    biased;
+                    () = stopping.wait() => return,
+                    () = tokio::time::sleep(ASK_AGAIN) => {}
+                }
             }
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                () = tokio::time::sleep(ASK_AGAIN) => {}
-            }
-        }
+        })
     }
 
     async fn ask_for_taken(&self, manager: ManagerId) -> Option<(ManagerId, Ports)> {

@@ -56,6 +56,7 @@ use flotilla_model::{
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::{Lanes, Stopping, Tasks};
 use flotilla_state::Cluster;
+use futures_util::future::BoxFuture;
 use raft_store::watch;
 use rustix::process::Resource;
 use tokio::sync::Semaphore;
@@ -226,52 +227,54 @@ impl EntryPoint {
     }
 
     /// Listens on the ports that containers publish, until the manager stops.
-    pub async fn run(self: Arc<Self>, mut stopping: Stopping) {
-        if self.scope == Scope::Off {
-            return stopping.wait().await;
-        }
-        self.until_all_are_listed().await;
-        let upkeep = Arc::clone(&self).upkeep(self.tasks.stopping());
-        self.tasks.spawn(tracing::info_span!("upkeep"), upkeep);
-        let mut news = self.fleet.inventory.follow_published();
-        let mut commits = self.manager.watch();
-        let mut seen = Arc::default();
-        let mut retry_at = clock::deadline(RETRY);
-        loop {
-            let told = *news.borrow_and_update();
-            commits.borrow_and_update();
-            let now = self.manager.cluster();
-            let mut ports = self.changed_ports();
-            ports.extend(changed_services(&seen, &now));
-            seen = now;
-            for port in ports {
-                self.arrange(port).await;
+    pub fn run(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if self.scope == Scope::Off {
+                return stopping.wait().await;
             }
-            self.arranged.send_replace(told);
-            let is_blocked = !lock(&self.blocked).is_empty();
-            let again = async {
-                match is_blocked {
-                    true => tokio::time::sleep_until(retry_at.into()).await,
-                    false => std::future::pending().await,
+            self.until_all_are_listed().await;
+            let upkeep = Arc::clone(&self).upkeep(self.tasks.stopping());
+            self.tasks.spawn(tracing::info_span!("upkeep"), upkeep);
+            let mut news = self.fleet.inventory.follow_published();
+            let mut commits = self.manager.watch();
+            let mut seen = Arc::default();
+            let mut retry_at = clock::deadline(RETRY);
+            loop {
+                let told = *news.borrow_and_update();
+                commits.borrow_and_update();
+                let now = self.manager.cluster();
+                let mut ports = self.changed_ports();
+                ports.extend(changed_services(&seen, &now));
+                seen = now;
+                for port in ports {
+                    self.arrange(port).await;
                 }
-            };
-            tokio::select! {
-                biased;
-                () = stopping.wait() => break,
-                changed = news.changed() => if changed.is_err() { break },
-                () = again => {
-                    self.try_blocked().await;
-                    retry_at = clock::deadline(RETRY);
+                self.arranged.send_replace(told);
+                let is_blocked = !lock(&self.blocked).is_empty();
+                let again = async {
+                    match is_blocked {
+                        true => tokio::time::sleep_until(retry_at.into()).await,
+                        false => std::future::pending().await,
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = stopping.wait() => break,
+                    changed = news.changed() => if changed.is_err() { break },
+                    () = again => {
+                        self.try_blocked().await;
+                        retry_at = clock::deadline(RETRY);
+                    }
+                    // Comes last, since it may never rest.
+                    changed = commits.changed() => if changed.is_err() { break },
                 }
-                // Comes last, since it may never rest.
-                changed = commits.changed() => if changed.is_err() { break },
             }
-        }
-        let listeners = std::mem::take(&mut *self.listeners.lock().await);
-        for listener in listeners.into_values() {
-            listener.close().await;
-        }
-        self.arranged.send_replace(u64::MAX);
+            let listeners = std::mem::take(&mut *self.listeners.lock().await);
+            for listener in listeners.into_values() {
+                listener.close().await;
+            }
+            self.arranged.send_replace(u64::MAX);
+        })
     }
 
     /// Does what is due from time to time, until the manager stops.
@@ -286,17 +289,19 @@ impl EntryPoint {
 
     /// Returns once the manager listens on exactly the ports that the container publishes now. So a client that is told
     /// of its start can connect, as on an engine.
-    pub async fn follows(&self, container: &Container) {
-        let now = self.fleet.inventory.get(&container.id);
-        let now_publishes = now.is_some_and(|now| !now.published.is_empty());
-        if now_publishes || !container.published.is_empty() {
-            let news = self.fleet.inventory.published_news();
-            let mut arranged = self.arranged.subscribe();
-            let follows = arranged.wait_for(|arranged| *arranged >= news);
-            let _ = tokio::time::timeout(FOLLOW_PATIENCE, follows).await;
-        }
-        // A reservation of this container, running or not, may have kept a port from the manager.
-        let _ = tokio::time::timeout(FOLLOW_PATIENCE, self.try_blocked()).await;
+    pub fn follows<'a>(&'a self, container: &'a Container) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let now = self.fleet.inventory.get(&container.id);
+            let now_publishes = now.is_some_and(|now| !now.published.is_empty());
+            if now_publishes || !container.published.is_empty() {
+                let news = self.fleet.inventory.published_news();
+                let mut arranged = self.arranged.subscribe();
+                let follows = arranged.wait_for(|arranged| *arranged >= news);
+                let _ = tokio::time::timeout(FOLLOW_PATIENCE, follows).await;
+            }
+            // A reservation of this container, running or not, may have kept a port from the manager.
+            let _ = tokio::time::timeout(FOLLOW_PATIENCE, self.try_blocked()).await;
+        })
     }
 
     /// Tries again to listen on the ports that were not free.
@@ -334,20 +339,22 @@ impl EntryPoint {
 
     /// The warnings for a new container about its ports: those that lead to another container at the managers, and those
     /// that are not open there.
-    pub async fn warnings(&self, created: &Created) -> Vec<String> {
-        let mut warnings = Vec::new();
-        let on_all = |claim: &&PortClaim| {
-            claim.port.address.is_none() && claim.origin != PortOrigin::Exposed
-        };
-        for claim in created.ports.iter().filter(on_all) {
-            let (node, port) = (&created.node, EntryPort::from(&claim.port));
-            if let Some(taken) = self.leads_elsewhere(node, claim) {
-                warnings.push(taken);
-            } else if let Err(why) = self.check_can_listen(node, port).await {
-                warnings.push(is_closed(port, node, &why));
+    pub fn warnings<'a>(&'a self, created: &'a Created) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let mut warnings = Vec::new();
+            let on_all = |claim: &&PortClaim| {
+                claim.port.address.is_none() && claim.origin != PortOrigin::Exposed
+            };
+            for claim in created.ports.iter().filter(on_all) {
+                let (node, port) = (&created.node, EntryPort::from(&claim.port));
+                if let Some(taken) = self.leads_elsewhere(node, claim) {
+                    warnings.push(taken);
+                } else if let Err(why) = self.check_can_listen(node, port).await {
+                    warnings.push(is_closed(port, node, &why));
+                }
             }
-        }
-        warnings
+            warnings
+        })
     }
 
     /// The warning for a container on `node` whose port leads to an unrelated one.
@@ -358,27 +365,30 @@ impl EntryPoint {
     }
 
     /// The warnings for a service about its ports: those that lead elsewhere, and those that are not open at this manager.
-    pub async fn service_warnings(&self, service: &Service) -> Vec<String> {
-        let listen = service.spec.entry().listen;
-        let mut warnings = Vec::from_iter(web::certificate_warning(&self.manager, service).await);
-        if let Ok(spec) = service.spec.read() {
-            warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
-        }
-        for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
-            let port = EntryPort {
-                protocol: port.protocol,
-                number: port.published,
-            };
-            let others = lock(&self.book).backends(port);
-            let other = others.first().filter(|other| !other.is_task);
-            let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
-            if let Some(other) = other {
-                warnings.push(leads_to_container(port, &other));
-            } else if let Err(why) = self.check_can_open(port, listen).await {
-                warnings.push(is_closed_to_service(port, &why));
+    pub fn service_warnings<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let listen = service.spec.entry().listen;
+            let mut warnings =
+                Vec::from_iter(web::certificate_warning(&self.manager, service).await);
+            if let Ok(spec) = service.spec.read() {
+                warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
             }
-        }
-        warnings
+            for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
+                let port = EntryPort {
+                    protocol: port.protocol,
+                    number: port.published,
+                };
+                let others = lock(&self.book).backends(port);
+                let other = others.first().filter(|other| !other.is_task);
+                let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
+                if let Some(other) = other {
+                    warnings.push(leads_to_container(port, &other));
+                } else if let Err(why) = self.check_can_open(port, listen).await {
+                    warnings.push(is_closed_to_service(port, &why));
+                }
+            }
+            warnings
+        })
     }
 
     /// Fails with the reason if this manager cannot listen on the port of a container on `node`. If the node is this
@@ -580,15 +590,17 @@ impl EntryPoint {
     }
 
     /// The node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
-    pub async fn node_here(&self) -> Result<Option<NodeId>, Unresolved> {
-        let mut is_known = true;
-        for host in self.fleet.by_name() {
-            if self.is_here(&host.info).await {
-                return Ok(Some(host.info.id));
+    pub fn node_here(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
+        Box::pin(async move {
+            let mut is_known = true;
+            for host in self.fleet.by_name() {
+                if self.is_here(&host.info).await {
+                    return Ok(Some(host.info.id));
+                }
+                is_known &= lock(&self.here).contains_key(&host.info.id);
             }
-            is_known &= lock(&self.here).contains_key(&host.info.id);
-        }
-        is_known.then_some(None).ok_or(Unresolved)
+            is_known.then_some(None).ok_or(Unresolved)
+        })
     }
 
     /// Returns true if a node is this machine: its engine has a socket file here, or one of this machine's addresses.

@@ -8,6 +8,7 @@ use flotilla_runtime::clock;
 use flotilla_runtime::spawn::spawn_stream;
 use flotilla_transport::Connection;
 use flotilla_transport::certificates::Subject;
+use futures_util::future::BoxFuture;
 use raft_store::MemberId;
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
@@ -28,32 +29,35 @@ pub enum Visit {
 
 impl Managers {
     /// Completes the handshake of a connection with this purpose.
-    pub async fn meet(
+    pub fn meet(
         &self,
         start: StartHandshake<TcpStream>,
         purpose: Purpose,
-    ) -> io::Result<Visit> {
-        let config = self.trust().server(purpose, clock::now());
-        let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
-        watch_over(stream.get_ref().0, purpose)?;
-        if purpose == Purpose::Join {
-            return Ok(Visit::Join(Box::new(stream)));
-        }
-        let certificate = stream.get_ref().1.peer_certificates();
-        let subject = certificate.and_then(|all| Subject::of(all.first()?));
-        let member = subject.and_then(|subject| subject.name.parse::<ManagerId>().ok());
-        let member = member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
-        if purpose == Purpose::Log {
-            // One that was removed may come in: the store tells it so.
-            return Ok(Visit::Log(Box::new(stream), member));
-        }
-        let id = MemberId(*member.as_bytes());
-        match self.store.status().borrow().members.contains_key(&id) {
-            true => Ok(Visit::Api(Box::new(stream), member)),
-            false => Err(io::Error::other(
-                "it is no manager of this cluster any more",
-            )),
-        }
+    ) -> BoxFuture<'_, io::Result<Visit>> {
+        Box::pin(async move {
+            let config = self.trust().server(purpose, clock::now());
+            let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
+            watch_over(stream.get_ref().0, purpose)?;
+            if purpose == Purpose::Join {
+                return Ok(Visit::Join(Box::new(stream)));
+            }
+            let certificate = stream.get_ref().1.peer_certificates();
+            let subject = certificate.and_then(|all| Subject::of(all.first()?));
+            let member = subject.and_then(|subject| subject.name.parse::<ManagerId>().ok());
+            let member =
+                member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
+            if purpose == Purpose::Log {
+                // One that was removed may come in: the store tells it so.
+                return Ok(Visit::Log(Box::new(stream), member));
+            }
+            let id = MemberId(*member.as_bytes());
+            match self.store.status().borrow().members.contains_key(&id) {
+                true => Ok(Visit::Api(Box::new(stream), member)),
+                false => Err(io::Error::other(
+                    "it is no manager of this cluster any more",
+                )),
+            }
+        })
     }
 
     /// Serves a connection in the background. Returns it if it has HTTP requests, which are for the proxy.

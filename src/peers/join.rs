@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flotilla_model::ManagerId;
 use flotilla_state::FEATURE_LEVEL;
+use futures_util::future::BoxFuture;
 use rustls::CertificateError;
 use tokio_rustls::TlsConnector;
 
@@ -77,38 +78,40 @@ pub enum Error {
 }
 
 /// Prepares the data directory of a manager that joins. Does nothing if the directory already belongs to the cluster.
-pub async fn prepare(
-    folder: &Folder,
-    invitation: &Invitation,
-    own_address: &str,
-) -> Result<(), Error> {
-    if let Some((cluster, key)) = folder.belongs_to()? {
-        if issuer_of(cluster, &key) == invitation.token.issuer {
-            return Ok(());
-        }
-        return Err(folder.is_of_another(cluster).into());
-    }
-    tracing::info!(address = invitation.address, "joining a cluster");
-    let question = Question {
-        secret: invitation.token.secret,
-        address: own_address.to_owned(),
-        level: FEATURE_LEVEL,
-        add: None,
-    };
-    match insist(&invitation.address, invitation.token, question).await? {
-        Answer::Cluster {
-            cluster,
-            key,
-            engines,
-        } => {
-            let missed = unreachable(engines).await;
-            if !missed.is_empty() && !invitation.force {
-                return Err(Error::Engines(missed.join("; ")));
+pub fn prepare<'a>(
+    folder: &'a Folder,
+    invitation: &'a Invitation,
+    own_address: &'a str,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        if let Some((cluster, key)) = folder.belongs_to()? {
+            if issuer_of(cluster, &key) == invitation.token.issuer {
+                return Ok(());
             }
-            Ok(folder.join(cluster, &key)?)
+            return Err(folder.is_of_another(cluster).into());
         }
-        _ => Err(unexpected()),
-    }
+        tracing::info!(address = invitation.address, "joining a cluster");
+        let question = Question {
+            secret: invitation.token.secret,
+            address: own_address.to_owned(),
+            level: FEATURE_LEVEL,
+            add: None,
+        };
+        match insist(&invitation.address, invitation.token, question).await? {
+            Answer::Cluster {
+                cluster,
+                key,
+                engines,
+            } => {
+                let missed = unreachable(engines).await;
+                if !missed.is_empty() && !invitation.force {
+                    return Err(Error::Engines(missed.join("; ")));
+                }
+                Ok(folder.join(cluster, &key)?)
+            }
+            _ => Err(unexpected()),
+        }
+    })
 }
 
 /// Has the leader add `member`, or write down its new address.

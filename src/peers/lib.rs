@@ -62,6 +62,7 @@ use flotilla_runtime::spawn::spawn_stream;
 use flotilla_state::Cluster;
 use flotilla_transport::certificates::outward_address;
 use flotilla_transport::{Connection, Dial, Dialling};
+use futures_util::future::BoxFuture;
 
 use crate::storage::backup::Source;
 use contact::Contact;
@@ -151,13 +152,15 @@ impl Managers {
     }
 
     /// Begins a backup with all that is committed by now.
-    pub async fn backup(&self) -> Result<Source, BackupError> {
-        let deadline = clock::deadline(CATCH_UP);
-        let index = self.store.read_index(deadline).await?;
-        self.store.at_least(index, deadline).await?;
-        let trust = self.trust();
-        let (cluster, key) = (trust.cluster(), trust.seal_key());
-        Ok(Source::new(self.store.clone(), cluster, key))
+    pub fn backup(&self) -> BoxFuture<'_, Result<Source, BackupError>> {
+        Box::pin(async move {
+            let deadline = clock::deadline(CATCH_UP);
+            let index = self.store.read_index(deadline).await?;
+            self.store.at_least(index, deadline).await?;
+            let trust = self.trust();
+            let (cluster, key) = (trust.cluster(), trust.seal_key());
+            Ok(Source::new(self.store.clone(), cluster, key))
+        })
     }
 
     /// The `HOST:PORT` of the leader, if it is known.

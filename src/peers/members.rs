@@ -6,6 +6,7 @@ use std::time::Duration;
 use flotilla_model::ManagerId;
 use flotilla_runtime::clock;
 use flotilla_state::FEATURE_LEVEL;
+use futures_util::future::BoxFuture;
 use raft_store::{Change, ChangeError, MemberId, Peer, ProposeError, Status};
 
 use crate::Managers;
@@ -93,30 +94,36 @@ impl Managers {
     }
 
     /// Removes a manager for good. `reference` is its address or the beginning of its id.
-    pub async fn remove(&self, reference: &str, force: bool) -> Result<(), Error> {
-        self.check_leads()?;
-        let all = self.list();
-        let meant = find(&all, reference)?;
-        if meant.leads() {
-            return Err(Error::Leads(meant.id));
-        }
-        if !force && self.answers(meant.id).await {
-            return Err(Error::Answers(meant.id));
-        }
-        let change = Change::Remove(MemberId(*meant.id.as_bytes()));
-        let give_up = clock::deadline(REMOVAL_TIMEOUT);
-        loop {
-            match self.store.change(vec![change.clone()], give_up).await {
-                // Another manager gets its vote, or a change is completed that the last leader began.
-                Err(ChangeError::Busy) if clock::instant() < give_up => {
-                    tokio::time::sleep(WHILE_BUSY).await;
-                }
-                Err(ChangeError::Propose(ProposeError::NotLeader { .. })) => {
-                    return Err(Error::NotLeader(self.leader_address()));
-                }
-                changed => return Ok(changed?),
+    pub fn remove<'a>(
+        &'a self,
+        reference: &'a str,
+        force: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_leads()?;
+            let all = self.list();
+            let meant = find(&all, reference)?;
+            if meant.leads() {
+                return Err(Error::Leads(meant.id));
             }
-        }
+            if !force && self.answers(meant.id).await {
+                return Err(Error::Answers(meant.id));
+            }
+            let change = Change::Remove(MemberId(*meant.id.as_bytes()));
+            let give_up = clock::deadline(REMOVAL_TIMEOUT);
+            loop {
+                match self.store.change(vec![change.clone()], give_up).await {
+                    // Another manager gets its vote, or a change is completed that the last leader began.
+                    Err(ChangeError::Busy) if clock::instant() < give_up => {
+                        tokio::time::sleep(WHILE_BUSY).await;
+                    }
+                    Err(ChangeError::Propose(ProposeError::NotLeader { .. })) => {
+                        return Err(Error::NotLeader(self.leader_address()));
+                    }
+                    changed => return Ok(changed?),
+                }
+            }
+        })
     }
 
     /// Returns true if a manager answers. One that was stopped a moment ago may have been heard within the last second.
@@ -138,16 +145,18 @@ impl Managers {
     }
 
     /// Has another manager lead.
-    pub async fn step_down(&self) -> Result<(), Error> {
-        self.check_leads()?;
-        let may_lead = |it: &Known| it.role == Role::Voter && it.reachable;
-        if !self.list().iter().any(may_lead) {
-            return Err(Error::NoSuccessor);
-        }
-        match self.store.hand_over(clock::deadline(CHANGE_TIMEOUT)).await {
-            true => Ok(()),
-            false => Err(Error::NoSuccessor),
-        }
+    pub fn step_down(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.check_leads()?;
+            let may_lead = |it: &Known| it.role == Role::Voter && it.reachable;
+            if !self.list().iter().any(may_lead) {
+                return Err(Error::NoSuccessor);
+            }
+            match self.store.hand_over(clock::deadline(CHANGE_TIMEOUT)).await {
+                true => Ok(()),
+                false => Err(Error::NoSuccessor),
+            }
+        })
     }
 
     fn check_leads(&self) -> Result<(), Error> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use flotilla_runtime::clock;
 use flotilla_runtime::fd_budget::as_stranger;
 use flotilla_runtime::spawn::spawn_stream;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use raft_store::{Ended, Status};
 use rustls::server::Acceptor;
 use tokio::net::{TcpListener, TcpStream};
@@ -85,38 +85,40 @@ fn is_ready(status: &Status, has_state: bool) -> bool {
 
 impl Managers {
     /// Waits until this manager knows the cluster's state. Meanwhile it answers other managers at `listeners`.
-    pub async fn ready(
-        self: &Arc<Self>,
-        listeners: &[&TcpListener],
-        invitation: Option<&Invitation>,
-    ) -> Result<(), Error> {
-        let ready = async {
-            let (mut status, mut applied) = (self.store.status(), self.store.watch());
-            while !is_ready(
-                &status.borrow_and_update(),
-                self.store.view().id().is_some(),
-            ) {
-                // The end of the store is noticed below.
-                let _ = tokio::select! {
-                    changed = status.changed() => changed,
-                    changed = applied.changed() => changed,
-                };
+    pub fn ready<'a>(
+        self: &'a Arc<Self>,
+        listeners: &'a [&'a TcpListener],
+        invitation: Option<&'a Invitation>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let ready = async {
+                let (mut status, mut applied) = (self.store.status(), self.store.watch());
+                while !is_ready(
+                    &status.borrow_and_update(),
+                    self.store.view().id().is_some(),
+                ) {
+                    // The end of the store is noticed below.
+                    let _ = tokio::select! {
+                        changed = status.changed() => changed,
+                        changed = applied.changed() => changed,
+                    };
+                }
+                if self.leads() {
+                    self.catch_up().await;
+                }
+            };
+            let receiving = async {
+                join_all(listeners.iter().map(|listener| self.receive_at(listener))).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                () = ready => Ok(()),
+                why = self.store.ended() => Err(why.into()),
+                error = self.enter(invitation) => Err(error),
+                error = receiving => Err(error),
             }
-            if self.leads() {
-                self.catch_up().await;
-            }
-        };
-        let receiving = async {
-            join_all(listeners.iter().map(|listener| self.receive_at(listener))).await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            () = ready => Ok(()),
-            why = self.store.ended() => Err(why.into()),
-            error = self.enter(invitation) => Err(error),
-            error = receiving => Err(error),
-        }
+        })
     }
 
     /// Waits until the view shows all that was promised, since a new leader knows only then what is committed.

@@ -16,6 +16,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId};
 use flotilla_runtime::clock;
 use flotilla_runtime::spawn::Tasks;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -61,22 +62,24 @@ impl Fleet {
     }
 
     /// Waits for fresh figures of all nodes, for a caller that looks only once. Nodes that take longer are missing.
-    pub async fn measure(&self, patience: Duration) -> BTreeMap<NodeId, Used> {
-        let (began, until) = (clock::instant(), clock::deadline(patience));
-        let fresh = |host: &Arc<Host>| {
-            let used = self.usage.want(host, None, until)?;
-            (used.at >= began).then_some((host.info.id, used))
-        };
-        self.usage.hurry.notify_waiters();
-        loop {
-            let hosts = self.hosts();
-            let known: BTreeMap<_, _> = hosts.values().filter_map(fresh).collect();
-            let readable = hosts.values().filter(|host| is_readable(host));
-            if known.len() >= readable.count() || clock::instant() >= until {
-                return known;
+    pub fn measure(&self, patience: Duration) -> BoxFuture<'_, BTreeMap<NodeId, Used>> {
+        Box::pin(async move {
+            let (began, until) = (clock::instant(), clock::deadline(patience));
+            let fresh = |host: &Arc<Host>| {
+                let used = self.usage.want(host, None, until)?;
+                (used.at >= began).then_some((host.info.id, used))
+            };
+            self.usage.hurry.notify_waiters();
+            loop {
+                let hosts = self.hosts();
+                let known: BTreeMap<_, _> = hosts.values().filter_map(fresh).collect();
+                let readable = hosts.values().filter(|host| is_readable(host));
+                if known.len() >= readable.count() || clock::instant() >= until {
+                    return known;
+                }
+                tokio::time::sleep(LOOK_AGAIN).await;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
+        })
     }
 }
 

@@ -1,6 +1,9 @@
-//! The only place that spawns tasks. Every background task has a name and a span, and is joined at shutdown.
+//! Task spawning. Every background task has a span and is joined at shutdown. No other module spawns tasks.
 //!
-//! **Invariant**: a task in a [`Process`] spawns into the same process, and no task survives its kill.
+//! The generic functions only box their future and pass it to a non-generic one, so that tokio's task code is compiled
+//! once instead of for each call site.
+//!
+//! **Invariant**: a task in a [`Process`] spawns into the same process, and killing the process ends all its tasks.
 
 mod pinned_pool;
 
@@ -12,10 +15,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use raft_store::watch;
+use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
-use tracing::Instrument as _;
+use tracing::instrument::{Instrument as _, Instrumented};
 
 pub use crate::spawn::pinned_pool::Lanes;
+
+type BoxedTask = BoxFuture<'static, ()>;
 
 /// The tasks that live as long as the manager. Cheap to clone; all clones share one set.
 #[derive(Debug, Clone)]
@@ -41,28 +47,32 @@ impl Tasks {
 
     /// Starts `task` under `span`. Logs show the span's name as the task's name.
     pub fn spawn(&self, span: tracing::Span, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(span, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, span: tracing::Span, task: BoxedTask) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        // Tasks that have ended need not wait for the shutdown.
+        // Reap finished tasks, so that they do not accumulate until shutdown.
         while running.try_join_next().is_some() {}
         let task = task.instrument(span);
         match Process::current() {
             None => drop(running.spawn(task)),
-            Some(process) => process.note(running.spawn(process.clone().hold(task.boxed()))),
+            Some(process) => process.note(running.spawn(process.clone().hold(task))),
         }
     }
 
-    /// A signal that tells a task when the manager is stopping.
+    /// Returns the shutdown signal.
     pub fn stopping(&self) -> Stopping {
         Stopping(self.stop.subscribe())
     }
 
-    /// Tells all tasks to stop.
+    /// Signals shutdown to all tasks.
     pub fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Tells all tasks to stop. Then waits at most `patience` for them and for `others`: streams, which end by
-    /// themselves. Aborts the remaining tasks and returns their number.
+    /// Signals shutdown, then waits up to `timeout` for the tasks and for `others` (streams that end on their own).
+    /// Aborts the remaining tasks and returns their number.
     pub async fn stop_and_wait(
         &self,
         others: impl Future<Output = ()>,
@@ -89,44 +99,48 @@ pub struct Stopping(watch::Receiver<bool>);
 impl Stopping {
     /// Waits until the manager is stopping.
     pub async fn wait(&mut self) {
-        // An error means that `Tasks` is gone, which is a stop too.
+        // An error means that `Tasks` was dropped, which also counts as shutdown.
         let _ = self.0.wait_for(|stopping| *stopping).await;
     }
 }
 
-/// Runs `work` to its end, even if the caller stops waiting. So work for a client is finished even if the client
-/// leaves. Returns `None` if the work panicked.
+/// Runs `work` in its own task, so that it completes even if the caller is cancelled, as when a client disconnects.
+/// Returns `None` if it panicked.
 pub async fn to_its_end<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
-    spawn(work.in_current_span()).await.ok()
+    let (sender, mut output) = oneshot::channel();
+    let task = work.map(|value| drop(sender.send(value)));
+    // Await the task, not the channel, so that the caller resumes only after the task has been dropped.
+    spawn(tracing::Span::current(), Box::pin(task)).await.ok()?;
+    output.try_recv().ok()
 }
 
-/// Starts a task that lives as long as one client connection or stream. It ends by itself when either side leaves, so
-/// nobody joins it.
+/// Spawns a detached task for one connection or stream. The task must end when either side disconnects.
 pub fn spawn_stream(span: tracing::Span, task: impl Future<Output = ()> + Send + 'static) {
-    drop(spawn(task.instrument(span)));
+    drop(spawn(span, Box::pin(task)));
 }
 
-/// Runs the connections of a connection pool. Each ends when its other side leaves or the pool drops it.
+/// The executor for hyper's connection tasks. Each ends when the peer disconnects or the pool drops the connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Connections;
 
 impl<F: Future<Output: Send + 'static> + Send + 'static> hyper::rt::Executor<F> for Connections {
     fn execute(&self, connection: F) {
-        drop(spawn(connection));
+        spawn_stream(tracing::Span::none(), connection.map(drop));
     }
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "this is the one home of spawning"
+    reason = "all spawning goes through this module"
 )]
-fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+fn spawn(span: tracing::Span, task: BoxedTask) -> JoinHandle<()> {
+    let task = task.instrument(span);
     let Some(process) = Process::current() else {
         return tokio::spawn(task);
     };
-    let handle = tokio::spawn(process.clone().hold(task.boxed()));
+    let handle = tokio::spawn(process.clone().hold(task));
     process.note(handle.abort_handle());
     handle
 }
@@ -159,12 +173,8 @@ impl Process {
     }
 
     /// Starts a task of the process.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the one home of spawning"
-    )]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.note(tokio::spawn(self.clone().hold(task.boxed())).abort_handle());
+        PROCESS.sync_scope(self.clone(), || spawn_stream(tracing::Span::none(), task));
     }
 
     /// Aborts all tasks and returns once they have ended.
@@ -180,7 +190,7 @@ impl Process {
         }
     }
 
-    /// The panic messages of the tasks.
+    /// Returns the panic messages of the tasks.
     pub fn panics(&self) -> Vec<String> {
         self.lock().panics.clone()
     }
@@ -195,15 +205,15 @@ impl Process {
         if members.killed {
             return task.abort();
         }
-        // Tasks that have ended need not be kept.
+        // Drop finished tasks before the vector grows.
         if members.tasks.len() == members.tasks.capacity() {
             members.tasks.retain(|task| !task.is_finished());
         }
         members.tasks.push(task);
     }
 
-    /// The task is boxed, so that tokio's code for spawning is not compiled a second time for each kind of task.
-    async fn hold<T>(self, task: BoxFuture<'static, T>) -> T {
+    /// Runs `task` in this process, and records its panic message if it panics.
+    async fn hold(self, task: Instrumented<BoxedTask>) {
         let members = self.clone();
         let ended = AssertUnwindSafe(PROCESS.scope(self, task))
             .catch_unwind()
@@ -216,7 +226,7 @@ impl Process {
             let text = text.unwrap_or("no message").to_owned();
             members.lock().panics.push(text);
             std::panic::resume_unwind(panic)
-        })
+        });
     }
 
     fn lock(&self) -> MutexGuard<'_, Members> {

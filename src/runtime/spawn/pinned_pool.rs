@@ -9,18 +9,17 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
+
+use super::BoxedTask;
 
 /// Most tasks that wait for one thread to take them.
 const WAITING: usize = 256;
 
-type Task = BoxFuture<'static, ()>;
-
 /// A thread for each core. They begin with the first task, and end when this is dropped.
 #[derive(Debug, Default)]
 pub struct Lanes {
-    all: OnceLock<Vec<mpsc::Sender<Task>>>,
+    all: OnceLock<Vec<mpsc::Sender<BoxedTask>>>,
     next: AtomicUsize,
 }
 
@@ -38,7 +37,7 @@ impl Lanes {
     }
 }
 
-fn lane() -> mpsc::Sender<Task> {
+fn lane() -> mpsc::Sender<BoxedTask> {
     let (sender, tasks) = mpsc::channel(WAITING);
     let builder = thread::Builder::new().name("lane".to_owned());
     if let Err(error) = builder.spawn(|| run(tasks)) {
@@ -47,10 +46,10 @@ fn lane() -> mpsc::Sender<Task> {
     sender
 }
 
-fn run(mut tasks: mpsc::Receiver<Task>) {
+fn run(mut tasks: mpsc::Receiver<BoxedTask>) {
     let all = async {
         while let Some(task) = tasks.recv().await {
-            drop(super::spawn(task));
+            drop(super::spawn(tracing::Span::none(), task));
         }
     };
     let mut builder = tokio::runtime::Builder::new_current_thread();
