@@ -1,6 +1,6 @@
-//! Says something to a container over its standard input, as `docker attach` does.
+//! A request and response over a container's standard streams, using the attach endpoint.
 //!
-//! **Invariant**: the connection is closed afterwards, and the container's input stays open for others.
+//! **Invariant**: the connection is closed afterwards, but the container's standard input stays open.
 
 use api_compat::version::ApiVersion;
 use flotilla_model::ContainerId;
@@ -13,11 +13,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::error::Error;
 use crate::host::Host;
 
-/// The size of the buffer for answers.
+/// Bytes per read.
 const BUFFER_BYTES: usize = 4096;
 
 impl Host {
-    /// Writes `text` to a container's standard input, and reads what it says until `read` finds an answer in it.
+    /// Writes `text` to a container's standard input, and collects its output until `read` parses a response from it.
     pub async fn say<T>(
         &self,
         container: ContainerId,
@@ -30,34 +30,34 @@ impl Host {
         let headers = request.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
-        let mut answer = self
+        let mut response = self
             .send_upgradable(ApiVersion::MAX, &target, request)
             .await?;
-        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(Error::Refused {
                 node: self.info.name.clone(),
-                status: answer.status(),
-                message: format!("container {container} takes no input"),
+                status: response.status(),
+                message: format!("container {container} does not accept input"),
             });
         }
         let broken = |source| Error::Unreachable {
             node: self.info.name.clone(),
             source,
         };
-        let stream = hyper::upgrade::on(&mut answer).await;
+        let stream = hyper::upgrade::on(&mut response).await;
         let stream = stream.map_err(|error| broken(std::io::Error::other(error)))?;
         let mut stream = TokioIo::new(stream);
         stream.write_all(text.as_bytes()).await.map_err(broken)?;
         stream.flush().await.map_err(broken)?;
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         loop {
-            if let Some(answer) = read(&said) {
-                return Ok(answer);
+            if let Some(response) = read(&output) {
+                return Ok(response);
             }
             let mut buffer = [0; BUFFER_BYTES];
             match stream.read(&mut buffer).await.map_err(broken)? {
                 0 => return Err(broken(std::io::ErrorKind::UnexpectedEof.into())),
-                count => said.extend_from_slice(&buffer[..count]),
+                count => output.extend_from_slice(&buffer[..count]),
             }
         }
     }

@@ -1,5 +1,4 @@
-//! A call to an engine as a value: the request and the reply, with no connection in it. Code that decides creates calls,
-//! and only the shell performs them, so a simulated engine can take the real one's place.
+//! Buffered engine requests and responses as plain values, independent of any connection.
 
 use api_compat::error::{ApiError, JSON_CONTENT_TYPE};
 use api_compat::version::ApiVersion;
@@ -7,7 +6,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
-/// One request whose body and reply fit in memory.
+/// A request whose body and response fit in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EngineCall {
     /// The HTTP method.
@@ -16,9 +15,9 @@ pub struct EngineCall {
     pub target: String,
     /// The body, if any: JSON unless `content_type` says otherwise.
     pub body: Option<Bytes>,
-    /// The body's type, if it is not JSON or the client's own header is passed on.
+    /// Overrides the default content type, JSON.
     pub content_type: Option<HeaderValue>,
-    /// The wanted API version. The nearest one that the engine supports is used.
+    /// The requested API version. The nearest one that the engine supports is used.
     pub version: ApiVersion,
 }
 
@@ -72,19 +71,19 @@ impl EngineCall {
     }
 }
 
-/// The engine's complete reply.
+/// A complete response from an engine.
 #[derive(Debug, Clone)]
 pub struct EngineReply {
-    /// Any status: a refusal is a reply too.
+    /// The status, which may be an error.
     pub status: StatusCode,
-    /// The engine's headers.
+    /// The response headers.
     pub headers: HeaderMap,
-    /// The engine's bytes.
+    /// The response body.
     pub body: Bytes,
 }
 
 impl EngineReply {
-    /// Creates the refusal that an engine would send.
+    /// Creates the error response that an engine would send.
     pub fn refusal(error: &ApiError) -> Self {
         let json = HeaderValue::from_static(JSON_CONTENT_TYPE);
         Self {
@@ -94,7 +93,7 @@ impl EngineReply {
         }
     }
 
-    /// The `message` of an error reply, or its text when it is not in Docker's shape.
+    /// Returns the `message` of an error response, or the whole body if it is not in Docker's error format.
     pub fn message(&self) -> String {
         #[derive(serde::Deserialize)]
         struct Message {

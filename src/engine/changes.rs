@@ -1,8 +1,8 @@
-//! The nodes and objects whose observations have changed. The scheduler looks only at these nodes instead of all, and
-//! reconciliation only at these objects.
+//! Dirty sets of nodes and objects whose observed state has changed, so that the scheduler and the reconciler need not
+//! scan everything.
 //!
-//! **Invariant**: a change is noted after it was made, or while readers are still locked out. So whoever takes the note
-//! finds the change. There is at most one note per object.
+//! **Invariant**: an object is marked after it has changed, or while the write lock is still held, so the consumer of a
+//! mark always sees the change. Repeated marks are coalesced.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use flotilla_model::{Key, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Notes of changes, taken by the one task that acts on them.
+/// The dirty sets. Each has a single consumer.
 #[derive(Debug, Default)]
 pub struct Changes {
     nodes: Mutex<BTreeSet<NodeId>>,
@@ -19,14 +19,14 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Notes that a node has changed in a way that placement depends on: its health, its facts, whether its usage is
-    /// known, or its unmanaged containers.
+    /// Marks a node as changed in a way that affects placement: its health, its facts, whether its usage is known, or
+    /// its unmanaged containers.
     pub(super) fn note(&self, node: NodeId) {
         self.nodes.lock().insert(node);
     }
 
-    /// Notes that these objects have changed.
-    pub(super) fn note_keys(&self, keys: impl IntoIterator<Item = Key>) {
+    /// Marks objects as changed.
+    pub(super) fn mark_keys(&self, keys: impl IntoIterator<Item = Key>) {
         let mut all = self.keys.lock();
         let before = all.len();
         all.extend(keys);

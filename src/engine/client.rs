@@ -1,6 +1,6 @@
-//! The verbatim client of one engine: bytes in, bytes out, nothing parsed and nothing collected.
+//! The raw HTTP client for one engine, with its connection pools.
 //!
-//! **Invariant**: a connection is never used again after an upgrade, or after a reply that was not read to its end.
+//! **Invariant**: a connection is never reused after an upgrade or a partially read response.
 
 use std::io;
 use std::sync::Arc;
@@ -26,33 +26,33 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::call::{EngineCall, EngineReply};
 use crate::error::Error;
 
-/// Largest reply that is read whole: 256 MiB, or some 200,000 containers.
+/// Size limit of a buffered response: 256 MiB, or about 200,000 containers.
 const REPLY_MAX_BYTES: usize = 256 << 20;
 
 type Pool = hyper_util::client::legacy::Client<Connector, Body>;
 
-/// Read buffer of a connection whose replies pass through.
+/// Read buffer size for streamed responses.
 const STREAM_READ_BYTES: usize = 256 << 10;
-/// Read buffer of a connection whose replies are read whole. It is small because a connection keeps the largest buffer it
-/// ever had, and a large cluster has many of these.
+/// Read buffer size for buffered responses. It is small because a connection never shrinks its buffer, and a large
+/// cluster has many connections.
 const CALL_READ_BYTES: usize = 8 << 10;
-/// Time for which an idle connection is kept, if replies pass through it.
+/// Idle timeout of the pool for streamed responses.
 const STREAM_IDLE: Duration = Duration::from_secs(60);
-/// Time for which an idle connection is kept, if its replies are read whole. Such calls come in bursts. The pool looks for
-/// idle connections at this interval, so one may stay for twice that time. Probes come more often and keep theirs.
+/// Idle timeout of the pool for buffered calls, which come in bursts. The pool also checks at this interval, so a
+/// connection may stay for twice as long. Probes are frequent enough to keep theirs.
 const CALL_IDLE: Duration = Duration::from_secs(10);
 
 /// The connections to one engine.
 pub struct Client {
     node: NodeName,
     dial: Arc<dyn Dial>,
-    /// Connections whose replies pass through.
+    /// The pool for streamed responses.
     streams: Pool,
-    /// Connections whose replies are read whole.
+    /// The pool for buffered responses.
     calls: Pool,
     window: AtomicWindow,
-    /// The number of times that all connections were given up.
-    losses: AtomicU32,
+    /// Incremented to invalidate all pooled connections.
+    pool_generation: AtomicU32,
 }
 
 impl std::fmt::Debug for Client {
@@ -90,27 +90,30 @@ impl Client {
             streams,
             calls,
             window,
-            losses: AtomicU32::new(0),
+            pool_generation: AtomicU32::new(0),
         }
     }
 
-    /// Stops reusing the connections that are idle now. A host that was lost may have forgotten them, and would answer
-    /// the next request with a reset.
-    pub fn give_up_connections(&self) {
-        self.losses.fetch_add(1, Ordering::Relaxed);
+    /// Stops reusing the pooled connections. A host that was down may have forgotten them, and would reset the next
+    /// request.
+    pub fn discard_idle_connections(&self) {
+        self.pool_generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The address by which the pools tell old connections from new ones.
+    /// Returns the pool key, which differs for each generation.
     fn origin(&self) -> String {
-        format!("http://engine{}", self.losses.load(Ordering::Relaxed))
+        format!(
+            "http://engine{}",
+            self.pool_generation.load(Ordering::Relaxed)
+        )
     }
 
-    /// The engine's node.
+    /// Returns the engine's node.
     pub fn node(&self) -> &NodeName {
         &self.node
     }
 
-    /// The API versions that the engine last said it accepts.
+    /// Returns the range of API versions that the engine last reported.
     pub fn window(&self) -> ApiRange {
         self.window.load()
     }
@@ -133,8 +136,7 @@ impl Client {
         self.request(&self.streams, request).await
     }
 
-    /// Opens a stream that goes on for as long as the engine is watched. Its connection has a small buffer, since a large
-    /// cluster has many of them.
+    /// Opens a long-lived stream for the watcher. It uses a small buffer, since a large cluster has many of them.
     pub async fn follow(&self, target: &str) -> Result<Response<Incoming>, Error> {
         let target = self.versioned(&Method::GET, ApiVersion::MAX, target);
         let mut request = Request::new(empty());
@@ -142,8 +144,8 @@ impl Client {
         self.request(&self.calls, request).await
     }
 
-    /// Asks about identity and health, without a version, since an engine answers that to clients of any version.
-    pub async fn ask_bare(
+    /// Sends a version or ping request without a version prefix, which every engine accepts.
+    pub async fn call_unversioned(
         &self,
         target: &str,
         mut request: Request<Body>,
@@ -164,8 +166,8 @@ impl Client {
         })
     }
 
-    /// Like [`Self::send`], for a long body. It uses a connection of its own, which this task drives until the reply
-    /// begins. Handing each piece to another task would cost more than sending it.
+    /// Like [`Self::send`], for a large body. Uses a dedicated connection that the calling task drives until the
+    /// response starts, because handing each chunk to another task costs more than sending it.
     pub async fn send_long(
         &self,
         version: ApiVersion,
@@ -192,12 +194,12 @@ impl Client {
             biased;
             reply = &mut reply => {
                 flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("reply"), async move {
-                    // The error reaches whoever reads the reply.
+                    // The reader of the response body gets the error.
                     let _ = connection.await;
                 });
                 reply
             }
-            // The connection has ended, so the reply is ready too.
+            // The connection has closed, so the response future is ready.
             _ = &mut connection => reply.await,
         };
         reply.map_err(|error| self.unreachable(&error))
@@ -216,18 +218,18 @@ impl Client {
             .map_err(|error| self.unreachable(&error))
     }
 
-    /// The changes that a client of `version` needs. `None` if the engine speaks that version.
+    /// Returns the translation that a client of `version` needs, or `None` if the engine supports that version.
     pub fn older_client(&self, version: ApiVersion) -> Option<OlderClient> {
         OlderClient::of(version, self.window().min)
     }
 
-    /// Performs a call and reads the reply whole. An engine's refusal is a reply, not an error.
+    /// Performs a call and buffers the response. An error status is returned as `Ok`.
     pub async fn call(&self, mut call: EngineCall) -> Result<EngineReply, Error> {
         let Some(older) = self.older_client(call.version) else {
-            return self.call_as_it_is(call).await;
+            return self.call_untranslated(call).await;
         };
         let Some(operation) = older.target(&call.method, &call.target).0 else {
-            return self.call_as_it_is(call).await;
+            return self.call_untranslated(call).await;
         };
         if let Some(body) = &call.body
             && older.changes_body(operation)
@@ -237,7 +239,7 @@ impl Client {
                 Err(error) => return Ok(EngineReply::refusal(&error)),
             }
         }
-        let mut reply = self.call_as_it_is(call).await?;
+        let mut reply = self.call_untranslated(call).await?;
         if reply.status.is_success() && older.changes_reply(operation) {
             let body = older.reply(operation, &reply.body);
             reply.body = body.map_err(|error| self.invalid_response(error))?.into();
@@ -246,7 +248,7 @@ impl Client {
         Ok(reply)
     }
 
-    async fn call_as_it_is(&self, call: EngineCall) -> Result<EngineReply, Error> {
+    async fn call_untranslated(&self, call: EngineCall) -> Result<EngineReply, Error> {
         let target = self.versioned(&call.method, call.version, &call.target);
         let has_body = call.body.is_some();
         let mut request = Request::new(call.body.map_or_else(empty, full));
@@ -284,7 +286,7 @@ impl Client {
         })
     }
 
-    /// Sends a request that may be upgraded, on a connection of its own: for attach, exec and BuildKit.
+    /// Sends a request that may be upgraded (attach, exec, BuildKit) on a dedicated connection.
     pub async fn send_upgradable(
         &self,
         version: ApiVersion,
@@ -304,7 +306,7 @@ impl Client {
             .await
             .map_err(|error| self.unreachable(&error))?;
         flotilla_runtime::spawn::spawn_stream(tracing::debug_span!("upgradable"), async move {
-            // The error reaches whoever waits for the reply.
+            // The response future gets the error.
             let _ = connection.with_upgrades().await;
         });
         sender
@@ -313,7 +315,7 @@ impl Client {
             .map_err(|error| self.unreachable(&error))
     }
 
-    /// Connects to the engine's host, which replies whether its engine works or not.
+    /// Checks whether the engine's host is reachable, even if the engine itself is not.
     pub async fn knock(&self) -> Knock {
         self.dial.knock().await
     }
@@ -326,7 +328,7 @@ impl Client {
         })
     }
 
-    /// The path in the request line for `target`, at the engine's version nearest to `version`.
+    /// Returns the request path for `target`, at the engine's version nearest to `version`.
     pub fn versioned(&self, method: &Method, version: ApiVersion, target: &str) -> String {
         let nearest = self.window().clamp(version);
         match self.older_client(version) {
@@ -335,7 +337,7 @@ impl Client {
         }
     }
 
-    /// Creates the error for an answer that cannot be read.
+    /// Creates the error for a response that cannot be parsed.
     pub fn invalid_response(&self, why: impl std::fmt::Display) -> Error {
         Error::InvalidResponse {
             node: self.node.clone(),
@@ -346,9 +348,7 @@ impl Client {
     fn uri(&self, origin: &str, target: &str) -> Result<Uri, Error> {
         let uri = format!("{origin}{target}");
         uri.parse().map_err(|error| {
-            self.invalid_response(format_args!(
-                "no request can be made of `{target}`: {error}"
-            ))
+            self.invalid_response(format_args!("invalid request target `{target}`: {error}"))
         })
     }
 
@@ -395,7 +395,7 @@ impl AtomicWindow {
     }
 }
 
-/// Lets hyper's pool connect by [`Dial`].
+/// Adapts [`Dial`] to hyper's connection pool.
 #[derive(Clone)]
 struct Connector {
     dial: Arc<dyn Dial>,

@@ -1,59 +1,59 @@
-//! Reasons why a request to one engine failed.
+//! Errors of engine requests.
 
 use std::io;
 
 use flotilla_model::NodeName;
 use http::StatusCode;
 
-/// The reason why a request to one engine failed.
+/// A failed request to one engine.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// No connection could be opened, or it broke before the engine answered.
+    /// The connection failed, or broke before the engine responded.
     #[error("node {node} is not reachable: {source}")]
     Unreachable {
-        /// The node that was asked.
+        /// The engine's node.
         node: NodeName,
         /// The transport's error.
         source: io::Error,
     },
-    /// The node is known to be down and was not asked, or it went down during the request.
+    /// The node was already down, or went down during the request.
     #[error("node {node} is not reachable ({last_seen})")]
     Down {
-        /// The node that would have been asked.
+        /// The engine's node.
         node: NodeName,
-        /// The time of its last answer, as in `last seen 41s ago`.
+        /// The age of its last response, as in `last seen 41s ago`.
         last_seen: String,
     },
-    /// The engine answered with an error. Its message reaches the user unchanged.
+    /// The engine returned an error. Its message reaches the user unchanged.
     #[error("{message}")]
     Refused {
-        /// The node that answered.
+        /// The engine's node.
         node: NodeName,
         /// The engine's status.
         status: StatusCode,
         /// The engine's `message`.
         message: String,
     },
-    /// The engine's answer is not from the Docker API.
-    #[error("node {node} gave an answer that cannot be read: {why}")]
+    /// The response does not conform to the Docker API.
+    #[error("node {node} sent an invalid response: {why}")]
     InvalidResponse {
-        /// The node that answered.
+        /// The engine's node.
         node: NodeName,
-        /// The fault of the answer.
+        /// The parse error.
         why: String,
     },
     /// The engine cannot be part of a cluster.
     #[error("node {node} cannot join: {why}")]
     Incompatible {
-        /// The node in question.
+        /// The engine's node.
         node: NodeName,
-        /// The thing to change.
+        /// The reason, with advice.
         why: String,
     },
 }
 
 impl Error {
-    /// Returns true if the same request may succeed later without anybody's help.
+    /// Returns true if a retry may succeed.
     pub const fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Down { .. } => true,

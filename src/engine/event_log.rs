@@ -1,7 +1,7 @@
-//! The cluster's last 20,000 events, in the order they arrived.
+//! A ring buffer of the cluster's last 20,000 events, in order of arrival.
 //!
-//! A follower keeps a position and reads from the ring, so a slow one costs the others nothing. A follower that falls
-//! behind the ring misses the events that have left it.
+//! Each subscriber keeps its own position, so a slow one does not affect the others. One that falls too far behind
+//! misses the evicted events.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ const CAPACITY: usize = 20_000;
 pub struct Happened {
     /// The event's number, in the order of arrival.
     pub number: u64,
-    /// The event's time by the manager's clock: the engine's time, corrected by the difference of the clocks.
+    /// The engine's timestamp, corrected for clock skew to the manager's clock.
     pub at_nanos: i64,
     /// The node of the event. `None` if it is about the cluster.
     pub host: Option<Arc<NodeInfo>>,
@@ -28,7 +28,7 @@ pub struct Happened {
 }
 
 impl Happened {
-    /// The event's node, as events name it.
+    /// Returns the node attributes of the event.
     pub fn origin(&self) -> Origin<'_> {
         let host = self.host.as_ref();
         host.map(|host| host.origin()).unwrap_or_default()
@@ -38,13 +38,13 @@ impl Happened {
 /// The cluster's events.
 #[derive(Debug)]
 pub struct Ring {
-    kept: Mutex<Kept>,
+    buffer: Mutex<Buffer>,
     newest: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
-    /// The number of the first event kept.
+struct Buffer {
+    /// The number of the oldest buffered event.
     first: u64,
     events: VecDeque<Arc<Happened>>,
     overlays: BTreeSet<String>,
@@ -57,82 +57,89 @@ impl Default for Ring {
 }
 
 impl Ring {
-    /// Creates an empty ring.
+    /// Creates an empty log.
     pub fn new() -> Self {
         Self {
-            kept: Mutex::default(),
+            buffer: Mutex::default(),
             newest: watch::Sender::new(0),
         }
     }
 
-    /// Adds an event of a node and wakes the followers.
+    /// Appends a node's event and wakes the subscribers.
     pub fn push(&self, at_nanos: i64, host: &Arc<NodeInfo>, line: Bytes) {
         self.add(at_nanos, Some(Arc::clone(host)), line);
     }
 
-    /// Adds an event about the cluster and wakes the followers.
+    /// Appends a cluster event and wakes the subscribers.
     pub fn push_of_cluster(&self, at_nanos: i64, line: Bytes) {
         self.add(at_nanos, None, line);
     }
 
-    /// Sets the names of the networks that cross hosts. Their `create` and `destroy` are events of the cluster, not of nodes.
+    /// Sets the names of the overlay networks, whose `create` and `destroy` are cluster events instead of node events.
     pub fn set_overlays(&self, names: BTreeSet<String>) {
         self.lock().overlays = names;
     }
 
-    /// Returns true if a network of this name crosses hosts.
+    /// Returns true if this is the name of an overlay network.
     pub fn is_overlay(&self, name: &str) -> bool {
         self.lock().overlays.contains(name)
     }
 
     fn add(&self, at_nanos: i64, host: Option<Arc<NodeInfo>>, line: Bytes) {
         let next = {
-            let mut kept = self.lock();
-            let number = kept.first + kept.events.len() as u64;
-            kept.events.push_back(Arc::new(Happened {
+            let mut buffer = self.lock();
+            let number = buffer.first + buffer.events.len() as u64;
+            buffer.events.push_back(Arc::new(Happened {
                 number,
                 at_nanos,
                 host,
                 line,
             }));
-            if kept.events.len() > CAPACITY {
-                kept.events.pop_front();
-                kept.first += 1;
+            if buffer.events.len() > CAPACITY {
+                buffer.events.pop_front();
+                buffer.first += 1;
             }
             number + 1
         };
         self.newest.send_replace(next);
     }
 
-    /// The number that the next event will have, and a signal for its arrival.
+    /// Returns the number of the next event, and a receiver that signals new events.
     pub fn follow(&self) -> (u64, watch::Receiver<u64>) {
         let receiver = self.newest.subscribe();
-        let kept = self.lock();
-        (kept.first + kept.events.len() as u64, receiver)
+        let buffer = self.lock();
+        (buffer.first + buffer.events.len() as u64, receiver)
     }
 
     /// Returns up to `limit` events from number `from` on.
     pub fn since(&self, from: u64, limit: usize) -> Vec<Arc<Happened>> {
-        let kept = self.lock();
-        let skip = usize::try_from(from.saturating_sub(kept.first)).unwrap_or(usize::MAX);
-        kept.events.iter().skip(skip).take(limit).cloned().collect()
+        let buffer = self.lock();
+        let skip = usize::try_from(from.saturating_sub(buffer.first)).unwrap_or(usize::MAX);
+        buffer
+            .events
+            .iter()
+            .skip(skip)
+            .take(limit)
+            .cloned()
+            .collect()
     }
 
     /// Returns all kept events before number `until`, sorted by time rather than arrival.
     pub fn history(&self, until: u64) -> Vec<Arc<Happened>> {
         let mut events: Vec<_> = {
-            let kept = self.lock();
-            kept.events
+            let buffer = self.lock();
+            buffer
+                .events
                 .iter()
                 .take_while(|e| e.number < until)
                 .cloned()
                 .collect()
         };
-        events.sort_by_key(|happened| happened.at_nanos);
+        events.sort_by_key(|event| event.at_nanos);
         events
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Buffer> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

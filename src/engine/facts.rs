@@ -1,4 +1,4 @@
-//! The facts that an engine reports about itself, from its answers to `/version` and `/info`.
+//! Parses an engine's `/version` and `/info` into its facts.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use jiff::Timestamp;
 
 use crate::error::Error;
 
-/// Reads both answers. `now` stands in for the time of an engine that does not tell it.
+/// Combines both responses. `now` is used if the engine reports no system time.
 pub(super) fn read(
     version: SystemVersion,
     window: ApiRange,
@@ -51,27 +51,27 @@ pub(super) fn read(
                     })
             })
             .collect(),
-        says: says(info),
+        says: builtin_labels(info),
         experimental: parsed.experimental_build.unwrap_or(false),
         images_in_containerd: keeps_images_in_containerd(&parsed.driver_status.unwrap_or_default()),
         system_time: parsed
             .system_time
             .and_then(|t| t.parse().ok())
             .unwrap_or(now),
-        // A copy, because the reply keeps the connection's whole read buffer.
+        // Copied, because the response would pin the connection's whole read buffer.
         info: Bytes::copy_from_slice(info),
     })
 }
 
-/// Returns true if `/info` says that images are in containerd's store.
+/// Returns true if the engine uses containerd's image store.
 fn keeps_images_in_containerd(driver_status: &[Vec<String>]) -> bool {
     driver_status.iter().any(|row| {
         matches!(&row[..], [name, kind, ..] if name == "driver-type" && kind.starts_with("io.containerd"))
     })
 }
 
-/// The fields of `/info` that classic Swarm offered as node labels.
-fn says(info: &[u8]) -> BTreeMap<String, String> {
+/// Returns the fields of `/info` that classic Swarm offered as node labels.
+fn builtin_labels(info: &[u8]) -> BTreeMap<String, String> {
     const NAMES: [(&str, &str); 5] = [
         ("storagedriver", "Driver"),
         ("executiondriver", "ExecutionDriver"),
@@ -82,14 +82,15 @@ fn says(info: &[u8]) -> BTreeMap<String, String> {
     let Ok(info) = View::parse(info) else {
         return BTreeMap::new();
     };
-    let said = NAMES.map(|(name, field)| (name.to_owned(), info.text_of(field).into_owned()));
-    said.into_iter()
+    let values = NAMES.map(|(name, field)| (name.to_owned(), info.text_of(field).into_owned()));
+    values
+        .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .collect()
 }
 
-/// Explains the refusal of an engine whose TLS port was called without TLS.
-pub(super) fn plain_where_tls_is_due(error: Error) -> Error {
+/// Adds advice to the error for a plaintext request to a TLS port.
+pub(super) fn explain_missing_tls(error: Error) -> Error {
     match error {
         Error::Refused { node, message, .. } if let Some(why) = advice_for_refusal(&message) => {
             Error::Incompatible {
@@ -101,7 +102,7 @@ pub(super) fn plain_where_tls_is_due(error: Error) -> Error {
     }
 }
 
-/// The API versions that the engine speaks. Fails with [`Error::Incompatible`] if it is too old or too new for a cluster.
+/// Returns the API versions that the engine supports. Fails with [`Error::Incompatible`] if it is too old or too new.
 pub(super) fn window(node: &NodeName, version: &SystemVersion) -> Result<ApiRange, Error> {
     let read = |text: &Option<String>| text.as_deref().and_then(ApiVersion::parse);
     let incompatible = |why: String| Error::Incompatible {
@@ -109,7 +110,7 @@ pub(super) fn window(node: &NodeName, version: &SystemVersion) -> Result<ApiRang
         why,
     };
     let max = read(&version.api_version).ok_or_else(|| {
-        incompatible("its /version names no ApiVersion: is this a Docker Engine?".to_owned())
+        incompatible("its /version has no ApiVersion: is this a Docker Engine?".to_owned())
     })?;
     let window = ApiRange {
         min: read(&version.min_api_version).unwrap_or(ApiVersion::MIN),
@@ -142,11 +143,11 @@ mod tests {
                 min_api_version: (!min.is_empty()).then(|| min.to_owned()),
                 ..SystemVersion::default()
             };
-            let said = match window(&"alpha".parse().expect("a name"), &version) {
+            let values = match window(&"alpha".parse().expect("a name"), &version) {
                 Ok(window) => format!("{} to {}", window.min, window.max),
                 Err(error) => error.to_string(),
             };
-            assert!(said.contains(expected), "{said}");
+            assert!(values.contains(expected), "{values}");
         };
         check("1.24", "1.51", "1.24 to 1.51");
         check("", "1.41", "1.24 to 1.41");
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_says_what_its_host_is() {
+    fn facts_are_parsed_from_info() {
         let info = Bytes::from_static(
             br#"{"ID":"E","Name":"h1","NCPU":2,"MemTotal":5,"Driver":"overlay2","KernelVersion":"","Labels":["disk=ssd","old"],
                 "DriverStatus":[["driver-type","io.containerd.snapshotter.v1"]]}"#,

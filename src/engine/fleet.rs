@@ -24,35 +24,34 @@ use crate::RequestMetrics;
 use crate::client::Client;
 use crate::error::Error;
 use crate::event_log::Ring;
-use crate::health::{Monitor, PROBE_EVERY, REFUSALS_APART, Signal, probe_pause};
+use crate::health::{MIN_REFUSAL_GAP, Monitor, PROBE_INTERVAL, ProbeResult, probe_interval};
 use crate::host::Host;
 use crate::reads::read_facts;
 use crate::shared_inventory::SharedInventory;
-use crate::throttle::Turns;
+use crate::throttle::Throttle;
 use crate::usage::Usage;
 use crate::watcher::Watcher;
 
-/// Pause before an engine is probed again that did not answer.
-const AFTER_SILENCE: Duration = Duration::from_millis(200);
-/// Time limit for the first contact with an engine.
+/// Delay before the next probe after one has timed out.
+const DELAY_AFTER_TIMEOUT: Duration = Duration::from_millis(200);
+/// Timeout for the first contact with an engine.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Capacity of a watcher's command queue. Changes under way on the node occupy places in it too.
-const COMMANDS_WAITING: usize = 4096;
-/// Inspects under way on all engines together. The limit keeps probes on time when a large cluster is read for the first
-/// time.
-const INSPECTS_AT_ONCE: usize = 64;
+/// Capacity of a watcher's command queue. Each change in progress reserves a slot too.
+const COMMAND_QUEUE_CAPACITY: usize = 4096;
+/// Limit on concurrent inspects across all engines. It keeps probes on time during the initial sync of a large cluster.
+const MAX_CONCURRENT_INSPECTS: usize = 64;
 
 /// The exit code of a killed process, and so of containers on a lost node.
-const KILLED: &str = "137";
+const KILLED_EXIT_CODE: &str = "137";
 
 /// An engine that cannot be reached yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Absence {
-    /// The time of its last known answer.
+    /// When the engine last responded.
     pub since: Timestamp,
-    /// The reason for its absence.
+    /// Why it is unreachable.
     pub reason: String,
-    /// The containers that the state has for it. They are shown until the engine lists its own.
+    /// Its containers in the committed state. They are listed as placeholders until the engine is synced.
     pub promised: Vec<Unlisted>,
 }
 
@@ -60,9 +59,9 @@ pub struct Absence {
 #[derive(Debug)]
 pub struct Fleet {
     hosts: ArcSwap<BTreeMap<NodeId, Arc<Host>>>,
-    /// The nodes that are down. There are nearly always none, which saves lists from asking each node.
+    /// The nodes that are down. Nearly always empty, so list requests need not check each node.
     lost: Arc<ArcSwap<BTreeMap<NodeId, Arc<Host>>>>,
-    /// The nodes whose first lists may still come. Soon there are none, so requests need not ask each node.
+    /// The nodes whose initial sync is pending. Soon empty, so requests need not check each node.
     unlisted: parking_lot::Mutex<Vec<Arc<Host>>>,
     /// The number of nodes.
     size: watch::Sender<usize>,
@@ -72,14 +71,14 @@ pub struct Fleet {
     pub inventory: Arc<SharedInventory>,
     /// The events of all nodes.
     pub ring: Arc<Ring>,
-    /// The counters of this manager.
+    /// The durations of engine requests.
     pub metrics: RequestMetrics,
     pub(super) usage: Arc<Usage>,
-    /// The turns for first contacts and first lists.
-    pub turns: Arc<Turns>,
+    /// Throttles first contacts and initial syncs.
+    pub turns: Arc<Throttle>,
     /// Permits for inspects of containers.
     inspects: Arc<Semaphore>,
-    /// The silence after which an engine counts as lost.
+    /// The time without a response after which a node is down.
     node_timeout: watch::Sender<Duration>,
     dials: Arc<dyn Dials>,
     tasks: Tasks,
@@ -99,53 +98,53 @@ impl Fleet {
             metrics: RequestMetrics::default(),
             usage: Usage::new(tasks.clone()),
             turns: Arc::default(),
-            inspects: Arc::new(Semaphore::new(INSPECTS_AT_ONCE)),
+            inspects: Arc::new(Semaphore::new(MAX_CONCURRENT_INSPECTS)),
             node_timeout: watch::Sender::new(Policy::default().node_timeout),
             dials,
             tasks,
         })
     }
 
-    /// Changes the silence after which an engine counts as lost.
+    /// Sets the time without a response after which a node is down.
     pub fn set_node_timeout(&self, timeout: Duration) {
         self.node_timeout.send_replace(timeout);
     }
 
-    /// All nodes, sorted by id.
+    /// All nodes, sorted by ID.
     pub fn hosts(&self) -> Arc<BTreeMap<NodeId, Arc<Host>>> {
         self.hosts.load_full()
     }
 
-    /// All nodes, sorted by name, as people see them.
+    /// Returns all nodes, sorted by name.
     pub fn by_name(&self) -> Vec<Arc<Host>> {
         let mut hosts: Vec<_> = self.hosts.load().values().cloned().collect();
         hosts.sort_by(|a, b| a.info.name.cmp(&b.info.name));
         hosts
     }
 
-    /// The node with this id.
+    /// Returns the node with this ID.
     pub fn host(&self, id: &NodeId) -> Option<Arc<Host>> {
         self.hosts.load().get(id).cloned()
     }
 
-    /// The nodes with these ids that exist, in the same order.
+    /// Returns the nodes with these IDs in the same order, skipping unknown ones.
     pub fn hosts_of(&self, ids: &[NodeId]) -> Vec<Arc<Host>> {
         let hosts = self.hosts.load();
         ids.iter().filter_map(|id| hosts.get(id).cloned()).collect()
     }
 
-    /// The nodes that are down.
+    /// Returns the nodes that are down.
     pub fn lost(&self) -> Arc<BTreeMap<NodeId, Arc<Host>>> {
         self.lost.load_full()
     }
 
-    /// Signals when a node comes or goes.
+    /// Subscribes to the addition and removal of nodes.
     pub fn watch_nodes(&self) -> watch::Receiver<usize> {
         self.size.subscribe()
     }
 
-    /// Waits for the first lists of nodes that this manager has just met. Without them it would say that there is no such
-    /// thing, though a node has it. Some engines need long to list their images.
+    /// Waits for the initial sync of newly added nodes, so that their objects are not reported as missing. Some engines
+    /// are slow to list their images.
     pub async fn until_listed(&self) {
         let mut awaited = Vec::new();
         loop {
@@ -166,7 +165,7 @@ impl Fleet {
         unlisted.clone()
     }
 
-    /// The node with this name or id.
+    /// Returns the node with this name or ID.
     pub fn named(&self, reference: &str) -> Option<Arc<Host>> {
         self.hosts
             .load()
@@ -175,13 +174,13 @@ impl Fleet {
             .cloned()
     }
 
-    /// The name of the builtin network that has this id on any node.
+    /// Returns the name of the builtin network that has this ID on any node.
     pub fn builtin_network(&self, id: &str) -> Option<String> {
         let inventory = self.inventory.read();
         inventory.builtin_network(id).map(str::to_owned)
     }
 
-    /// The only node, if the cluster has just one.
+    /// Returns the only node, if the cluster has just one.
     pub fn only(&self) -> Option<Arc<Host>> {
         let hosts = self.hosts.load();
         let mut all = hosts.values();
@@ -191,12 +190,12 @@ impl Fleet {
         }
     }
 
-    /// The endpoints that have not joined yet, with the reason.
+    /// Returns the endpoints that have not joined yet, with the reason.
     pub fn joining(&self) -> BTreeMap<Endpoint, String> {
         self.lock_joining().clone()
     }
 
-    /// Notes why `endpoint` has not joined yet. `None` means that it has joined.
+    /// Records why `endpoint` has not joined yet. `None` means that it has joined.
     pub fn note_joining(&self, endpoint: &Endpoint, reason: Option<String>) {
         let mut joining = self.lock_joining();
         match reason {
@@ -205,7 +204,7 @@ impl Fleet {
         };
     }
 
-    /// Makes the first contact with an engine, and returns its facts. `name` is its name in errors until it has one.
+    /// Connects to a new engine and returns its facts. `name` identifies it in errors.
     pub fn contact<'a>(
         &'a self,
         endpoint: &'a Endpoint,
@@ -244,19 +243,19 @@ impl Fleet {
             .await
     }
 
-    /// How much later than in a small cluster a node may get its next probe.
+    /// Returns the extra delay between probes that the cluster's size causes.
     pub fn probe_lag(&self) -> Duration {
-        probe_pause(*self.size.borrow(), clock::now()).saturating_sub(PROBE_EVERY)
+        probe_interval(*self.size.borrow(), clock::now()).saturating_sub(PROBE_INTERVAL)
     }
 
-    /// Adds an engine and begins to watch it. `absence` describes one that cannot be reached yet.
+    /// Adds an engine and starts watching it. `absence` is set if it is not reachable yet.
     pub fn add(&self, info: NodeInfo, facts: Facts, absence: Option<Absence>) -> Arc<Host> {
         let dial = self.dials.dialler(&info.endpoint);
         let client = Arc::new(Client::new(info.name.clone(), Arc::clone(&dial)));
         client.set_window(facts.window);
         let probe_dial = dial.for_probes().unwrap_or(dial);
         let probe = Arc::new(Client::new(info.name.clone(), probe_dial));
-        let (commands, receiver) = mpsc::channel(COMMANDS_WAITING);
+        let (commands, receiver) = mpsc::channel(COMMAND_QUEUE_CAPACITY);
         let (health, promised) = match absence {
             None => {
                 let last_seen = clock::now();
@@ -292,15 +291,15 @@ impl Fleet {
             info,
             client,
             health: watch::Sender::new(health),
-            met: clock::instant(),
+            added_at: clock::instant(),
             observed: ArcSwap::from_pointee(observed),
             unlisted: Mutex::default(),
             synced: watch::Sender::new(false),
             engine_id_mismatch: ArcSwapOption::empty(),
             left: watch::Sender::new(false),
-            given_up: AtomicBool::new(false),
+            declared_off: AtomicBool::new(false),
             commands,
-            hint: Notify::new(),
+            probe_now: Notify::new(),
             metrics: self.metrics.clone(),
             inventory: Arc::clone(&self.inventory),
         });
@@ -361,7 +360,7 @@ impl Fleet {
             self.inventory.changes().note(*id);
             self.size.send_replace(self.hosts.load().len());
             host.left.send_replace(true);
-            host.show_health(|health| {
+            host.update_health(|health| {
                 health.liveness = Liveness::Down;
                 health.reason = "it was removed from the cluster".to_owned();
                 true
@@ -371,8 +370,8 @@ impl Fleet {
         })
     }
 
-    /// Hides a container that the cluster removed while its engine was away, and tells those who follow events: the engine
-    /// itself cannot. Returns it as it was.
+    /// Hides a container that was removed while its node was down, and emits the events that the engine cannot. Returns
+    /// its last known state.
     pub fn hide_lost(&self, id: &ContainerId) -> Option<Arc<Container>> {
         let gone = self.inventory.hide(id)?;
         let ran = gone.state.is_up().then_some("die");
@@ -380,7 +379,7 @@ impl Fleet {
         Some(gone)
     }
 
-    /// Tells those who follow events that a container which was [hidden](Self::hide_lost) exists after all.
+    /// Emits the events for a [hidden](Self::hide_lost) container that has been restored.
     pub fn announce_restored(&self, id: &ContainerId) {
         if let Some(container) = self.inventory.get(id) {
             let runs = container.state.is_up().then_some("start");
@@ -394,7 +393,7 @@ impl Fleet {
         let at = i64::try_from(clock::now().as_nanosecond()).unwrap_or(i64::MAX);
         for action in actions {
             let more: &[_] = match action {
-                "die" => &[("exitCode", KILLED)],
+                "die" => &[("exitCode", KILLED_EXIT_CODE)],
                 _ => &[],
             };
             if let Ok(line) = event::about_container(&item, action, more, at) {
@@ -403,7 +402,7 @@ impl Fleet {
         }
     }
 
-    /// The signal that the manager is stopping.
+    /// Returns the manager's shutdown signal.
     pub fn stopping(&self) -> flotilla_runtime::spawn::Stopping {
         self.tasks.stopping()
     }
@@ -413,7 +412,7 @@ impl Fleet {
     }
 }
 
-/// Probes one engine on a connection of its own, and updates its health.
+/// Probes one engine on a dedicated connection, and updates its health.
 async fn probe_until_stopped(
     host: Arc<Host>,
     probe: Arc<Client>,
@@ -428,54 +427,54 @@ async fn probe_until_stopped(
         Monitor::lost
     };
     let mut monitor = begin(clock::instant());
-    let mut pause = PROBE_EVERY;
+    let mut delay = PROBE_INTERVAL;
     loop {
-        let due = clock::deadline(pause);
+        let due = clock::deadline(delay);
         tokio::select! {
             biased;
             () = stopping.wait() => return,
             () = host.until_left() => return,
-            () = tokio::time::sleep(pause) => {}
-            () = host.hint.notified() => {}
+            () = tokio::time::sleep(delay) => {}
+            () = host.probe_now.notified() => {}
         }
-        let began = clock::instant();
-        monitor.woke(due, began);
-        monitor.ask(began);
-        // After an absence, another engine may answer at the same endpoint.
+        let started_at = clock::instant();
+        monitor.discount_stall(due, started_at);
+        monitor.probe_started(started_at);
+        // After an outage, a different engine may be listening at the endpoint.
         let (signal, reason) = if monitor.liveness() == Liveness::Down || host.is_another_engine() {
-            recognise(&host, &probe).await
+            verify_identity(&host, &probe).await
         } else {
-            let pinged = ping(&probe, PROBE_EVERY).await;
-            monitor.woke(began + PROBE_EVERY, clock::instant());
+            let pinged = ping(&probe, PROBE_INTERVAL).await;
+            monitor.discount_stall(started_at + PROBE_INTERVAL, clock::instant());
             pinged
         };
-        if signal == Signal::Answered {
-            host.metrics.observe("probe", began);
+        if signal == ProbeResult::Succeeded {
+            host.metrics.observe("probe", started_at);
         }
-        pause = match signal {
-            Signal::Answered => probe_pause(*nodes.borrow(), clock::now()),
-            Signal::Refused => REFUSALS_APART,
+        delay = match signal {
+            ProbeResult::Succeeded => probe_interval(*nodes.borrow(), clock::now()),
+            ProbeResult::Refused => MIN_REFUSAL_GAP,
             // The probe itself has waited already.
-            Signal::Missed => AFTER_SILENCE,
+            ProbeResult::Missed => DELAY_AFTER_TIMEOUT,
         };
-        let timeout = match host.is_given_up() {
+        let timeout = match host.is_declared_off() {
             true => Duration::ZERO,
             false => *timeout.borrow(),
         };
         let now = clock::instant();
         let changed = monitor.observe(signal, now, timeout);
         let may_still_run = monitor.may_still_run(now, timeout);
-        host.show_health(|health| {
-            if signal == Signal::Answered {
+        host.update_health(|health| {
+            if signal == ProbeResult::Succeeded {
                 health.last_seen = clock::now();
                 health.reason.clear();
             } else {
                 health.reason = reason;
             }
             health.liveness = monitor.liveness();
-            let is_news = health.may_still_run != may_still_run;
+            let has_changed = health.may_still_run != may_still_run;
             health.may_still_run = may_still_run;
-            changed.is_some() || is_news
+            changed.is_some() || has_changed
         });
         if let Some(liveness) = changed.filter(|_| !host.has_left()) {
             lost.rcu(|lost| {
@@ -488,7 +487,7 @@ async fn probe_until_stopped(
                 lost
             });
             if liveness == Liveness::Down {
-                host.client.give_up_connections();
+                host.client.discard_idle_connections();
             }
             report(&host, liveness);
         }
@@ -504,46 +503,47 @@ fn report(host: &Host, liveness: Liveness) {
     }
 }
 
-/// Checks that the engine which answers is this node's own.
-async fn recognise(host: &Host, probe: &Arc<Client>) -> (Signal, String) {
-    // This needs a new connection. Over ssh that starts a shell and the docker CLI, which takes seconds on a slow or busy host.
+/// Checks that the responding engine is the one registered for this node.
+async fn verify_identity(host: &Host, probe: &Arc<Client>) -> (ProbeResult, String) {
+    // This needs a new connection. Over ssh that starts a shell and the docker CLI, which takes seconds on a slow or
+    // busy host.
     let timeout = match host.info.endpoint {
         Endpoint::Ssh { .. } => CONTACT_TIMEOUT,
-        _ => PROBE_EVERY,
+        _ => PROBE_INTERVAL,
     };
     match ping(probe, timeout).await {
-        (Signal::Answered, _) => {}
+        (ProbeResult::Succeeded, _) => {}
         other => return other,
     }
     match tokio::time::timeout(CONTACT_TIMEOUT, read_facts(probe)).await {
-        Ok(Ok(facts)) => match host.recognise(facts) {
-            Ok(()) => (Signal::Answered, String::new()),
-            Err(error) => (Signal::Missed, error.to_string()),
+        Ok(Ok(facts)) => match host.verify_identity(facts) {
+            Ok(()) => (ProbeResult::Succeeded, String::new()),
+            Err(error) => (ProbeResult::Missed, error.to_string()),
         },
-        Ok(Err(error)) => (Signal::Missed, cause(&error)),
+        Ok(Err(error)) => (ProbeResult::Missed, cause(&error)),
         Err(_) => (
-            Signal::Missed,
+            ProbeResult::Missed,
             format!(
-                "it does not say who it is within {}s",
+                "it did not report its identity within {}s",
                 CONTACT_TIMEOUT.as_secs()
             ),
         ),
     }
 }
 
-async fn ping(probe: &Client, timeout: Duration) -> (Signal, String) {
+async fn ping(probe: &Client, timeout: Duration) -> (ProbeResult, String) {
     let mut request = Request::new(empty());
     *request.method_mut() = http::Method::HEAD;
-    match tokio::time::timeout(timeout, probe.ask_bare("/_ping", request)).await {
-        Ok(Ok(reply)) if reply.status().is_success() => (Signal::Answered, String::new()),
+    match tokio::time::timeout(timeout, probe.call_unversioned("/_ping", request)).await {
+        Ok(Ok(reply)) if reply.status().is_success() => (ProbeResult::Succeeded, String::new()),
         Ok(Ok(reply)) => (
-            Signal::Missed,
-            format!("its ping answers {}", reply.status()),
+            ProbeResult::Missed,
+            format!("ping returned {}", reply.status()),
         ),
-        Ok(Err(error)) if error.is_refusal() => (Signal::Refused, cause(&error)),
-        Ok(Err(error)) => (Signal::Missed, cause(&error)),
+        Ok(Err(error)) if error.is_refusal() => (ProbeResult::Refused, cause(&error)),
+        Ok(Err(error)) => (ProbeResult::Missed, cause(&error)),
         Err(_) => (
-            Signal::Missed,
+            ProbeResult::Missed,
             format!("no answer within {}s", timeout.as_secs()),
         ),
     }

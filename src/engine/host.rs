@@ -30,17 +30,17 @@ use crate::call::{EngineCall, EngineReply};
 use crate::client::Client;
 use crate::error::Error;
 use crate::shared_inventory::SharedInventory;
-use crate::size_retry::call_past_removals;
+use crate::size_retry::call_with_size_retry;
 use crate::typed_client::{from_bollard, typed};
 
-/// Time for which requests wait for the first lists of a node, from the moment at which this manager has met it.
-const FIRST_LISTS: Duration = Duration::from_secs(30);
-/// Time for which an unlisted image is remembered after a request for it.
-const UNLISTED: Duration = Duration::from_secs(60);
-/// The unlisted images of an engine, by id: each with its build time, and the time until which it is remembered.
+/// How long after a node was added requests still wait for its initial sync.
+const INITIAL_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an unlisted image is cached after a request for it.
+const UNLISTED_IMAGE_TTL: Duration = Duration::from_secs(60);
+/// An engine's unlisted images by ID, each with its creation time and expiry.
 pub(super) type Unlisted = BTreeMap<String, (i64, Instant)>;
 
-/// The object lists that are read whole, because they are short and seldom change.
+/// The lists that are always read in full, because they are short and rarely change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ListKind {
     /// `GET /images/json`.
@@ -54,24 +54,24 @@ pub enum ListKind {
 /// A command to a node's watcher.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// The manager begins a change to a container.
+    /// The manager starts changing a container.
     Hold(ContainerId),
     /// The change is done. `last` is the action of its last event.
-    Settle {
+    Finish {
         container: ContainerId,
         last: Option<&'static str>,
         done: oneshot::Sender<()>,
     },
     /// The change failed.
     Abandon(ContainerId),
-    /// The manager begins to create a container.
+    /// The manager starts creating a container.
     HoldCreate(RequestId),
     /// The container is created.
-    SettleCreate {
+    FinishCreate {
         request: RequestId,
         container: ContainerId,
         details: Details,
-        /// The containers that it links, by name or id.
+        /// The containers that it links, by name or ID.
         linked: Vec<String>,
         done: oneshot::Sender<()>,
     },
@@ -82,18 +82,18 @@ pub(super) enum Command {
         container: ContainerId,
         done: oneshot::Sender<()>,
     },
-    /// The manager begins a change to images.
+    /// The manager starts changing images.
     HoldImages,
-    /// The change is done. It touched these images, by name or id, and `last` is the action of its last event.
-    SettleImages {
+    /// The change is done. It touched these images, by name or ID, and `last` is the action of its last event.
+    FinishImages {
         touched: Vec<String>,
         last: &'static str,
         done: oneshot::Sender<()>,
     },
     /// The change failed.
     AbandonImages,
-    /// Reads one of the short lists again.
-    Reread {
+    /// Refreshes a list.
+    Refresh {
         kind: ListKind,
         done: oneshot::Sender<()>,
     },
@@ -104,29 +104,29 @@ pub(super) enum Command {
 pub struct Host {
     /// The node's identity.
     pub info: Arc<NodeInfo>,
-    /// The verbatim client of its engine.
+    /// The raw client of its engine.
     pub client: Arc<Client>,
     pub(super) health: watch::Sender<Health>,
-    /// The time at which this manager has met the node.
-    pub(super) met: Instant,
+    /// When the node was added to this fleet.
+    pub(super) added_at: Instant,
     /// The node's last observed state, the same value as in the inventory.
     pub(super) observed: ArcSwap<Node>,
     pub(super) unlisted: Mutex<Unlisted>,
     pub(super) synced: watch::Sender<bool>,
-    /// The reason why the engine that answers is not this node's, if so.
+    /// The error message, if a different engine responds at the node's endpoint.
     pub(super) engine_id_mismatch: ArcSwapOption<String>,
     /// True once the node was removed from the fleet.
     pub(super) left: watch::Sender<bool>,
-    /// An operator says that its machine is off.
-    pub(super) given_up: AtomicBool,
+    /// True if an operator has declared the machine powered off.
+    pub(super) declared_off: AtomicBool,
     pub(super) commands: mpsc::Sender<Command>,
-    pub(super) hint: tokio::sync::Notify,
+    pub(super) probe_now: tokio::sync::Notify,
     pub(super) metrics: RequestMetrics,
     pub(super) inventory: Arc<SharedInventory>,
 }
 
 impl Host {
-    /// The last observed state.
+    /// Returns the last observed state.
     pub fn observed(&self) -> Arc<Node> {
         self.observed.load_full()
     }
@@ -136,18 +136,19 @@ impl Host {
         self.inventory.change_node(&self.observed, change);
     }
 
-    /// Has the engine count as down after the next probe that it does not answer, or after the usual time again.
+    /// Sets whether the machine is declared off. If so, one missed probe marks the node down, regardless of the node
+    /// timeout.
     pub fn give_up(&self, is_off: bool) {
-        if self.given_up.swap(is_off, Ordering::Relaxed) != is_off {
-            self.hint.notify_one();
+        if self.declared_off.swap(is_off, Ordering::Relaxed) != is_off {
+            self.probe_now.notify_one();
         }
     }
 
-    pub(super) fn is_given_up(&self) -> bool {
-        self.given_up.load(Ordering::Relaxed)
+    pub(super) fn is_declared_off(&self) -> bool {
+        self.declared_off.load(Ordering::Relaxed)
     }
 
-    /// The facts that the engine last reported.
+    /// Returns the facts that the engine last reported.
     pub fn facts(&self) -> Arc<Facts> {
         Arc::clone(&self.observed.load().facts)
     }
@@ -156,34 +157,37 @@ impl Host {
     pub fn forget_image(&self, name: &str) {
         // The lists were parsed before, so this cannot fail.
         if let Ok(left) = self.images().without(name) {
-            self.show_images(left);
+            self.set_images(left);
         }
     }
 
-    /// Remembers an image that the engine has but does not list, for as long as a request for it may take.
+    /// Caches an image that the engine has but does not list, long enough for a request to use it.
     pub fn note_unlisted(&self, id: String, created: i64) {
         let mut unlisted = self.unlisted();
-        unlisted.insert(id, (created, clock::deadline(UNLISTED)));
+        unlisted.insert(id, (created, clock::deadline(UNLISTED_IMAGE_TTL)));
         // The lists were parsed before, so this cannot fail. The empty name removes nothing.
         if let Ok(images) = self.images().without("") {
-            self.show_with(images, &mut unlisted);
+            self.set_images_with(images, &mut unlisted);
         }
     }
 
     /// Records the images that the engine lists.
-    pub(super) fn show_images(&self, images: Images) {
-        self.show_with(images, &mut self.unlisted());
+    pub(super) fn set_images(&self, images: Images) {
+        self.set_images_with(images, &mut self.unlisted());
     }
 
     /// Records images that were inspected again.
-    pub(super) fn show_looks(&self, looks: &[Look]) -> serde_json::Result<FoundImages> {
+    pub(super) fn apply_image_inspects(
+        &self,
+        inspects: &[Look],
+    ) -> serde_json::Result<FoundImages> {
         let mut unlisted = self.unlisted();
-        let (images, found) = self.images().with(looks)?;
-        self.show_with(images, &mut unlisted);
+        let (images, found) = self.images().with(inspects)?;
+        self.set_images_with(images, &mut unlisted);
         Ok(found)
     }
 
-    fn show_with(&self, images: Images, unlisted: &mut Unlisted) {
+    fn set_images_with(&self, images: Images, unlisted: &mut Unlisted) {
         let now = clock::instant();
         unlisted.retain(|_, (_, until)| *until > now);
         let images = unlisted.iter().fold(images, |images, (id, (created, _))| {
@@ -198,7 +202,7 @@ impl Host {
     }
 
     /// Records that the usage of all its containers is known.
-    pub(super) fn show_usage_known(&self) {
+    pub(super) fn mark_usage_known(&self) {
         if !self.observed.load().is_inspected {
             self.observe(|node| (node.usage_known, node.is_inspected) = (true, true));
             self.inventory.changes().note(self.info.id);
@@ -206,58 +210,59 @@ impl Host {
     }
 
     /// Records that all its containers were listed.
-    pub(super) fn show_listed(&self) {
+    pub(super) fn mark_listed(&self) {
         self.observe(|node| (node.is_listed, node.is_inspected) = (true, false));
         self.synced.send_replace(true);
     }
 
     /// Records that changes may be missed from now on, until all its containers are listed again.
-    pub(super) fn show_unlisted(&self) {
+    pub(super) fn mark_unlisted(&self) {
         if self.observed.load().is_listed {
             self.observe(|node| node.is_listed = false);
         }
     }
 
     /// Records the networks that the engine lists.
-    pub(super) fn show_networks(&self, networks: Networks) {
+    pub(super) fn set_networks(&self, networks: Networks) {
         self.observe(|node| node.networks = Arc::new(networks));
     }
 
     /// Records the volumes that the engine lists.
-    pub(super) fn show_volumes(&self, volumes: Volumes) {
+    pub(super) fn set_volumes(&self, volumes: Volumes) {
         self.observe(|node| node.volumes = Arc::new(volumes));
     }
 
-    /// Changes the health. `change` returns true if watchers are to be told. The inventory has it first: whoever learns that a node
-    /// is lost must not be led there again.
-    pub(super) fn show_health(&self, change: impl FnOnce(&mut Health) -> bool) {
+    /// Updates the health. `change` returns true to notify subscribers. The inventory is updated first, so that a
+    /// subscriber that sees the node go down is not routed to it again.
+    pub(super) fn update_health(&self, change: impl FnOnce(&mut Health) -> bool) {
         let before = self.health();
         let mut health = before.clone();
-        let is_told = change(&mut health);
-        let is_shown = is_told || health.reason != before.reason;
-        if is_shown {
+        let should_notify = change(&mut health);
+        let should_publish = should_notify || health.reason != before.reason;
+        if should_publish {
             self.observe(|node| {
                 node.health = health.clone();
-                // Results from an earlier absence say nothing about this one.
+                // Evidence from an earlier outage does not apply to this one.
                 if before.liveness == Liveness::Ready && health.liveness != Liveness::Ready {
                     node.evidence = Arc::new(Evidence::UNKNOWN);
                 }
             });
         }
         self.health.send_if_modified(|known| {
-            // A probe may end after the host has left the fleet. Nothing would observe what is sent to it then.
+            // A probe may finish after the host was removed. Keep it down, since no watcher would observe further
+            // changes.
             if self.has_left() {
                 health.liveness = Liveness::Down;
             }
             *known = health;
-            is_told
+            should_notify
         });
-        if is_shown {
+        if should_publish {
             self.inventory.changes().note(self.info.id);
         }
     }
 
-    /// Records a result of checking the host of an engine that does not answer.
+    /// Records the result of checking the host of an unresponsive engine.
     pub fn show_evidence(&self, change: impl FnOnce(&mut Evidence)) {
         let before = Arc::clone(&self.observed.load().evidence);
         let mut evidence = Evidence::clone(&before);
@@ -269,27 +274,27 @@ impl Host {
         }
     }
 
-    /// The images that the engine last listed.
+    /// Returns the images that the engine last listed.
     pub fn images(&self) -> Arc<Images> {
         Arc::clone(&self.observed.load().images)
     }
 
-    /// The networks that the engine last listed.
+    /// Returns the networks that the engine last listed.
     pub fn networks(&self) -> Arc<Networks> {
         Arc::clone(&self.observed.load().networks)
     }
 
-    /// The volumes that the engine last listed.
+    /// Returns the volumes that the engine last listed.
     pub fn volumes(&self) -> Arc<Volumes> {
         Arc::clone(&self.observed.load().volumes)
     }
 
-    /// The node's health now.
+    /// Returns the node's current health.
     pub fn health(&self) -> Health {
         self.health.borrow().clone()
     }
 
-    /// Signals changes of [`Self::health`].
+    /// Subscribes to changes of [`Self::health`].
     pub fn watch_health(&self) -> watch::Receiver<Health> {
         self.health.subscribe()
     }
@@ -309,11 +314,11 @@ impl Host {
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
     }
 
-    /// Waits for its first lists. Gives up if the node is lost, or was met long ago: an engine that cannot list must not keep
-    /// requests waiting for ever.
+    /// Waits for the initial sync. Returns early if the node goes down or was added long ago, so that an engine that
+    /// cannot list does not block requests forever.
     pub fn first_lists(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let late = tokio::time::sleep_until((self.met + FIRST_LISTS).into());
+            let late = tokio::time::sleep_until((self.added_at + INITIAL_SYNC_TIMEOUT).into());
             tokio::select! {
                 biased;
                 () = self.until_synced() => {}
@@ -323,7 +328,7 @@ impl Host {
         })
     }
 
-    /// Returns true if the usage of all its containers is known, and so its free resources are.
+    /// Returns true if the resource requests of all containers, and so the free capacity, are known.
     pub fn usage_known(&self) -> bool {
         self.observed.load().usage_known
     }
@@ -333,7 +338,7 @@ impl Host {
         *self.left.borrow()
     }
 
-    /// Returns true if another engine answers at the node's endpoint.
+    /// Returns true if a different engine responds at the node's endpoint.
     pub fn is_another_engine(&self) -> bool {
         self.engine_id_mismatch.load().is_some()
     }
@@ -343,9 +348,9 @@ impl Host {
         let _ = self.left.subscribe().wait_for(|left| *left).await;
     }
 
-    /// Records the engine's facts, if it is still the same engine. Another one in its place knows nothing of the
-    /// cluster's containers, so its lists must not count.
-    pub(super) fn recognise(&self, facts: Facts) -> Result<(), Error> {
+    /// Records the engine's facts if its ID is unchanged. A replacement engine lacks the cluster's containers, so its
+    /// lists must not be trusted.
+    pub(super) fn verify_identity(&self, facts: Facts) -> Result<(), Error> {
         let known = self.facts();
         if !known.engine_id.is_empty() && known.engine_id != facts.engine_id {
             let why = another_engine(&self.info, &known.engine_id, &facts.engine_id);
@@ -354,7 +359,7 @@ impl Host {
                 .swap(Some(Arc::new(why.clone())))
                 .is_none()
             {
-                self.hint.notify_one();
+                self.probe_now.notify_one();
             }
             return Err(self.incompatible(&why));
         }
@@ -364,7 +369,7 @@ impl Host {
         Ok(())
     }
 
-    /// Fails if the node is known to be down, or if another engine answers there.
+    /// Fails if the node is down or a different engine responds at its endpoint.
     pub fn ready(&self) -> Result<(), Error> {
         let health = self.health.borrow();
         if health.liveness == Liveness::Down {
@@ -376,7 +381,7 @@ impl Host {
         }
     }
 
-    /// Resolves once the node is down, with the error for whoever waited for it.
+    /// Resolves once the node is down, with the error for pending requests.
     pub async fn lost(&self) -> Error {
         let mut health = self.health.subscribe();
         match health
@@ -389,19 +394,19 @@ impl Host {
         }
     }
 
-    /// Puts a time limit on something that waits for this engine.
+    /// Applies a timeout to an operation on this engine.
     pub fn within<T, E: From<Error>>(
         &self,
-        patience: Duration,
-        asking: impl Future<Output = Result<T, E>>,
+        timeout: Duration,
+        request: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
-        let answer = tokio::time::timeout(patience, asking);
-        answer.map(move |answer| answer.unwrap_or_else(|_| Err(self.no_answer(patience).into())))
+        let answer = tokio::time::timeout(timeout, request);
+        answer.map(move |answer| answer.unwrap_or_else(|_| Err(self.no_answer(timeout).into())))
     }
 
-    /// Creates the error for an engine that did not answer within `patience`.
-    pub fn no_answer(&self, patience: Duration) -> Error {
-        let why = format!("no answer within {}s", patience.as_secs());
+    /// Creates the error for a request that timed out.
+    pub fn no_answer(&self, timeout: Duration) -> Error {
+        let why = format!("no answer within {}s", timeout.as_secs());
         Error::Unreachable {
             node: self.info.name.clone(),
             source: std::io::Error::new(std::io::ErrorKind::TimedOut, why),
@@ -435,11 +440,11 @@ impl Host {
             } else {
                 "change"
             };
-            let began = clock::instant();
+            let started_at = clock::instant();
             tokio::select! {
                 biased;
-                reply = call_past_removals(call, |call| self.client.call(call)) => {
-                    self.noted(reply).inspect(|_| self.metrics.observe(kind, began))
+                reply = call_with_size_retry(call, |call| self.client.call(call)) => {
+                    self.probe_on_failure(reply).inspect(|_| self.metrics.observe(kind, started_at))
                 }
                 lost = self.lost() => Err(lost),
             }
@@ -459,23 +464,23 @@ impl Host {
         })
     }
 
-    /// A typed client, for requests whose replies only the manager reads. [`Self::answer`] performs them.
+    /// Returns a typed client for the manager's own requests. Run them with [`Self::answer`].
     pub fn docker(&self) -> Docker {
         typed(&self.client)
     }
 
-    /// Performs a request of [`Self::docker`] within `patience`. A refusal is an error with the engine's message.
+    /// Runs a request of [`Self::docker`] with a timeout. An error status becomes an error with the engine's message.
     pub async fn answer<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         request: impl Future<Output = Result<T, bollard::errors::Error>>,
     ) -> Result<T, Error> {
         self.ready()?;
         tokio::select! {
             biased;
-            answer = request => self.noted(answer.map_err(|error| from_bollard(&self.client, error))),
+            answer = request => self.probe_on_failure(answer.map_err(|error| from_bollard(&self.client, error))),
             lost = self.lost() => Err(lost),
-            () = tokio::time::sleep(patience) => Err(self.no_answer(patience)),
+            () = tokio::time::sleep(timeout) => Err(self.no_answer(timeout)),
         }
     }
 
@@ -490,13 +495,13 @@ impl Host {
             self.ready()?;
             tokio::select! {
                 biased;
-                reply = self.client.send(version, target, request) => self.noted(reply),
+                reply = self.client.send(version, target, request) => self.probe_on_failure(reply),
                 lost = self.lost() => Err(lost),
             }
         })
     }
 
-    /// Like [`Self::send`], for a long body, see `Client::send_long`.
+    /// Like [`Self::send`], for a large body. See [`Client::send_long`].
     pub fn send_long<'a>(
         &'a self,
         version: ApiVersion,
@@ -507,7 +512,7 @@ impl Host {
             self.ready()?;
             tokio::select! {
                 biased;
-                reply = self.client.send_long(version, target, request) => self.noted(reply),
+                reply = self.client.send_long(version, target, request) => self.probe_on_failure(reply),
                 lost = self.lost() => Err(lost),
             }
         })
@@ -524,7 +529,7 @@ impl Host {
             self.ready()?;
             tokio::select! {
                 biased;
-                reply = self.client.send_upgradable(version, target, request) => self.noted(reply),
+                reply = self.client.send_upgradable(version, target, request) => self.probe_on_failure(reply),
                 lost = self.lost() => Err(lost),
             }
         })
@@ -536,28 +541,28 @@ impl Host {
             self.ready()?;
             tokio::select! {
                 biased;
-                connection = self.client.dial() => self.noted(connection),
+                connection = self.client.dial() => self.probe_on_failure(connection),
                 lost = self.lost() => Err(lost),
             }
         })
     }
 
     /// Triggers a probe if a connection failed.
-    fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+    fn probe_on_failure<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if matches!(result, Err(Error::Unreachable { .. })) {
-            self.hint.notify_one();
+            self.probe_now.notify_one();
         }
         result
     }
 
-    /// Announces a change to a container, so that all its events lead to a single re-read.
+    /// Announces a change to a container, so that its events are coalesced into one refresh.
     pub async fn change(&self, container: ContainerId) -> Change {
-        let place = self.announce(Command::Hold(container)).await;
-        Change { place, container }
+        let permit = self.begin_change(Command::Hold(container)).await;
+        Change { permit, container }
     }
 
-    /// Reads a container again whose events may have been missed. Returns once the lists show it, or the node is lost. Its
-    /// resources count as outdated until it has been inspected, as after an update.
+    /// Refreshes a container whose events may have been missed. Returns once the inventory is current or the node is
+    /// down. As after an update, its resources are marked outdated until it has been inspected.
     pub fn refresh(&self, container: ContainerId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let read = async { self.change(container).await.finish(Some("update")).await };
@@ -571,74 +576,74 @@ impl Host {
 
     /// Announces that a container is being created.
     pub async fn creation(&self, request: RequestId) -> Creation {
-        let place = self.announce(Command::HoldCreate(request)).await;
-        Creation { place, request }
+        let permit = self.begin_change(Command::HoldCreate(request)).await;
+        Creation { permit, request }
     }
 
-    /// Announces a change to images, so that all its events lead to a single re-read.
+    /// Announces a change to images, so that its events are coalesced into one refresh.
     pub async fn change_images(&self) -> ImageChange {
-        ImageChange(self.announce(Command::HoldImages).await)
+        ImageChange(self.begin_change(Command::HoldImages).await)
     }
 
-    /// Reads one of the short lists again, and returns once it is up to date.
+    /// Refreshes a list, and returns once it is current.
     pub fn reread(&self, kind: ListKind) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let place = self.commands.clone().reserve_owned().await.ok();
-            end(place, |done| Command::Reread { kind, done }).await;
+            let permit = self.commands.clone().reserve_owned().await.ok();
+            end(permit, |done| Command::Refresh { kind, done }).await;
         })
     }
 
-    /// Sends the command that begins a change, and reserves a place in the queue for the one that ends it. Without that
-    /// place the end could be lost, and the container would be held for ever.
-    async fn announce(&self, beginning: Command) -> Option<Place> {
-        // The order matters: reserved places must not keep new commands out.
+    /// Sends the command that begins a change, and reserves a queue slot for the one that ends it. Otherwise the latter
+    /// could be dropped, and the container would be held forever.
+    async fn begin_change(&self, beginning: Command) -> Option<Permit> {
+        // Send first, so that reserved slots cannot block the commands that precede them.
         self.commands.send(beginning).await.ok()?;
         self.commands.clone().reserve_owned().await.ok()
     }
 }
 
-/// The advice when an endpoint leads to another engine than before.
+/// Returns the error message for an endpoint whose engine ID has changed.
 pub fn another_engine(tag: &NodeInfo, known: &str, found: &str) -> String {
     format!(
-        "the engine at {} is not the one that node {} was: its id is {found}, not {known}. If the node has a new address, \
-         use `flotilla node update --endpoint`. If the machine was replaced, or \
-         its engine got a new id, `flotilla node rm --force {}` and add it again: what it has of the cluster's containers \
-         is found by their labels",
+        "the engine at {} is not the one registered for node {}: its id is {found}, not {known}. If the node \
+         has a new address, use `flotilla node update --endpoint`. If the machine was replaced, or its engine \
+         got a new id, `flotilla node rm --force {}` and add it again: its managed containers are adopted by \
+         their labels",
         tag.endpoint, tag.name, tag.name
     )
 }
 
-/// A place in a watcher's queue. It is missing if the watcher is gone: the manager stops, or the node has left or has
-/// a new endpoint.
-type Place = mpsc::OwnedPermit<Command>;
+/// A reserved slot in a watcher's queue. There is none once the watcher has exited: at shutdown, or after the node was
+/// removed or got a new endpoint.
+type Permit = mpsc::OwnedPermit<Command>;
 
-/// Sends the command that ends a change, and waits until the lists show it.
-async fn end(place: Option<Place>, ending: impl FnOnce(oneshot::Sender<()>) -> Command) {
-    if let Some(place) = place {
-        let (done, shown) = oneshot::channel();
-        let queue = place.send(ending(done));
-        // A command for a watcher that has ended meanwhile stays in the queue, and is never dropped.
+/// Sends the command that ends a change, and waits until the inventory reflects it.
+async fn end(permit: Option<Permit>, ending: impl FnOnce(oneshot::Sender<()>) -> Command) {
+    if let Some(permit) = permit {
+        let (done, visible) = oneshot::channel();
+        let queue = permit.send(ending(done));
+        // If the watcher has exited, the command stays in the queue and is never dropped.
         tokio::select! {
             biased;
-            _ = shown => {}
+            _ = visible => {}
             () = queue.closed() => {}
         }
     }
 }
 
-/// A change that is under way. If it is dropped without [`Change::finish`], it counts as failed.
+/// A container change in progress. Dropping it without [`Change::finish`] marks it as failed.
 #[derive(Debug)]
 pub struct Change {
-    place: Option<Place>,
+    permit: Option<Permit>,
     container: ContainerId,
 }
 
 impl Change {
-    /// Ends the change after the engine's answer, and returns once the lists show it. `last` is the action of the last
-    /// event that the change causes, if any.
+    /// Completes the change after the engine has responded, and waits until the inventory reflects it. `last` is the
+    /// action of its final event, if any.
     pub async fn finish(mut self, last: Option<&'static str>) {
         let container = self.container;
-        end(self.place.take(), |done| Command::Settle {
+        end(self.permit.take(), |done| Command::Finish {
             container,
             last,
             done,
@@ -649,7 +654,7 @@ impl Change {
     /// Ends the change after the engine has removed the container.
     pub async fn removed(mut self) {
         let container = self.container;
-        end(self.place.take(), |done| Command::Removed {
+        end(self.permit.take(), |done| Command::Removed {
             container,
             done,
         })
@@ -659,21 +664,21 @@ impl Change {
 
 impl Drop for Change {
     fn drop(&mut self) {
-        if let Some(place) = self.place.take() {
-            place.send(Command::Abandon(self.container));
+        if let Some(permit) = self.permit.take() {
+            permit.send(Command::Abandon(self.container));
         }
     }
 }
 
-/// A change to images that is under way. If it is dropped without [`ImageChange::finish`], it counts as failed.
+/// An image change in progress. Dropping it without [`ImageChange::finish`] marks it as failed.
 #[derive(Debug)]
-pub struct ImageChange(Option<Place>);
+pub struct ImageChange(Option<Permit>);
 
 impl ImageChange {
-    /// Ends the change after the engine's answer, and returns once the lists show it. `touched` are the changed images,
-    /// by name or id. `last` is the action of the last event that the change causes.
+    /// Completes the change after the engine has responded, and waits until the inventory reflects it. `touched` has
+    /// the names or IDs of the changed images, and `last` is the action of the final event.
     pub async fn finish(mut self, touched: Vec<String>, last: &'static str) {
-        end(self.0.take(), |done| Command::SettleImages {
+        end(self.0.take(), |done| Command::FinishImages {
             touched,
             last,
             done,
@@ -684,25 +689,25 @@ impl ImageChange {
 
 impl Drop for ImageChange {
     fn drop(&mut self) {
-        if let Some(place) = self.0.take() {
-            place.send(Command::AbandonImages);
+        if let Some(permit) = self.0.take() {
+            permit.send(Command::AbandonImages);
         }
     }
 }
 
-/// A create that is under way. If it is dropped without [`Creation::finish`], it counts as failed.
+/// A create in progress. Dropping it without [`Creation::finish`] marks it as failed.
 #[derive(Debug)]
 pub struct Creation {
-    place: Option<Place>,
+    permit: Option<Permit>,
     request: RequestId,
 }
 
 impl Creation {
-    /// Ends the create after the engine's answer. Returns once the lists show the container, and its names for the
-    /// containers it links.
+    /// Completes the create after the engine has responded. Waits until the inventory has the container and its link
+    /// aliases.
     pub async fn finish(mut self, container: ContainerId, details: Details, linked: Vec<String>) {
         let request = self.request;
-        end(self.place.take(), |done| Command::SettleCreate {
+        end(self.permit.take(), |done| Command::FinishCreate {
             request,
             container,
             details,
@@ -715,8 +720,8 @@ impl Creation {
 
 impl Drop for Creation {
     fn drop(&mut self) {
-        if let Some(place) = self.place.take() {
-            place.send(Command::AbandonCreate(self.request));
+        if let Some(permit) = self.permit.take() {
+            permit.send(Command::AbandonCreate(self.request));
         }
     }
 }

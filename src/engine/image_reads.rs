@@ -1,19 +1,18 @@
-//! Reads a node's images again: all of them, or only those that were touched.
+//! Refreshes a node's images, in full or incrementally.
 //!
-//! An engine with containerd's image store needs 10 to 30 ms for each image that it lists, but sends an event for every
-//! change. So it lists its images once per session. After that, only the images named by an event or by one of the
-//! manager's changes are inspected. Other engines list all images in less time than one inspect takes, and send fewer
-//! events.
+//! An engine with containerd's image store takes 10 to 30 ms per listed image, but emits an event forevery change. Its
+//! images are therefore listed once per session, and afterwards inspected individually. Other engines list all images
+//! faster than they inspect one, and emit fewer events.
 //!
-//! | reason to read | request to the engine |
+//! | trigger | requests |
 //! | --- | --- |
-//! | an event, or a change by the manager | an inspect of the image |
-//! | a caller that needs everything up to now | its clock, and the events until then; an inspect of each image in them |
-//! | more than [`SINGLY_MAX`], or a read that failed | the list |
+//! | an event, or a change by the manager | inspect the image |
+//! | a caller needs a current list | get the engine's time and the events up to it; inspect their images |
+//! | more than [`MAX_INSPECTED_IMAGES`], or a failed read | list all images |
 //!
-//! `images_due.rs` decides which are read.
+//! [`crate::stale_images`] tracks which images to read.
 //!
-//! **Invariant**: if an image cannot be read singly, all are read.
+//! **Invariant**: a failed incremental refresh falls back to a full one.
 
 use std::collections::BTreeSet;
 
@@ -29,19 +28,18 @@ use jiff::Timestamp;
 use crate::call::EngineCall;
 use crate::error::Error;
 use crate::host::{Host, ListKind};
-use crate::reads::{in_time, read_list};
-use crate::stale_images::{Key, Task, Touched, key, names_left};
+use crate::reads::{read_list, with_timeout};
+use crate::stale_images::{EventKey, ImageRead, ImageRef, key, unresolved_names};
 
-/// With more touched images than this, the list is read instead.
-const SINGLY_MAX: usize = 32;
+/// With more stale images than this, the full list is read instead.
+const MAX_INSPECTED_IMAGES: usize = 32;
 
-/// Reads images again and stores them in the host. Returns the events that were covered by this read before the stream
-/// delivered them.
-pub(super) async fn read_images(host: &Host, task: Task) -> Result<Vec<Key>, Error> {
+/// Refreshes the host's images. Returns the events that this read covered before the stream delivered them.
+pub(super) async fn read_images(host: &Host, task: ImageRead) -> Result<Vec<EventKey>, Error> {
     if !task.all && host.facts().tells_of_each_image() {
-        match read_singly(host, task).await {
+        match read_incrementally(host, task).await {
             Err(error) if !error.is_transient() => {
-                tracing::debug!(%error, "images are read all at once");
+                tracing::debug!(%error, "falling back to a full image refresh");
             }
             done => return done,
         }
@@ -49,12 +47,12 @@ pub(super) async fn read_images(host: &Host, task: Task) -> Result<Vec<Key>, Err
     read_list(host, ListKind::Images).await.map(|()| Vec::new())
 }
 
-async fn read_singly(host: &Host, task: Task) -> Result<Vec<Key>, Error> {
+async fn read_incrementally(host: &Host, task: ImageRead) -> Result<Vec<EventKey>, Error> {
     let mut touched = task.touched;
     let mut ahead = Vec::new();
-    if let Some((since, heard)) = task.missed {
+    if let Some((since, received)) = task.missed {
         for (key, image) in missed(host, since).await? {
-            if !heard.contains(&key) {
+            if !received.contains(&key) {
                 touched.push(image);
                 ahead.push(key);
             }
@@ -64,16 +62,16 @@ async fn read_singly(host: &Host, task: Task) -> Result<Vec<Key>, Error> {
         .iter()
         .filter_map(|image| image.id.clone())
         .collect();
-    if ids.len() > SINGLY_MAX {
+    if ids.len() > MAX_INSPECTED_IMAGES {
         read_list(host, ListKind::Images).await?;
         return Ok(ahead);
     }
-    let mut found = look(host, ids).await?;
-    let (names, pulled) = names_left(touched, &host.images(), &found);
-    let by_name = look(host, names).await?;
+    let mut found = inspect_images(host, ids).await?;
+    let (names, pulled) = unresolved_names(touched, &host.images(), &found);
+    let by_name = inspect_images(host, names).await?;
     found.nameless.extend(by_name.nameless);
     let is_new = |id: &String| !found.there.contains(id) && !by_name.there.contains(id);
-    look(
+    inspect_images(
         host,
         found
             .nameless
@@ -83,17 +81,17 @@ async fn read_singly(host: &Host, task: Task) -> Result<Vec<Key>, Error> {
             .collect(),
     )
     .await?;
-    look(host, pulled).await?;
+    inspect_images(host, pulled).await?;
     Ok(ahead)
 }
 
-/// Inspects images by name or id, and stores the results in the host.
-async fn look(host: &Host, references: BTreeSet<String>) -> Result<FoundImages, Error> {
-    let mut looks = Vec::new();
+/// Inspects images by name or ID, and stores the results in the host.
+async fn inspect_images(host: &Host, references: BTreeSet<String>) -> Result<FoundImages, Error> {
+    let mut inspects = Vec::new();
     for reference in references {
         let target = Operation::ImageInspect.target(&[&reference]);
         let call = EngineCall::get(format!("{target}?manifests=1"));
-        let reply = in_time(host, host.client.call(call)).await?;
+        let reply = with_timeout(host, host.client.call(call)).await?;
         let inspected = match reply.status {
             StatusCode::NOT_FOUND => None,
             status if status.is_success() => Some(reply.body),
@@ -105,22 +103,22 @@ async fn look(host: &Host, references: BTreeSet<String>) -> Result<FoundImages, 
                 });
             }
         };
-        looks.push(Look {
+        inspects.push(Look {
             reference,
             inspected,
         });
     }
-    if looks.is_empty() {
+    if inspects.is_empty() {
         return Ok(FoundImages::default());
     }
-    let found = host.show_looks(&looks);
+    let found = host.apply_image_inspects(&inspects);
     found.map_err(|error| host.client.invalid_response(error))
 }
 
-/// Asks for the image events from `since` until the engine's present time. The stream alone does not suffice: it delivers
-/// events late, and never says that it is complete.
-async fn missed(host: &Host, since: i64) -> Result<Vec<(Key, Touched)>, Error> {
-    let info = in_time(host, host.client.ask(EngineCall::get("/info"))).await?;
+/// Fetches the image events from `since` to the engine's current time. The stream is not enough: it lags, and never
+/// signals that it has caught up.
+async fn missed(host: &Host, since: i64) -> Result<Vec<(EventKey, ImageRef)>, Error> {
+    let info = with_timeout(host, host.client.ask(EngineCall::get("/info"))).await?;
     let invalid_response = |error: &dyn std::fmt::Display| host.client.invalid_response(error);
     let info = View::parse(&info.body).map_err(|error| invalid_response(&error))?;
     let now: Timestamp = info
@@ -135,18 +133,18 @@ async fn missed(host: &Host, since: i64) -> Result<Vec<(Key, Touched)>, Error> {
     query.set("until", &seconds(now));
     query.set("filters", &filters.to_json());
     let call = EngineCall::get(format!("/events?{}", query.encode()));
-    let told = in_time(host, host.client.ask(call)).await?.body;
-    let lines = told.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let events = with_timeout(host, host.client.ask(call)).await?.body;
+    let lines = events.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     lines
         .filter(|line| !line.is_empty())
         .map(|line| {
             let event = Event::parse(line).map_err(|error| invalid_response(&error))?;
-            Ok((key(&event), Touched::by(&event)))
+            Ok((key(&event), ImageRef::by(&event)))
         })
         .collect()
 }
 
-/// Formats a time for engines. They take zero for no time at all.
+/// Formats a time for an events query. Avoids zero, which engines treat as unset.
 fn seconds(nanos: i64) -> String {
     let nanos = nanos.max(1);
     format!("{}.{:09}", nanos / 1_000_000_000, nanos % 1_000_000_000)

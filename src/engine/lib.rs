@@ -1,10 +1,12 @@
-//! Talks to Docker engines: requests, events, observed state, and health.
+//! The manager's side of Docker engines: requests, events, observed state and health.
 //!
-//! Only this module opens connections to engines. A [`Fleet`] holds the [`Host`]s. Each host has a verbatim client for
-//! requests that pass through, a typed client for the manager's own requests, a watcher that keeps the inventory up to
-//! date, and a probe.
+//! A [`Fleet`] has one [`Host`] per node. Each host has a raw [`Client`] for proxied requests, a typed client for the
+//! manager's own, a watcher that keeps the [`SharedInventory`] current, and a health probe. Connections come from
+//! `flotilla-transport`.
 //!
-//! **Invariant**: nothing here decides where work goes.
+//! Large async entry points return `BoxFuture`, so that they are compiled here and not in each crate that awaits them.
+//!
+//! **Invariant**: this crate makes no placement decisions.
 
 mod attach;
 mod call;
@@ -29,7 +31,7 @@ mod usage;
 mod watcher;
 
 pub use crate::event_log::{Happened, Ring};
-pub use crate::throttle::Turns;
+pub use crate::throttle::Throttle;
 pub use call::{EngineCall, EngineReply};
 pub use changes::Changes;
 pub use client::Client;

@@ -1,5 +1,4 @@
-//! Reads from an engine what it is, and its objects for the watcher: one container, the details that its list item lacks, and
-//! the short lists.
+//! The watcher's read requests: engine facts, single containers, inspects, and the image, network and volume lists.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,9 +27,9 @@ use crate::facts;
 use crate::host::{Host, ListKind};
 use crate::typed_client::{from_bollard, typed};
 
-/// Time limit for a read. A later change of the object reads it again.
+/// Timeout for a read. A later change of the object reads it again.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time limit for the list of all images. An engine with containerd's image store needs 10 to 30 ms for each.
+/// Timeout for the list of all images. An engine with containerd's image store needs 10 to 30 ms for each.
 const IMAGES_TIMEOUT: Duration = Duration::from_secs(120);
 /// The stop timeout of a container that has none of its own.
 const DEFAULT_STOP_SECONDS: i64 = 10;
@@ -41,13 +40,13 @@ const CLOSES_CONNECTIONS_ON_SHUTDOWN: ApiVersion = ApiVersion::new(1, 44);
 pub(super) struct Inspected {
     /// The state, as in `running` or `paused`.
     pub(super) state: String,
-    /// The CPU and memory that it may use.
+    /// Its CPU and memory request.
     pub(super) claim: Resources,
     /// The generic resources that it uses.
     pub(super) generic: Wishes,
     /// The host ports on which it may listen.
     pub(super) exposed: Box<[PublishedPort]>,
-    /// The containers that it depends on, by name or id.
+    /// The containers that it depends on, by name or ID.
     pub(super) needs: Box<[String]>,
     /// Its hostname and name servers.
     pub(super) dns: Option<Arc<ContainerDns>>,
@@ -55,22 +54,22 @@ pub(super) struct Inspected {
     pub(super) stop_timeout: Option<u32>,
     /// True if its engine removes it when it exits.
     pub(super) auto_remove: bool,
-    /// Its names for other containers.
+    /// Its legacy links.
     pub(super) links: Vec<Link>,
     /// The time of its creation, in nanoseconds since 1970.
     pub(super) created: Option<i64>,
     /// The time of its last start. `None` if it was never started.
     pub(super) started: Option<i64>,
-    /// The time of its last end. `None` if it has never ended.
+    /// The time of its last exit. `None` if it has never exited.
     pub(super) finished: Option<i64>,
 }
 
-/// Asks the engine for its identity and facts, and sets the client's API versions. Fails with [`Error::Incompatible`] if
-/// the engine is too old or too new for a cluster.
+/// Fetches the engine's facts, and sets the client's API versions. Fails with [`Error::Incompatible`] if the engine is
+/// too old or too new.
 pub(super) async fn read_facts(client: &Arc<Client>) -> Result<Facts, Error> {
-    let asked = typed(client).version().await;
+    let response = typed(client).version().await;
     let version =
-        asked.map_err(|error| facts::plain_where_tls_is_due(from_bollard(client, error)))?;
+        response.map_err(|error| facts::explain_missing_tls(from_bollard(client, error)))?;
     let window = facts::window(client.node(), &version)?;
     client.set_window(window);
     let info = client.ask(EngineCall::get("/info")).await?.body;
@@ -84,7 +83,7 @@ pub(super) async fn read_container(
     id: ContainerId,
 ) -> Result<Option<Box<Container>>, Error> {
     let target = format!("/containers/json?all=1&filters=%7B%22id%22%3A%5B%22{id}%22%5D%7D");
-    let body = in_time(host, host.client.ask(EngineCall::get(target)))
+    let body = with_timeout(host, host.client.ask(EngineCall::get(target)))
         .await?
         .body;
     let items: Vec<&RawValue> =
@@ -99,7 +98,7 @@ pub(super) async fn read_container(
             host.reread(ListKind::Networks).await;
             Ok(())
         };
-        in_time(host, reread).await?;
+        with_timeout(host, reread).await?;
     }
     let container =
         Container::read(item, &host.info).map_err(|error| host.client.invalid_response(error))?;
@@ -109,7 +108,7 @@ pub(super) async fn read_container(
     Ok(Some(Box::new(container)))
 }
 
-/// Returns true if a list item has the id of a user-defined network that the engine has not listed.
+/// Returns true if a list item has the ID of a user-defined network that the engine has not listed.
 fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
     let Ok(head) = Head::parse(item) else {
         return false;
@@ -122,20 +121,20 @@ fn has_unknown_network(host: &Host, item: &[u8]) -> bool {
     })
 }
 
-/// Fails if the engine is shutting down, so that a task which it has stopped for that is not taken for complete. Every engine
-/// stops listening before it stops its containers.
+/// Fails if the engine is shutting down, so that a task stopped by the shutdown is not mistaken for complete. Engines
+/// stop listening before they stop their containers.
 async fn check_not_shutting_down(host: &Host) -> Result<(), Error> {
     if host.client.window().max >= CLOSES_CONNECTIONS_ON_SHUTDOWN {
         return Ok(());
     }
     let ping = Request::new(empty());
     let on_new_connection = host.client.send_long(ApiVersion::MAX, "/_ping", ping);
-    in_time(host, on_new_connection).await.map(drop)
+    with_timeout(host, on_new_connection).await.map(drop)
 }
 
 /// Reads the details that list items lack.
 pub(super) async fn inspect(host: &Host, id: ContainerId) -> Result<Inspected, Error> {
-    let body = in_time(
+    let body = with_timeout(
         host,
         host.client
             .ask(EngineCall::get(format!("/containers/{id}/json"))),
@@ -175,7 +174,7 @@ fn stop_timeout(inspect: View<'_>) -> Option<u32> {
     seconds.unwrap_or(DEFAULT_STOP_SECONDS).try_into().ok()
 }
 
-/// The ports that a container on its host's network exposes.
+/// Returns the ports that a container on its host's network exposes.
 fn exposed_on_host(summary: &Summary<'_>) -> Box<[PublishedPort]> {
     if summary.network_mode != "host" {
         return Box::default();
@@ -186,7 +185,7 @@ fn exposed_on_host(summary: &Summary<'_>) -> Box<[PublishedPort]> {
         .collect()
 }
 
-/// Reads one of the short lists again and stores it in the host.
+/// Fetches a list and stores it in the host.
 pub(super) async fn read_list(host: &Host, kind: ListKind) -> Result<(), Error> {
     let (target, limit) = match kind {
         ListKind::Images => ("/images/json", IMAGES_TIMEOUT),
@@ -198,20 +197,20 @@ pub(super) async fn read_list(host: &Host, kind: ListKind) -> Result<(), Error> 
         .body;
     let invalid_response = |error| host.client.invalid_response(error);
     match kind {
-        ListKind::Images => host.show_images(Images::read(&body).map_err(invalid_response)?),
+        ListKind::Images => host.set_images(Images::read(&body).map_err(invalid_response)?),
         ListKind::Networks => {
             let (networks, own) =
                 Networks::read(&body, host.info.cluster).map_err(invalid_response)?;
             host.info.networks.listed(own);
-            host.show_networks(networks);
+            host.set_networks(networks);
         }
-        ListKind::Volumes => host.show_volumes(Volumes::read(&body).map_err(invalid_response)?),
+        ListKind::Volumes => host.set_volumes(Volumes::read(&body).map_err(invalid_response)?),
     }
     Ok(())
 }
 
-/// Applies the usual time limit to a read.
-pub(super) async fn in_time<T>(
+/// Applies the default read timeout.
+pub(super) async fn with_timeout<T>(
     host: &Host,
     read: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {

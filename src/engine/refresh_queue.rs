@@ -1,43 +1,43 @@
-//! Decides which objects of one engine to read again, and when. Pure: the watcher performs the reads.
+//! Schedules refreshes of one engine's objects. Pure; the watcher performs the reads.
 //!
-//! An event says that an object changed, but not how. So each event leads to one re-read of its object. Two re-reads of
-//! one object never overlap: changes during a re-read lead to one more after it. A change by the manager itself *holds*
-//! its object. The events of that change wait, and one re-read after the engine's answer covers them all. That re-read
-//! begins only once the last event of the change has come or is overdue, so that no later event causes another one.
+//! An event reports that an object changed but not how, so it triggers a refresh. Refreshes of one object never
+//! overlap: changes during one are coalesced into the next. A change by the manager *holds* its object, so that a
+//! single refresh after the engine's response covers all its events. That refresh starts once the change's final event
+//! has arrived or timed out, so that no trailing event triggers another.
 //!
-//! **Invariant**: a waiter wakes only after a re-read that began after its change was done.
+//! **Invariant**: a waiter is woken only by a refresh that started after its change completed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// Time to wait for the last event of the manager's own change after the engine's answer. Engines send events before they
-/// answer, so it has nearly always come already.
-pub(super) const EVENT_PATIENCE: Duration = Duration::from_millis(20);
+/// How long to wait for a change's final event after the engine's response. Engines emit events before they respond, so
+/// it has nearly always arrived.
+pub(super) const EVENT_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The objects to read again, the waiters for them, and the held ones. `K` identifies an object, `W` is a waiter.
+/// Pending refreshes, with their holds and waiters. `K` identifies an object, and `W` is a waiter.
 #[derive(Debug)]
-pub(super) struct Rereads<K, W> {
+pub(super) struct RefreshQueue<K, W> {
     objects: BTreeMap<K, Object<W>>,
     last_read: Read,
 }
 
-/// The number of one re-read. A result with an outdated number is ignored.
+/// The sequence number of a refresh. Results with an outdated number are ignored.
 pub(super) type Read = u64;
 
 #[derive(Debug)]
 struct Object<W> {
-    /// The number of the manager's own changes under way.
+    /// The number of the manager's own changes in progress.
     held: u32,
-    /// The re-read under way.
+    /// The refresh in progress.
     running: Option<Read>,
-    /// True if a change happened that the re-read under way may not show.
+    /// True if the running refresh may have missed a change.
     stale: bool,
     /// The actions of events that came while the object was held.
     seen: VecDeque<String>,
     /// A finished change whose last event has not come yet.
     awaited: Option<Awaited>,
-    /// The time at which the object is read again in any case.
-    again_at: Option<Instant>,
+    /// The time of a scheduled refresh.
+    retry_at: Option<Instant>,
     served: Vec<W>,
     next: Vec<W>,
 }
@@ -48,7 +48,7 @@ struct Awaited {
     until: Instant,
 }
 
-/// Most actions remembered during one change.
+/// Maximum number of actions recorded during one change.
 const SEEN_MAX: usize = 16;
 
 impl<W> Default for Object<W> {
@@ -59,14 +59,14 @@ impl<W> Default for Object<W> {
             stale: false,
             seen: VecDeque::new(),
             awaited: None,
-            again_at: None,
+            retry_at: None,
             served: vec![],
             next: vec![],
         }
     }
 }
 
-impl<K, W> Default for Rereads<K, W> {
+impl<K, W> Default for RefreshQueue<K, W> {
     fn default() -> Self {
         Self {
             objects: BTreeMap::new(),
@@ -80,12 +80,12 @@ impl<K, W> Default for Rereads<K, W> {
 pub(super) enum Step {
     /// Nothing to do.
     Wait,
-    /// Read the object again.
+    /// Start a refresh.
     Start(Read),
 }
 
-impl<K: Ord + Clone, W> Rereads<K, W> {
-    /// Takes an event about the object.
+impl<K: Ord + Clone, W> RefreshQueue<K, W> {
+    /// Records an event for the object.
     pub(super) fn event(&mut self, key: &K, action: &str) -> Step {
         let object = self.objects.entry(key.clone()).or_default();
         if object.held > 0 {
@@ -107,24 +107,24 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         object.start(&mut self.last_read)
     }
 
-    /// Schedules one more re-read at `at`, because the last result may be outdated.
-    pub(super) fn again_at(&mut self, key: &K, at: Instant) {
-        self.objects.entry(key.clone()).or_default().again_at = Some(at);
+    /// Schedules one more refresh at `at`, because the last result may be outdated.
+    pub(super) fn retry_at(&mut self, key: &K, at: Instant) {
+        self.objects.entry(key.clone()).or_default().retry_at = Some(at);
     }
 
-    /// Begins a change by the manager to the object.
+    /// Holds the object while the manager changes it.
     pub(super) fn hold(&mut self, key: &K) {
         self.objects.entry(key.clone()).or_default().held += 1;
     }
 
-    /// Returns true if a change by the manager to the object is under way.
+    /// Returns true if a change by the manager to the object is in progress.
     pub(super) fn is_held(&self, key: &K) -> bool {
         let object = self.objects.get(key);
         object.is_some_and(|object| object.held > 0)
     }
 
-    /// Ends a change after the engine's answer. `last` is the change's last event, if it has one and events flow.
-    /// `waiter` wakes when the lists show the change.
+    /// Releases a hold after the engine's response. `last` is the action of the change's final event, if one is
+    /// expected. `waiter` is woken when the inventory reflects the change.
     pub(super) fn finish(
         &mut self,
         key: &K,
@@ -141,7 +141,7 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         }
         match missing {
             Some(action) => {
-                let until = now + EVENT_PATIENCE;
+                let until = now + EVENT_TIMEOUT;
                 object.awaited = Some(Awaited { action, until });
                 Step::Wait
             }
@@ -149,7 +149,7 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         }
     }
 
-    /// Ends a failed change. Events that came meanwhile now lead to a re-read.
+    /// Releases the hold of a failed change. Events that arrived meanwhile trigger a refresh.
     pub(super) fn abandon(&mut self, key: &K) -> Step {
         let Some(object) = self.objects.get_mut(key) else {
             return Step::Wait;
@@ -162,17 +162,17 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         if std::mem::take(&mut object.stale) {
             return object.start(&mut self.last_read);
         }
-        self.tidy(key);
+        self.remove_if_idle(key);
         Step::Wait
     }
 
-    /// Returns true if this re-read is still the object's current one.
+    /// Returns true if this refresh is still the object's current one.
     pub(super) fn is_current(&self, key: &K, read: Read) -> bool {
         let object = self.objects.get(key);
         object.is_some_and(|object| object.running == Some(read))
     }
 
-    /// Ends a re-read. Returns the waiters that it serves, and the next step.
+    /// Completes a refresh. Returns the waiters to wake, and the next step.
     pub(super) fn finished(&mut self, key: &K) -> (Vec<W>, Step) {
         let Some(object) = self.objects.get_mut(key) else {
             return (vec![], Step::Wait);
@@ -185,21 +185,21 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         } else {
             Step::Wait
         };
-        self.tidy(key);
+        self.remove_if_idle(key);
         (served, step)
     }
 
-    /// Notes a failed re-read. Its waiters are served by the next one, which begins at `again`.
+    /// Records a failed refresh. Its waiters move to the retry at `again`.
     pub(super) fn failed(&mut self, key: &K, again: Instant) {
         let object = self.objects.entry(key.clone()).or_default();
         object.running = None;
         let mut waiting = std::mem::take(&mut object.served);
         waiting.append(&mut object.next);
         object.next = waiting;
-        object.again_at = Some(again);
+        object.retry_at = Some(again);
     }
 
-    /// Forgets an object that is gone, and returns all its waiters. The result of a re-read under way will be ignored.
+    /// Forgets an object that is gone, and returns all its waiters. The result of a refresh in progress will be ignored.
     pub(super) fn gone(&mut self, key: &K) -> Vec<W> {
         let Some(mut object) = self.objects.remove(key) else {
             return vec![];
@@ -218,17 +218,17 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
             .collect()
     }
 
-    /// Starts re-reads of objects whose last event has not come by `now`, or whose scheduled time has come.
+    /// Starts refreshes of objects whose last event has not come by `now`, or whose scheduled time has come.
     pub(super) fn overdue(&mut self, now: Instant) -> Vec<(K, Read)> {
         let mut due = vec![];
         for (key, object) in &mut self.objects {
             let awaited = object.awaited.as_ref().is_some_and(|a| a.until <= now);
-            let again = object.again_at.is_some_and(|at| at <= now);
+            let again = object.retry_at.is_some_and(|at| at <= now);
             if awaited {
                 object.awaited = None;
             }
             if again {
-                object.again_at = None;
+                object.retry_at = None;
             }
             if (awaited || again)
                 && let Step::Start(read) = object.start(&mut self.last_read)
@@ -239,22 +239,22 @@ impl<K: Ord + Clone, W> Rereads<K, W> {
         due
     }
 
-    /// The time at which [`Self::overdue`] next has something to do.
+    /// Returns when to call [`Self::overdue`] next.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let deadlines = |object: &Object<W>| {
             let awaited = object.awaited.as_ref().map(|awaited| awaited.until);
-            [awaited, object.again_at]
+            [awaited, object.retry_at]
         };
         self.objects.values().flat_map(deadlines).flatten().min()
     }
 
-    fn tidy(&mut self, key: &K) {
+    fn remove_if_idle(&mut self, key: &K) {
         let idle = self.objects.get(key).is_some_and(|o| {
             o.held == 0
                 && o.running.is_none()
                 && !o.stale
                 && o.awaited.is_none()
-                && o.again_at.is_none()
+                && o.retry_at.is_none()
                 && o.next.is_empty()
                 && o.served.is_empty()
         });
@@ -285,7 +285,7 @@ mod tests {
     /// Runs a script of one object, and compares the watcher's steps: `start`, `wake:N`.
     fn check(script: &str, expected: &str) {
         let start = flotilla_runtime::clock::instant();
-        let mut rereads = Rereads::<(), u32>::default();
+        let mut refreshes = RefreshQueue::<(), u32>::default();
         let mut done = vec![];
         let note = |step: Step, done: &mut Vec<String>| {
             if matches!(step, Step::Start(_)) {
@@ -295,26 +295,26 @@ mod tests {
         for word in script.split(' ') {
             let (verb, argument) = word.split_once(':').unwrap_or((word, ""));
             match verb {
-                "event" => note(rereads.event(&(), argument), &mut done),
-                "hold" => rereads.hold(&()),
+                "event" => note(refreshes.event(&(), argument), &mut done),
+                "hold" => refreshes.hold(&()),
                 "settle" => {
                     let last = (!argument.is_empty()).then_some("start");
-                    note(rereads.finish(&(), last, Some(1), start), &mut done);
+                    note(refreshes.finish(&(), last, Some(1), start), &mut done);
                 }
-                "abandon" => note(rereads.abandon(&()), &mut done),
+                "abandon" => note(refreshes.abandon(&()), &mut done),
                 "finished" => {
-                    let (served, step) = rereads.finished(&());
+                    let (served, step) = refreshes.finished(&());
                     done.extend(served.iter().map(|w| format!("wake:{w}")));
                     note(step, &mut done);
                 }
                 "late" => done.extend(
-                    rereads
-                        .overdue(start + EVENT_PATIENCE)
+                    refreshes
+                        .overdue(start + EVENT_TIMEOUT)
                         .iter()
                         .map(|_| "start".to_owned()),
                 ),
-                "failed" => rereads.failed(&(), start + EVENT_PATIENCE),
-                "gone" => done.extend(rereads.gone(&()).iter().map(|w| format!("wake:{w}"))),
+                "failed" => refreshes.failed(&(), start + EVENT_TIMEOUT),
+                "gone" => done.extend(refreshes.gone(&()).iter().map(|w| format!("wake:{w}"))),
                 other => panic!("no such step: {other}"),
             }
         }
@@ -322,12 +322,12 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_reread() {
+    fn event_triggers_one_refresh() {
         check("event:start finished", "start");
     }
 
     #[test]
-    fn events_during_a_reread_make_one_more() {
+    fn events_during_a_refresh_are_coalesced() {
         check(
             "event:start event:die event:oom finished finished",
             "start start",
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn our_own_change_is_one_reread_however_many_events_it_causes() {
+    fn events_of_a_held_object_are_coalesced() {
         check(
             "hold event:connect event:start settle:start finished",
             "start wake:1",
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reread_waits_for_the_last_event_of_our_change() {
+    fn refresh_waits_for_the_final_event() {
         check(
             "hold settle:start event:connect event:start finished",
             "start wake:1",
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_is_not_served_by_a_reread_that_began_before_its_change_was_done() {
+    fn waiter_is_not_woken_by_an_earlier_refresh() {
         check(
             "event:die hold settle finished finished",
             "start start wake:1",
@@ -360,24 +360,24 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_failed_leaves_nothing_behind() {
+    fn failed_change_releases_its_hold() {
         check("hold abandon", "");
         check("hold event:die abandon finished", "start");
     }
 
     #[test]
-    fn who_waits_for_a_reread_that_failed_is_served_by_the_next() {
+    fn failed_refresh_is_retried_for_its_waiters() {
         check("hold settle failed late finished", "start start wake:1");
         check("event:die failed late finished", "start start");
     }
 
     #[test]
-    fn who_waits_for_an_object_that_vanished_is_served() {
+    fn removal_wakes_waiters() {
         check("hold settle:start gone", "wake:1");
     }
 
     #[test]
-    fn a_waiter_does_not_wait_for_somebody_elses_long_change() {
+    fn waiter_is_not_blocked_by_another_hold() {
         check("hold hold settle finished", "start wake:1");
         check(
             "hold hold settle hold settle finished finished",
@@ -386,34 +386,34 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_an_object_that_went_meanwhile_is_not_its_own() {
-        let mut rereads = Rereads::<u8, u32>::default();
-        let Step::Start(read) = rereads.event(&1, "start") else {
+    fn removal_invalidates_a_running_refresh() {
+        let mut refreshes = RefreshQueue::<u8, u32>::default();
+        let Step::Start(read) = refreshes.event(&1, "start") else {
             panic!("an event is a read");
         };
-        assert!(rereads.is_current(&1, read));
-        assert!(rereads.gone(&1).is_empty());
-        assert!(!rereads.is_current(&1, read));
-        let _ = rereads.event(&1, "die");
-        assert!(!rereads.is_current(&1, read));
+        assert!(refreshes.is_current(&1, read));
+        assert!(refreshes.gone(&1).is_empty());
+        assert!(!refreshes.is_current(&1, read));
+        let _ = refreshes.event(&1, "die");
+        assert!(!refreshes.is_current(&1, read));
     }
 
     #[test]
-    fn an_object_is_read_again_when_it_was_asked_for() {
-        let mut rereads = Rereads::<u8, u32>::default();
+    fn scheduled_refresh_starts_at_its_deadline() {
+        let mut refreshes = RefreshQueue::<u8, u32>::default();
         let now = flotilla_runtime::clock::instant();
-        rereads.again_at(&1, now + EVENT_PATIENCE);
-        assert_eq!(rereads.next_deadline(), Some(now + EVENT_PATIENCE));
-        assert!(rereads.overdue(now).is_empty());
-        assert_eq!(rereads.overdue(now + EVENT_PATIENCE).len(), 1);
-        assert_eq!(rereads.next_deadline(), None);
+        refreshes.retry_at(&1, now + EVENT_TIMEOUT);
+        assert_eq!(refreshes.next_deadline(), Some(now + EVENT_TIMEOUT));
+        assert!(refreshes.overdue(now).is_empty());
+        assert_eq!(refreshes.overdue(now + EVENT_TIMEOUT).len(), 1);
+        assert_eq!(refreshes.next_deadline(), None);
     }
 
     #[test]
-    fn an_object_that_nobody_asks_about_is_forgotten() {
-        let mut rereads = Rereads::<u8, ()>::default();
-        let _ = rereads.event(&1, "start");
-        let _ = rereads.finished(&1);
-        assert!(rereads.objects.is_empty());
+    fn idle_entries_are_removed() {
+        let mut refreshes = RefreshQueue::<u8, ()>::default();
+        let _ = refreshes.event(&1, "start");
+        let _ = refreshes.finished(&1);
+        assert!(refreshes.objects.is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! The inventory, shared between tasks: one lock that is held briefly, and notes of what has changed.
+//! The inventory behind a briefly held lock, with change tracking.
 //!
-//! Readers take `Arc`s out and go on without the lock. A decision holds the lock until it is made
+//! Most readers clone `Arc`s and release the lock. A scheduling decision holds it throughout
 //! ([`SharedInventory::read`]).
 //!
-//! **Invariant**: nothing awaits while the lock is held. A thread that holds it for reading may lock it for reading
-//! again, because readers never wait for a waiting writer.
+//! **Invariant**: the lock is never held across an await. Read locks are reentrant, because readers do not queue behind
+//! a waiting writer.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -26,43 +26,43 @@ pub struct SharedInventory {
     inventory: RwLock<Inventory>,
     publishers: Publishers,
     changes: Arc<Changes>,
-    register: OnceLock<Register>,
+    register: OnceLock<Classifier>,
 }
 
-/// The function that compares a container with the cluster's records.
-struct Register(Box<dyn Fn(&Container) -> Standing + Send + Sync>);
+/// Classifies a container against the committed state.
+struct Classifier(Box<dyn Fn(&Container) -> Standing + Send + Sync>);
 
-impl std::fmt::Debug for Register {
+impl std::fmt::Debug for Classifier {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Register")
     }
 }
 
-/// The containers with published ports, now or before, that have changed since the last look.
+/// The dirty set of containers that have or had published ports.
 #[derive(Debug)]
 struct Publishers {
     changed: Mutex<Option<BTreeSet<ContainerId>>>,
-    news: watch::Sender<u64>,
+    revision: watch::Sender<u64>,
 }
 
 impl Default for Publishers {
     fn default() -> Self {
         Self {
             changed: Mutex::default(),
-            news: watch::Sender::new(0),
+            revision: watch::Sender::new(0),
         }
     }
 }
 
 impl Publishers {
-    /// Notes changed containers. Without a follower nothing is kept.
+    /// Marks containers as changed. Does nothing without a subscriber.
     fn note(&self, containers: impl IntoIterator<Item = ContainerId>) {
         let mut changed = self.changed.lock();
         let Some(changed) = &mut *changed else { return };
         let before = changed.len();
         changed.extend(containers);
         if changed.len() > before {
-            self.news.send_modify(|count| *count += 1);
+            self.revision.send_modify(|count| *count += 1);
         }
     }
 }
@@ -73,26 +73,26 @@ impl SharedInventory {
         self.inventory.read_recursive()
     }
 
-    /// The changes that the scheduler and reconciliation depend on.
+    /// Returns the changes that the scheduler and reconciliation depend on.
     pub fn changes(&self) -> &Arc<Changes> {
         &self.changes
     }
 
-    /// Notes the node of an unmanaged container, since such containers use its resources.
+    /// Marks the node of an unmanaged container as changed, since the container uses its capacity.
     fn note_if_unmanaged(&self, container: &Container) {
         if container.request.is_none() {
             self.changes.note(container.host.id);
         }
     }
 
-    /// Sets the function that decides how containers with labels of the cluster are shown. Call it once.
+    /// Sets the classifier that decides how containers with cluster labels are listed. Must be called at most once.
     pub fn register(&self, register: impl Fn(&Container) -> Standing + Send + Sync + 'static) {
-        let said_before = self.register.set(Register(Box::new(register)));
-        debug_assert!(said_before.is_ok(), "said twice");
+        let result = self.register.set(Classifier(Box::new(register)));
+        debug_assert!(result.is_ok(), "the classifier is already set");
     }
 
-    /// The container as lists show it, or `None` if it is hidden.
-    fn as_it_stands(&self, container: Container) -> Option<Container> {
+    /// Returns the container as it should be listed, or `None` if it is hidden.
+    fn classify(&self, container: Container) -> Option<Container> {
         if container.is_helper() {
             return None;
         }
@@ -112,8 +112,8 @@ impl SharedInventory {
         let mut node = Node::clone(&observed.load());
         change(&mut node);
         let node = Arc::new(node);
-        let shows = |node: &Node| node.is_up() && node.is_listed;
-        let shows_again = shows(&node) && !shows(&observed.load());
+        let is_current = |node: &Node| node.is_up() && node.is_listed;
+        let became_current = is_current(&node) && !is_current(&observed.load());
         observed.store(Arc::clone(&node));
         let id = node.info.id;
         // A probe may end after its host has left the fleet, or was replaced by one with another address.
@@ -122,9 +122,9 @@ impl SharedInventory {
             inventory.put_node(node);
         }
         drop(inventory);
-        let containers = shows_again.then_some(Key::ContainersOf(id));
+        let containers = became_current.then_some(Key::ContainersOf(id));
         self.changes
-            .note_keys(containers.into_iter().chain([Key::Node(id)]));
+            .mark_keys(containers.into_iter().chain([Key::Node(id)]));
     }
 
     /// Updates the set of nodes that became unreachable together. `contact` describes one node.
@@ -145,7 +145,7 @@ impl SharedInventory {
         let members: Vec<_> = members.map(|one| Key::Node(one.node)).collect();
         inventory.outage = outage;
         drop(inventory);
-        self.changes.note_keys(members);
+        self.changes.mark_keys(members);
     }
 
     /// Records a node's observed state.
@@ -166,7 +166,7 @@ impl SharedInventory {
             self.note_switch(&switch);
             return self.inventory.write().switches.put(switch);
         }
-        let Some(container) = self.as_it_stands(container) else {
+        let Some(container) = self.classify(container) else {
             self.remove(&id);
             return;
         };
@@ -175,16 +175,16 @@ impl SharedInventory {
         for one in before.iter().chain([&container]) {
             self.note_if_unmanaged(one);
         }
-        self.note_keys(before.iter().chain([&container]));
+        self.mark_keys(before.iter().chain([&container]));
         let publishes = publishes(&container) || before.is_some_and(|before| publishes(&before));
         self.publishers.note(publishes.then_some(id));
     }
 
-    /// Notes changed containers of the cluster, and the nodes of unmanaged ones that are in its networks.
-    fn note_keys<'a>(&self, changed: impl IntoIterator<Item = &'a Arc<Container>>) {
+    /// Marks managed containers as changed, and the nodes of unmanaged ones that are in cluster networks.
+    fn mark_keys<'a>(&self, changed: impl IntoIterator<Item = &'a Arc<Container>>) {
         let mut keys = BTreeSet::new();
         for container in changed {
-            keys.extend(crossing(container));
+            keys.extend(overlay_keys(container));
             match container.request {
                 Some(_) => drop(keys.insert(Key::Container(container.id))),
                 None if container.superseded.is_some() || !container.networks.is_empty() => {
@@ -193,13 +193,13 @@ impl SharedInventory {
                 None => {}
             }
         }
-        self.changes.note_keys(keys);
+        self.changes.mark_keys(keys);
     }
 
     fn note_switch(&self, switch: &Container) {
         let network = switch.switch_of.map(Key::Network);
         let node = Key::Node(switch.host.id);
-        self.changes.note_keys(network.into_iter().chain([node]));
+        self.changes.mark_keys(network.into_iter().chain([node]));
     }
 
     /// Removes a container, and returns its last known state.
@@ -207,7 +207,7 @@ impl SharedInventory {
         self.take(id, true)
     }
 
-    /// Takes a container out of the lists that its engine may still have, and returns its last known state.
+    /// Hides a container that may still exist on its engine, and returns its last known state.
     pub fn hide(&self, id: &ContainerId) -> Option<Arc<Container>> {
         self.take(id, false)
     }
@@ -226,12 +226,12 @@ impl SharedInventory {
             inventory.remove(id)
         };
         // This also applies to a container that was never listed: there may be a reservation for it.
-        self.changes.note_keys([Key::Container(*id)]);
+        self.changes.mark_keys([Key::Container(*id)]);
         if let Some(gone) = &gone {
             self.note_if_unmanaged(gone);
             if !gone.networks.is_empty() || gone.superseded.is_some() {
                 let node = Key::Node(gone.host.id);
-                self.changes.note_keys(crossing(gone).chain([node]));
+                self.changes.mark_keys(overlay_keys(gone).chain([node]));
             }
         }
         let publishes = gone.as_ref().is_some_and(|gone| publishes(gone));
@@ -247,17 +247,19 @@ impl SharedInventory {
         let switches = switches.into_iter().map(Arc::new).collect();
         self.inventory.write().switches.replace(node, switches);
         let containers = containers.into_iter();
-        let containers: Vec<_> = containers.filter_map(|c| self.as_it_stands(c)).collect();
+        let containers: Vec<_> = containers.filter_map(|c| self.classify(c)).collect();
         let now = containers.iter().filter(|c| publishes(c));
         let mut publishers: BTreeSet<_> = now.map(|container| container.id).collect();
-        let ours = containers.iter().filter(|c| c.request.is_some());
-        let mut keys: BTreeSet<_> = ours.map(|container| Key::Container(container.id)).collect();
-        keys.extend(containers.iter().flat_map(crossing));
+        let managed = containers.iter().filter(|c| c.request.is_some());
+        let mut keys: BTreeSet<_> = managed
+            .map(|container| Key::Container(container.id))
+            .collect();
+        keys.extend(containers.iter().flat_map(overlay_keys));
         let mut inventory = self.inventory.write();
         let before = inventory.replace_containers(node, containers);
         for gone in &before {
             if inventory.get(&gone.id).is_none() {
-                keys.extend(crossing(gone));
+                keys.extend(overlay_keys(gone));
                 inventory.note_destroyed(gone.id);
                 keys.insert(Key::Container(gone.id));
             }
@@ -265,7 +267,7 @@ impl SharedInventory {
         drop(inventory);
         // Some reserved containers may be missing from the list.
         keys.extend([Key::Node(node), Key::ContainersOf(node)]);
-        self.changes.note_keys(keys);
+        self.changes.mark_keys(keys);
         let before = before.iter().filter(|c| publishes(c));
         publishers.extend(before.map(|container| container.id));
         self.changes.note(node);
@@ -308,25 +310,25 @@ impl SharedInventory {
         }
         inventory.put(Arc::clone(&container));
         drop(inventory);
-        self.note_keys([&container]);
+        self.mark_keys([&container]);
         self.note_if_unmanaged(&container);
         self.publishers
             .note(publishes(&container).then_some(container.id));
     }
 
-    /// Begins to collect changed containers with published ports, for [`take_published`](Self::take_published). At first
-    /// all of them count as changed. The returned receiver signals changes.
+    /// Starts tracking containers with published ports for [`take_published`](Self::take_published), and marks all of
+    /// them as changed. The receiver signals further changes.
     pub fn follow_published(&self) -> watch::Receiver<u64> {
         let inventory = self.read();
         let publishers = inventory.containers().filter(|c| publishes(c));
         let changed = publishers.map(|container| container.id).collect();
         *self.publishers.changed.lock() = Some(changed);
-        self.publishers.news.subscribe()
+        self.publishers.revision.subscribe()
     }
 
-    /// The number of changes to containers with published ports since they are [followed](Self::follow_published).
+    /// Returns a counter of the changes since [`follow_published`](Self::follow_published).
     pub fn published_news(&self) -> u64 {
-        *self.publishers.news.borrow()
+        *self.publishers.revision.borrow()
     }
 
     /// Takes the containers whose ports or running state have changed since the last call.
@@ -365,7 +367,7 @@ impl SharedInventory {
     }
 }
 
-/// The answers of [`Inventory`], usable without holding the lock.
+/// Queries of [`Inventory`] whose results outlive the lock.
 impl SharedInventory {
     /// See [`Inventory::get`].
     pub fn get(&self, id: &ContainerId) -> Option<Arc<Container>> {
@@ -453,8 +455,8 @@ impl SharedInventory {
     }
 }
 
-/// The networks that cross hosts whose names change with a container.
-fn crossing(container: &Container) -> impl Iterator<Item = Key> {
+/// Returns the keys of a container's overlay networks, whose DNS records change with it.
+fn overlay_keys(container: &Container) -> impl Iterator<Item = Key> {
     let memberships = container.crossing.iter();
     memberships.map(|membership| Key::Network(membership.network))
 }

@@ -1,9 +1,10 @@
-//! Repeats a request for sizes that has met a container which is being removed.
+//! Retries size requests that race with a container removal.
 //!
-//! With containerd's image store, an engine removes a container's writable layer before it stops listing the container. A list
-//! with sizes, or the disk usage, fails as a whole in between. The manager removes containers by itself, so clients cannot avoid that.
+//! With containerd's image store, an engine deletes a container's writable layer before it stops listing the container.
+//! In between, listing with sizes and disk usage fail entirely. The manager removes containers on its own, so clients
+//! cannot avoid the race.
 //!
-//! **Invariant**: only reads are repeated, and only a few times.
+//! **Invariant**: only reads are retried, a bounded number of times.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use http::{Method, StatusCode};
 use crate::call::{EngineCall, EngineReply};
 use crate::error::Error;
 
-/// The pauses before the repetitions. A container whose layer is lost for good makes the request fail after the last.
+/// The delays before each retry. If a layer is permanently missing, the request fails after the last.
 const BACKOFF: [Duration; 4] = [
     Duration::from_millis(50),
     Duration::from_millis(200),
@@ -20,15 +21,15 @@ const BACKOFF: [Duration; 4] = [
     Duration::from_secs(1),
 ];
 
-/// Performs `call` with `send`, again if it asks for sizes and the engine misses a layer.
-pub(super) async fn call_past_removals<F: Future<Output = Result<EngineReply, Error>>>(
+/// Performs `call` with `send`, and retries a size request that fails on a missing layer.
+pub(super) async fn call_with_size_retry<F: Future<Output = Result<EngineReply, Error>>>(
     call: EngineCall,
     send: impl Fn(EngineCall) -> F,
 ) -> Result<EngineReply, Error> {
-    if asks_for_sizes(&call) {
+    if requests_sizes(&call) {
         for pause in BACKOFF {
             match send(call.clone()).await {
-                Ok(reply) if misses_a_layer(&reply) => {}
+                Ok(reply) if is_missing_layer(&reply) => {}
                 outcome => return outcome,
             }
             tokio::time::sleep(pause).await;
@@ -37,14 +38,14 @@ pub(super) async fn call_past_removals<F: Future<Output = Result<EngineReply, Er
     send(call).await
 }
 
-fn asks_for_sizes(call: &EngineCall) -> bool {
+fn requests_sizes(call: &EngineCall) -> bool {
     let (path, query) = call.target.split_once('?').unwrap_or((&call.target, ""));
     call.method == Method::GET
         && (path == "/system/df" || query.split('&').any(|pair| pair.starts_with("size=")))
 }
 
-fn misses_a_layer(reply: &EngineReply) -> bool {
-    // Engines answer 404 for the writable layer, and 500 for other snapshot errors.
+fn is_missing_layer(reply: &EngineReply) -> bool {
+    // Engines return 404 for the writable layer, and 500 for other snapshot errors.
     [StatusCode::NOT_FOUND, StatusCode::INTERNAL_SERVER_ERROR].contains(&reply.status) && {
         let message = reply.message();
         message.contains("snapshot")
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_sizes_that_meet_a_removal_are_requested_again() {
+    async fn only_size_requests_that_race_with_a_removal_are_retried() {
         let missing = "rw layer snapshot not found for container 17aa";
         for (target, message, failures, expected) in [
             ("/system/df", missing, 0, (1, true)),
@@ -84,7 +85,7 @@ mod tests {
                 }
                 std::future::ready(Ok(reply))
             };
-            let reply = call_past_removals(EngineCall::get(target), send).await;
+            let reply = call_with_size_retry(EngineCall::get(target), send).await;
             let is_ok = reply.expect("a reply").status.is_success();
             assert_eq!((sent.get(), is_ok), expected, "{target}: {message}");
         }

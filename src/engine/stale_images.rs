@@ -1,6 +1,6 @@
-//! Decides which of a node's images are read again.
+//! Tracks which of a node's images need a refresh.
 //!
-//! **Invariant**: no image is left out that an event or one of the manager's changes named.
+//! **Invariant**: every image named by an event or changed by the manager is refreshed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,100 +11,106 @@ use flotilla_model::inventory::{FoundImages, Images};
 const OUT_OF_ORDER_NANOS: i64 = 1_000_000_000;
 
 /// An event's identity: its time and its content.
-pub(super) type Key = (i64, String);
+pub(super) type EventKey = (i64, String);
 
-/// The images of a node that are to be read again.
+/// The images of a node that need a refresh.
 #[derive(Debug, Default)]
-pub(super) struct Due {
+pub(super) struct StaleImages {
     /// The images that events named.
-    told: BTreeMap<Key, Touched>,
-    /// The images that the manager's own changes touched, by name or id.
+    from_events: BTreeMap<EventKey, ImageRef>,
+    /// The images that the manager's own changes touched, by name or ID.
     changed: BTreeSet<String>,
-    /// True if a caller waits that may know of more changes than the events so far.
+    /// True if a waiting caller may know of changes whose events have not arrived.
     catch_up: bool,
-    /// True if nobody knows which images have changed.
+    /// True if a full refresh is needed.
     all: bool,
     /// Events whose images were read before the stream delivered them.
-    read_ahead: BTreeSet<Key>,
+    read_ahead: BTreeSet<EventKey>,
 }
 
-/// An image as an event names it.
+/// A reference to a changed image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Touched {
+pub(super) struct ImageRef {
     pub(super) id: Option<String>,
     pub(super) name: Option<String>,
-    /// True for a pull. The image that had the name before loses it, but only a moment later.
+    /// True for a pull. The previous image loses the name slightly later.
     pub(super) is_pulled: bool,
 }
 
-/// One read of images.
+/// The work of one refresh.
 #[derive(Debug)]
-pub(super) struct Task {
-    pub(super) touched: Vec<Touched>,
-    /// Events to ask the engine for, because the stream may not have delivered them: those since this time, except the
-    /// given ones.
-    pub(super) missed: Option<(i64, BTreeSet<Key>)>,
+pub(super) struct ImageRead {
+    pub(super) touched: Vec<ImageRef>,
+    /// Events to fetch because the stream may lag: those since this time, except the given ones.
+    pub(super) missed: Option<(i64, BTreeSet<EventKey>)>,
     pub(super) all: bool,
 }
 
-impl Due {
-    /// Takes an event from the stream. Returns false if the image was read since the event.
-    pub(super) fn told(&mut self, key: Key, event: &Event<'_>) -> bool {
-        let is_news = !self.read_ahead.remove(&key);
-        if is_news {
-            self.told.insert(key, Touched::by(event));
+impl StaleImages {
+    /// Records an event from the stream. Returns false if a read has already covered it.
+    pub(super) fn add_event(&mut self, key: EventKey, event: &Event<'_>) -> bool {
+        let has_changed = !self.read_ahead.remove(&key);
+        if has_changed {
+            self.from_events.insert(key, ImageRef::by(event));
         }
-        is_news
+        has_changed
     }
 
-    /// Notes the images that one of the manager's changes touched.
+    /// Records the images that the manager has changed.
     pub(super) fn changed(&mut self, images: Vec<String>) {
         self.changed.extend(images);
     }
 
-    /// Notes that a caller waits for everything up to now.
+    /// Makes the next read include events that the stream has not delivered yet.
     pub(super) fn catch_up(&mut self) {
         self.catch_up = true;
     }
 
-    /// Takes the images to read now. `heard` are the stream's last events, and `newest` is the time of the last one.
-    pub(super) fn take<'a>(&mut self, heard: impl Iterator<Item = &'a Key>, newest: i64) -> Task {
-        let told = std::mem::take(&mut self.told).into_values();
+    /// Takes the images to read now. `received` has the stream's recent events, and `newest` is the time of the last
+    /// one.
+    pub(super) fn take<'a>(
+        &mut self,
+        received: impl Iterator<Item = &'a EventKey>,
+        newest: i64,
+    ) -> ImageRead {
+        let from_events = std::mem::take(&mut self.from_events).into_values();
         let changed = std::mem::take(&mut self.changed).into_iter();
         let missed = std::mem::take(&mut self.catch_up).then(|| {
-            let heard = heard.filter(|(_, words)| words.starts_with("image "));
+            let received = received.filter(|(_, description)| description.starts_with("image "));
             (
                 newest.saturating_sub(OUT_OF_ORDER_NANOS),
-                heard.cloned().collect(),
+                received.cloned().collect(),
             )
         });
-        Task {
-            touched: told.chain(changed.map(Touched::reference)).collect(),
+        ImageRead {
+            touched: from_events
+                .chain(changed.map(ImageRef::reference))
+                .collect(),
             missed,
             all: std::mem::take(&mut self.all),
         }
     }
 
-    /// Notes a finished read that also covered the events in `ahead`. `heard` are the stream's events since then.
-    pub(super) fn read(&mut self, ahead: Vec<Key>, heard: &BTreeSet<&Key>) {
+    /// Records a finished read that also covered the events in `ahead`. `received` has the stream's recent events.
+    pub(super) fn read(&mut self, ahead: Vec<EventKey>, received: &BTreeSet<&EventKey>) {
         for key in ahead {
-            self.told.remove(&key);
-            if !heard.contains(&key) {
+            self.from_events.remove(&key);
+            if !received.contains(&key) {
                 self.read_ahead.insert(key);
             }
         }
     }
 
-    /// Has the next read cover all images, since nobody knows which have changed.
-    pub(super) fn lose_track(&mut self) {
+    /// Makes the next read a full refresh.
+    pub(super) fn invalidate_all(&mut self) {
         self.all = true;
     }
 }
 
-impl Touched {
-    /// The image of an event.
+impl ImageRef {
+    /// Returns the image of an event.
     pub(super) fn by(event: &Event<'_>) -> Self {
-        // A pull names the image in the place of the id. An image removed without a name has its id there.
+        // A pull event has the name in the ID field. An untag event of a nameless image has the ID in the name field.
         let name = match &*event.action {
             "pull" => Some(&*event.actor),
             "tag" | "untag" => event.attribute("name"),
@@ -133,15 +139,15 @@ fn is_id(reference: &str) -> bool {
 }
 
 /// Identifies an event.
-pub(super) fn key(event: &Event<'_>) -> Key {
-    let words = format!("{} {} {}", event.kind, event.action, event.actor);
-    (event.time_nanos, words)
+pub(super) fn key(event: &Event<'_>) -> EventKey {
+    let description = format!("{} {} {}", event.kind, event.action, event.actor);
+    (event.time_nanos, description)
 }
 
-/// The names that are looked up once the images with an id are found: those that may have moved, and those that a pull
-/// gave. Most names belong to images that were just inspected.
-pub(super) fn names_left(
-    touched: Vec<Touched>,
+/// Returns the names that remain to be inspected after the IDs: those that may have moved, and those that were pulled.
+/// Most names belong to images that were just inspected.
+pub(super) fn unresolved_names(
+    touched: Vec<ImageRef>,
     images: &Images,
     found: &FoundImages,
 ) -> (BTreeSet<String>, BTreeSet<String>) {
@@ -165,10 +171,10 @@ pub(super) fn names_left(
 mod tests {
     use super::*;
 
-    /// Reads `tag sha256:a web:1`: an action, the image and its name.
-    fn event<T>(text: &str, second: i64, with: impl FnOnce(Key, &Event<'_>) -> T) -> T {
-        let mut words = text.split(' ');
-        let mut word = || words.next().unwrap_or_default();
+    /// Parses `tag sha256:a web:1`: an action, an image ID and a name.
+    fn event<T>(text: &str, second: i64, with: impl FnOnce(EventKey, &Event<'_>) -> T) -> T {
+        let mut description = text.split(' ');
+        let mut word = || description.next().unwrap_or_default();
         let line = serde_json::json!({
             "Type": "image",
             "Action": word(),
@@ -183,9 +189,9 @@ mod tests {
     #[test]
     fn an_event_names_its_image() {
         let check = |text: &str, expected: [&str; 2]| {
-            let touched = event(text, 1, |_, event| Touched::by(event));
-            let words = [touched.id, touched.name].map(Option::unwrap_or_default);
-            assert_eq!(words, expected, "{text}");
+            let touched = event(text, 1, |_, event| ImageRef::by(event));
+            let description = [touched.id, touched.name].map(Option::unwrap_or_default);
+            assert_eq!(description, expected, "{text}");
         };
         check("tag sha256:a web:1", ["sha256:a", "web:1"]);
         check("untag sha256:a sha256:a", ["sha256:a", ""]);
@@ -194,23 +200,25 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_ahead_is_not_read_again() {
-        let mut due = Due::default();
-        let told = |due: &mut Due, text| event(text, 5, |key, event| due.told(key, event));
-        assert!(told(&mut due, "tag sha256:a web:1"));
-        due.changed(vec!["db:1".to_owned()]);
-        due.catch_up();
-        let heard = [(5_000_000_000, "image tag sha256:a".to_owned())];
-        let task = due.take(heard.iter(), 5_000_000_000);
+    fn prefetched_events_cause_no_second_read() {
+        let mut stale = StaleImages::default();
+        let add_event = |stale: &mut StaleImages, text| {
+            event(text, 5, |key, event| stale.add_event(key, event))
+        };
+        assert!(add_event(&mut stale, "tag sha256:a web:1"));
+        stale.changed(vec!["db:1".to_owned()]);
+        stale.catch_up();
+        let received = [(5_000_000_000, "image tag sha256:a".to_owned())];
+        let task = stale.take(received.iter(), 5_000_000_000);
         assert_eq!(task.touched.len(), 2);
-        let (since, but) = task.missed.expect("somebody waits");
+        let (since, but) = task.missed.expect("a catch-up was requested");
         assert_eq!((since, but.len()), (4_000_000_000, 1));
         // The read covered a later event, which the stream delivers now.
         let ahead = event("tag sha256:b db:2", 5, |key, _| key);
-        due.read(vec![ahead], &heard.iter().collect());
-        assert!(!told(&mut due, "tag sha256:b db:2"));
-        assert!(due.take(heard.iter(), 0).touched.is_empty());
-        due.lose_track();
-        assert!(due.take(heard.iter(), 0).all);
+        stale.read(vec![ahead], &received.iter().collect());
+        assert!(!add_event(&mut stale, "tag sha256:b db:2"));
+        assert!(stale.take(received.iter(), 0).touched.is_empty());
+        stale.invalidate_all();
+        assert!(stale.take(received.iter(), 0).all);
     }
 }

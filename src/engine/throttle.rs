@@ -1,38 +1,38 @@
-//! Paces work that all engines cause in the same moment: when a manager starts, and when its network comes back.
+//! Throttles the thundering herd when a manager starts or its network recovers.
 //!
-//! Done all at once, each part would wait for all others, miss its time limit, and hold its memory meanwhile.
+//! If all engines were synced at once, each sync would be slowed by the others, hold its memory and time out.
 //!
-//! **Invariant**: an engine that is slow or silent keeps others waiting for one short turn at most.
+//! **Invariant**: a slow or unresponsive engine holds a permit for at most one time slice.
 
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-/// Number of engines that have their turn at the same time.
-const AT_ONCE: usize = 32;
-/// The time after which work goes on without its turn.
-const TURN: Duration = Duration::from_millis(250);
+/// The number of permits.
+const MAX_CONCURRENT: usize = 32;
+/// The time after which work releases its permit and continues without it.
+const TIME_SLICE: Duration = Duration::from_millis(250);
 
-/// The turns of all engines, given in the order of arrival.
+/// A FIFO concurrency limit shared by all engines.
 #[derive(Debug)]
-pub struct Turns(Semaphore);
+pub struct Throttle(Semaphore);
 
-impl Default for Turns {
+impl Default for Throttle {
     fn default() -> Self {
-        Self(Semaphore::new(AT_ONCE))
+        Self(Semaphore::new(MAX_CONCURRENT))
     }
 }
 
-impl Turns {
-    /// Begins the work once it has its turn. Time limits belong into `work`, so that waiting does not count.
+impl Throttle {
+    /// Runs `work` once a permit is free. Put timeouts inside `work`, so that they exclude the queueing time.
     pub async fn take<T>(&self, work: impl Future<Output = T>) -> T {
         // The semaphore is never closed.
-        let turn = self.0.acquire().await;
+        let permit = self.0.acquire().await;
         tokio::pin!(work);
-        if let Ok(done) = tokio::time::timeout(TURN, &mut work).await {
+        if let Ok(done) = tokio::time::timeout(TIME_SLICE, &mut work).await {
             return done;
         }
-        drop(turn);
+        drop(permit);
         work.await
     }
 }
@@ -44,11 +44,11 @@ mod tests {
 
     use super::*;
 
-    /// The milliseconds after which the last of a hundred begins, if each takes so long.
+    /// Returns the milliseconds until the last of 100 jobs starts, if every job takes `each`.
     async fn last_begins(each: Duration) -> u128 {
-        let (turns, begun) = (Turns::default(), Instant::now());
+        let (throttle, begun) = (Throttle::default(), Instant::now());
         let one = |_| {
-            turns.take(async {
+            throttle.take(async {
                 let waited = begun.elapsed();
                 sleep(each).await;
                 waited.as_millis()
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_work_at_once_and_none_waits_for_the_silent() {
+    async fn limits_concurrency_and_slow_jobs_release_their_permits() {
         assert_eq!(last_begins(Duration::from_millis(10)).await, 30);
         assert_eq!(last_begins(Duration::from_secs(60)).await, 750);
     }

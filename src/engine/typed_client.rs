@@ -1,7 +1,7 @@
-//! The typed client: bollard over Flotilla's own transport, for the manager's own requests. The transport reuses the
-//! connection pool and adds the version prefix, which bollard 0.21 leaves out.
+//! The typed client for the manager's own requests: bollard over a custom transport, which reuses the connection pool
+//! and adds the version prefix that bollard 0.21 omits.
 //!
-//! **Invariant**: no reply for a client passes through here, since unknown fields would be lost.
+//! **Invariant**: proxied responses never pass through here, since unknown fields would be lost.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use crate::client::Client;
 use crate::error::Error;
 
-/// No time limit: each caller has its own.
+/// No timeout: each caller has its own.
 const REPLY_TIMEOUT_SECONDS: u64 = u64::MAX;
 
 /// Creates a typed client that shares `client`'s connections.
@@ -28,8 +28,8 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
                 .map_or_else(|| "/".to_owned(), |target| target.as_str().to_owned());
             let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
             let sent = match target.as_str() {
-                // The request for the supported versions must not name one itself.
-                "/version" => client.ask_bare(&target, request).await,
+                // Version negotiation must not depend on a version.
+                "/version" => client.call_unversioned(&target, request).await,
                 _ => client.send(ApiVersion::MAX, &target, request).await,
             };
             sent.map_err(|error| bollard::errors::Error::IOError {
@@ -46,7 +46,7 @@ pub(super) fn typed(client: &Arc<Client>) -> Docker {
         REPLY_TIMEOUT_SECONDS,
         bollard::API_DEFAULT_VERSION,
     )
-    .expect("a transport of our own connects to nothing here")
+    .expect("creating a client with a custom transport cannot fail")
 }
 
 /// Converts bollard's error.

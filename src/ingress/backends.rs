@@ -1,8 +1,8 @@
-//! The containers behind one port, shared by all its connections. `turns` decides which is tried first.
+//! The backends of one port, shared by all its connections. [`RoundRobin`] orders them.
 //!
-//! A client of a service waits if no task can answer and one may do so soon. One that gives up makes room for another.
+//! A service's client waits if no task is ready but one is expected soon. A client that disconnects frees its slot.
 //!
-//! **Invariant**: a limited number of clients waits, each for a limited time.
+//! **Invariant**: both the number of waiting clients and their waiting time are bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -19,72 +19,72 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::lock;
 use crate::port_table::Backend;
-use crate::round_robin::Turns;
-use crate::traffic::{Counted, Counters};
-use crate::web::Idle;
+use crate::round_robin::RoundRobin;
+use crate::traffic::{ActiveRequest, Counters};
+use crate::web::IdlePool;
 
-/// Most clients of one port that wait for a task.
-const WAITING: usize = 1000;
+/// Maximum number of clients of one port that wait for a task.
+const MAX_WAITING_CLIENTS: usize = 1000;
 /// The longest time that a client waits.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The first pause before a waiting client tries again. It doubles each time.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
-/// The longest pause.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The first retry delay of a waiting client. It doubles with each attempt.
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+/// The longest retry delay.
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// A container behind a port, and the way to reach it.
+/// A backend with its connection details.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     pub(super) backend: Backend,
     pub(super) host: Arc<Host>,
     /// A name or an address of its node.
     pub(super) address: Arc<str>,
-    /// The header that it expects before the bytes of a client.
+    /// The PROXY protocol version that it expects.
     pub(super) proxy_protocol: Option<ProxyProtocol>,
-    /// The connections to it that wait for the next request, in HTTP mode.
-    pub(super) idle: Arc<Idle>,
-    /// Exists as long as a port of this manager leads to the container, or a connection is open.
+    /// Its idle connections, in HTTP mode.
+    pub(super) idle: Arc<IdlePool>,
+    /// Marks the container as in use while a port routes to it or a connection is open.
     pub(super) _open: Arc<Mark<ContainerId>>,
 }
 
 /// The containers behind one port.
 #[derive(Debug)]
 pub(super) struct Backends {
-    turns: Mutex<Turns<Target>>,
+    round_robin: Mutex<RoundRobin<Target>>,
     /// The running containers with their ports, including those that are draining and get no new clients.
     running: ArcSwap<BTreeSet<(ContainerId, u16)>>,
-    /// The time until which a task may begin to answer. `None` if none will.
+    /// The deadline for a starting task to become ready. `None` if none is expected.
     first_answer_by: Mutex<Option<Timestamp>>,
     waiting: Semaphore,
     counters: ArcSwap<Counters>,
     /// The service that waiting clients wake, if it may scale to zero.
-    sleeper: Mutex<Option<(Arc<Manager>, ServiceId)>>,
+    wake_target: Mutex<Option<(Arc<Manager>, ServiceId)>>,
 }
 
 impl Default for Backends {
     fn default() -> Self {
         Self {
-            turns: Mutex::default(),
+            round_robin: Mutex::default(),
             running: ArcSwap::default(),
             first_answer_by: Mutex::default(),
-            waiting: Semaphore::new(WAITING),
+            waiting: Semaphore::new(MAX_WAITING_CLIENTS),
             counters: ArcSwap::default(),
-            sleeper: Mutex::default(),
+            wake_target: Mutex::default(),
         }
     }
 }
 
-/// A client that waits until a task can answer.
+/// A client that waits for a task to become ready.
 #[derive(Debug)]
 pub(super) struct Waiting<'a> {
-    _place: SemaphorePermit<'a>,
+    _permit: SemaphorePermit<'a>,
     until: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Backends {
-    /// Replaces the containers behind the port. `targets` are those of `running` that take new clients, and
-    /// `first_answer_by` is for containers that are not among them yet.
+    /// Replaces the backends. `targets` is the subset of `running` that accepts new clients, and `first_answer_by` is
+    /// the deadline for others to become ready.
     pub(super) fn set(
         &self,
         running: &[Backend],
@@ -93,12 +93,12 @@ impl Backends {
     ) {
         let running = running.iter().map(|one| (one.container, one.port));
         self.running.store(Arc::new(running.collect()));
-        let mut turns = lock(&self.turns);
-        let mut kept: BTreeMap<_, _> = turns
-            .ways()
+        let mut round_robin = lock(&self.round_robin);
+        let mut kept: BTreeMap<_, _> = round_robin
+            .targets()
             .map(|one| (one.backend, Arc::clone(&one.idle)))
             .collect();
-        turns.set(targets.into_iter().map(|mut one| {
+        round_robin.set(targets.into_iter().map(|mut one| {
             one.idle = kept.remove(&one.backend).unwrap_or(one.idle);
             (one.backend, one)
         }));
@@ -113,75 +113,75 @@ impl Backends {
     }
 
     /// Returns the containers in the order in which the next client tries them.
-    pub(super) fn turn(&self) -> Vec<Target> {
+    pub(super) fn candidates(&self) -> Vec<Target> {
         let now = clock::instant();
-        lock(&self.turns).next(now, |target| target.host.is_up())
+        lock(&self.round_robin).next(now, |target| target.host.is_up())
     }
 
-    /// Returns the container whose turn it is, of those with which nothing is wrong.
+    /// Returns the next healthy, reachable backend in round-robin order.
     pub(super) fn first(&self, now: Instant) -> Option<Target> {
-        lock(&self.turns).first(now, |target| target.host.is_up())
+        lock(&self.round_robin).first(now, |target| target.host.is_up())
     }
 
-    /// Sets the counters for the clients that come from now on.
-    pub(super) fn count_with(&self, counters: Arc<Counters>) {
+    /// Sets the counters for new clients.
+    pub(super) fn set_counters(&self, counters: Arc<Counters>) {
         self.counters.store(counters);
     }
 
     /// Sets the service that waiting clients wake.
-    pub(super) fn wake_with(&self, sleeper: Option<(Arc<Manager>, ServiceId)>) {
-        *lock(&self.sleeper) = sleeper;
+    pub(super) fn set_wake_target(&self, wake_target: Option<(Arc<Manager>, ServiceId)>) {
+        *lock(&self.wake_target) = wake_target;
     }
 
     /// Counts a connection or a request.
-    pub(super) fn count(&self) -> Counted {
+    pub(super) fn count(&self) -> ActiveRequest {
         self.counters.load_full().count()
     }
 
-    /// Closes the connections that were idle for long.
+    /// Closes expired idle connections.
     pub(super) fn close_idle(&self) {
-        lock(&self.turns)
-            .ways()
+        lock(&self.round_robin)
+            .targets()
             .for_each(|one| one.idle.close_old());
     }
 
-    /// Waits until it makes sense to try again for a client whom no container has answered. Returns false if none will.
+    /// Backs off before another attempt to connect a client. Returns false if the client should be rejected instead.
     ///
-    /// Clients come back one by one, as they came: a program that has just started may not take hundreds at once.
-    pub(super) async fn will_answer<'a>(&'a self, waiting: &mut Option<Waiting<'a>>) -> bool {
+    /// Each client has its own timer, because a task that has just started may not cope with hundreds at once.
+    pub(super) async fn wait_for_retry<'a>(&'a self, waiting: &mut Option<Waiting<'a>>) -> bool {
         let until = *lock(&self.first_answer_by);
         if until.is_none_or(|until| until <= clock::now()) {
             return false;
         }
         if waiting.is_none() {
-            *waiting = self.waiting.try_acquire().ok().map(|place| Waiting {
-                _place: place,
-                until: clock::deadline(PATIENCE),
-                pause: TRY_AGAIN,
+            *waiting = self.waiting.try_acquire().ok().map(|permit| Waiting {
+                _permit: permit,
+                until: clock::deadline(WAIT_TIMEOUT),
+                backoff: MIN_BACKOFF,
             });
         }
         let Some(waiting) = waiting.as_mut().filter(|one| clock::instant() < one.until) else {
             return false;
         };
-        let sleeper = lock(&self.sleeper).clone();
-        if let Some((manager, service)) = sleeper {
+        let wake_target = lock(&self.wake_target).clone();
+        if let Some((manager, service)) = wake_target {
             manager.wake(service);
-            // Waiting is usual here, so the pause is long only if many wait.
-            let crowd = (WAITING - self.waiting.available_permits()) as u32;
-            waiting.pause = waiting.pause.min(TRY_AGAIN * crowd);
+            // Waiting is normal when scaling from zero, so back off only if many clients wait.
+            let waiters = (MAX_WAITING_CLIENTS - self.waiting.available_permits()) as u32;
+            waiting.backoff = waiting.backoff.min(MIN_BACKOFF * waiters);
         }
-        tokio::time::sleep(waiting.pause).await;
-        waiting.pause = LONGEST_PAUSE.min(waiting.pause * 2);
+        tokio::time::sleep(waiting.backoff).await;
+        waiting.backoff = MAX_BACKOFF.min(waiting.backoff * 2);
         true
     }
 
-    /// Sets a failed container aside for a while.
+    /// Ejects a failed backend temporarily.
     pub(super) fn eject(&self, backend: Backend) {
-        lock(&self.turns).eject(backend, clock::instant());
+        lock(&self.round_robin).eject(backend, clock::instant());
     }
 
-    /// Notes that a container answers again.
-    pub(super) fn answers(&self, backend: Backend) {
-        lock(&self.turns).answers(backend);
+    /// Ends a backend's ejection.
+    pub(super) fn mark_reachable(&self, backend: Backend) {
+        lock(&self.round_robin).mark_reachable(backend);
     }
 }

@@ -1,6 +1,6 @@
 //! Opens the listening sockets of published ports.
 //!
-//! **Invariant**: a port without an address takes IPv4 and IPv6 clients, whatever `net.ipv6.bindv6only` says.
+//! **Invariant**: a wildcard socket accepts both IPv4 and IPv6, regardless of `net.ipv6.bindv6only`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -25,7 +25,7 @@ pub(super) fn bind_udp(address: Option<IpAddr>, number: u16) -> io::Result<UdpSo
 }
 
 /// Returns true if a process of this machine listens on the port.
-pub(super) fn is_taken(address: Option<IpAddr>, protocol: Protocol, number: u16) -> bool {
+pub(super) fn is_in_use(address: Option<IpAddr>, protocol: Protocol, number: u16) -> bool {
     let in_use =
         |bound: io::Result<()>| bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
     match protocol {

@@ -1,9 +1,9 @@
-//! Ports that other programs use on the managers' machines. The cluster does not choose them for containers, since clients
-//! of that manager would reach those programs.
+//! Ports that other programs use on the managers' machines. Port allocation avoids them, since clients of that manager
+//! would reach the other program.
 //!
-//! Each manager asks the others every few seconds and remembers their answers.
+//! Each manager polls its peers every few seconds and caches the results.
 //!
-//! **Invariant**: no create waits for another manager.
+//! **Invariant**: a create never waits for another manager.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -19,76 +19,76 @@ use futures_util::future::BoxFuture;
 use http::Request;
 use http_body_util::{BodyExt as _, Limited};
 
-use crate::{EntryPoint, Scope, is_taken, lock};
+use crate::{EntryPoint, Scope, is_in_use, lock};
 
-/// The path by which a manager asks which ports are taken on another one's machine.
+/// The route on which a manager reports its occupied ports.
 pub const TAKEN_PORTS_PATH: &str = "/flotilla/v1/managers/taken-ports";
-/// The pause between two questions to a manager.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Largest answer in bytes. A port has at most 14.
-const ANSWER_BYTES: usize = 2 << 20;
+/// The interval between polls of a peer.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for one poll.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Size limit of a response. A port takes at most 14 bytes.
+const MAX_RESPONSE_BYTES: usize = 2 << 20;
 
 /// Ports, each with its protocol.
 type Ports = BTreeSet<(Protocol, u16)>;
 
-/// The last answer of each other manager.
-pub(super) type TakenElsewhere = Arc<Mutex<BTreeMap<ManagerId, Ports>>>;
+/// The ports that each peer last reported.
+pub(super) type PeerPorts = Arc<Mutex<BTreeMap<ManagerId, Ports>>>;
 
 impl EntryPoint {
-    /// The ports on which this manager could not listen, because another program of this machine does.
+    /// Returns the ports that other programs occupy on this machine.
     pub fn taken_ports(&self) -> Ports {
         if self.scope != Scope::All {
             return Ports::new();
         }
         let cluster = self.manager.cluster();
-        let is_the_clusters = |protocol, number| {
+        let is_published = |protocol, number| {
             let mut nodes = cluster.ports().published_on(protocol, number);
             nodes.next().is_some()
         };
         let is_foreign = |(protocol, number): &(Protocol, u16)| {
-            !is_the_clusters(*protocol, *number) && is_taken(self.address, *protocol, *number)
+            !is_published(*protocol, *number) && is_in_use(self.address, *protocol, *number)
         };
         in_use().filter(is_foreign).collect()
     }
 
-    /// Asks the other managers from time to time which ports are taken on their machines, until this one stops.
+    /// Polls the peers for their occupied ports until shutdown.
     pub fn follow_taken_ports(self: Arc<Self>, mut stopping: Stopping) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
                 let others = self.manager.other_managers();
-                let asked = others.iter().map(|other| self.ask_for_taken(*other));
-                let answers = futures_util::future::join_all(asked).await;
+                let requests = others.iter().map(|other| self.fetch_peer_ports(*other));
+                let responses = futures_util::future::join_all(requests).await;
                 {
-                    let mut taken = lock(&self.taken_elsewhere);
+                    let mut taken = lock(&self.peer_ports);
                     taken.retain(|manager, _| others.contains(manager));
-                    // A manager that does not answer now will have the same ports taken when it is back.
-                    taken.extend(answers.into_iter().flatten());
+                    // Keep the last result of an unreachable peer: its ports will still be occupied when it returns.
+                    taken.extend(responses.into_iter().flatten());
                 }
                 tokio::select! {
                     biased;
                     () = stopping.wait() => return,
-                    () = tokio::time::sleep(ASK_AGAIN) => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             }
         })
     }
 
-    async fn ask_for_taken(&self, manager: ManagerId) -> Option<(ManagerId, Ports)> {
+    async fn fetch_peer_ports(&self, manager: ManagerId) -> Option<(ManagerId, Ports)> {
         let request = Request::new(full(Bytes::new()));
-        let asking = async {
+        let fetch = async {
             let reply = self.manager.ask_manager(manager, TAKEN_PORTS_PATH, request);
-            let body = Limited::new(reply.await.ok()?.into_body(), ANSWER_BYTES);
+            let body = Limited::new(reply.await.ok()?.into_body(), MAX_RESPONSE_BYTES);
             Some(body.collect().await.ok()?.to_bytes())
         };
-        let answer = tokio::time::timeout(PATIENCE, asking).await.ok()??;
-        // An older manager answers with an error.
-        Some((manager, serde_json::from_slice(&answer).ok()?))
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, fetch).await.ok()??;
+        // Older managers return an error.
+        Some((manager, serde_json::from_slice(&response).ok()?))
     }
 }
 
-/// The ports on which programs of this machine listen, as the kernel lists them.
+/// Returns the ports on which programs of this machine listen, as the kernel lists them.
 fn in_use() -> impl Iterator<Item = (Protocol, u16)> {
     let lists = [
         (Protocol::Tcp, "tcp"),
@@ -108,7 +108,7 @@ fn in_use() -> impl Iterator<Item = (Protocol, u16)> {
     })
 }
 
-/// The port in a line of the kernel's list. `None` if it is a connection.
+/// Returns the port in a line of the kernel's list. `None` if it is a connection.
 fn listener(line: &str, protocol: Protocol) -> Option<u16> {
     const LISTEN: &str = "0A";
     let mut columns = line.split_whitespace().skip(1);
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_told_from_a_connection() {
+    fn parses_only_listening_sockets() {
         let line = |state| format!("   0: 0100007F:1F90 00000000:0000 {state} 00000000:00000000");
         assert_eq!(listener(&line("0A"), Protocol::Tcp), Some(8080));
         assert_eq!(listener(&line("01"), Protocol::Tcp), None);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_lists_what_listens() {
+    fn finds_listening_ports() {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let udp = std::net::UdpSocket::bind("[::1]:0")
             .or_else(|_| std::net::UdpSocket::bind("127.0.0.1:0"));

@@ -1,6 +1,7 @@
 //! Detects TCP peers that have vanished, such as a lost node or a client that changed networks.
 //!
-//! **Invariant**: only the kernel declares a connection dead. One to a node whose engine is merely restarting stays open.
+//! **Invariant**: only the kernel declares a connection dead. One to a node whose engine is merely restarting stays
+//! open.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const PROBES: u32 = 6;
 const NODE_GRACE: Duration = Duration::from_secs(10);
 /// Interval between probes while a node is down.
 const SHORT_INTERVAL: Duration = Duration::from_secs(2);
-/// Time limit for a node that is down to acknowledge data or a probe.
+/// Timeout for a node that is down to acknowledge data or a probe.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Turns keep-alive on and Nagle's algorithm off. The connection works without either, so errors are ignored.

@@ -1,26 +1,25 @@
-//! The entry point: the manager listens on the published ports of all containers.
+//! The ingress: a TCP, UDP and HTTP load balancer for published ports, on every manager.
 //!
-//! `docker run -p 8080:80` answers on port 8080 of this machine as well as of the container's node. `book` decides which
-//! containers answer on a port. [`Cluster::ports`](flotilla_state::Cluster::ports) knows who else holds it. This file has
-//! the listeners.
+//! After `docker run -p 8080:80`, port 8080 is open on the managers as well as on the container's node. This file
+//! reconciles the listeners with the observed containers and the committed [ports](flotilla_state::Cluster::ports).
 //!
-//! | module | content |
+//! | module | purpose |
 //! | --- | --- |
-//! | `book` | who shares a port and who owns it; pure |
-//! | `turns` | which container behind a port is tried first; pure |
-//! | `warnings` | what users are told about ports that do not lead to their container; pure |
-//! | `taken` | ports that other programs use on the managers' machines |
-//! | `backends` | the containers behind a port, shared by its connections |
-//! | `bind`, `local_addresses` | listening sockets; which node is this machine |
-//! | `tcp`, `udp` | passing data on |
+//! | `port_table` | port ownership and backends; pure |
+//! | `round_robin` | backend selection and ejection; pure |
+//! | `warnings` | messages about conflicting or closed ports; pure |
+//! | `host_ports` | ports that other programs use on the managers' machines |
+//! | `backends` | a port's backends and waiting clients |
+//! | `bind`, `local_addresses` | listening sockets; detecting the local node |
+//! | `tcp`, `splice`, `udp` | forwarding |
 //! | `keepalive`, `linger` | detecting dead peers; closing without a reset |
-//! | `services` | the services behind a port, and what their labels ask for |
+//! | `services` | routing ports to services |
 //! | `web` | HTTP mode: routes, certificates, connections to tasks |
-//! | `proxy_protocol` | the header with a client's address; pure |
-//! | `traffic` | the counts of each service's clients |
+//! | `proxy_protocol` | the PROXY protocol header; pure |
+//! | `traffic` | per-service traffic counters |
 //!
-//! **Invariant**: the manager never listens on a port that a container of this machine's own engine publishes, running or
-//! not: the engine listens there.
+//! **Invariant**: the manager never listens on a port that a container of the local engine publishes, running or not,
+//! because the engine needs that port.
 
 mod backends;
 mod bind;
@@ -54,7 +53,7 @@ use flotilla_model::{
     Service, ServiceId,
 };
 use flotilla_runtime::clock;
-use flotilla_runtime::spawn::{Lanes, Stopping, Tasks};
+use flotilla_runtime::spawn::{PinnedPool, Stopping, Tasks};
 use flotilla_state::Cluster;
 use futures_util::future::BoxFuture;
 use raft_store::watch;
@@ -62,32 +61,33 @@ use rustix::process::Resource;
 use tokio::sync::Semaphore;
 
 use self::backends::{Backends, Target};
-use self::bind::{bind_tcp, bind_udp, is_taken};
-use self::local_addresses::resolves_here;
+use self::bind::{bind_tcp, bind_udp, is_in_use};
+use self::local_addresses::resolves_locally;
 use self::services::{Publisher, proxy_protocol_of};
 use self::traffic::Counters;
 use self::warnings::{
-    closed_by_networks, is_closed, is_closed_to_service, leads_to, leads_to_container, why_closed,
+    closed_by_networks, container_conflict, container_port_closed, explain_bind_error,
+    service_conflict, service_port_closed,
 };
 use self::web::{Sites, Web};
-use crate::host_ports::TakenElsewhere;
-use crate::port_table::{Backend, Book, EntryPort, Serving};
+use crate::host_ports::PeerPorts;
+use crate::port_table::{Backend, IngressPort, PortTable, Publication};
 
 pub use self::web::certificate_failures;
 pub use crate::host_ports::TAKEN_PORTS_PATH;
 
-/// Most open connections through the entry point, with two sockets each. The process's limit may lower it.
-const CONNECTIONS: u64 = 32_768;
-/// File descriptors kept for everything else: API clients, engines, the log.
-const OTHERS: u64 = 2048;
-/// Most checks at start whether all nodes have been listed.
-const LISTED_TRIES: usize = 60;
-/// Pause between these checks.
-const LISTED_PERIOD: Duration = Duration::from_millis(50);
-/// Pause before the manager tries again to listen on a port.
-const RETRY: Duration = Duration::from_secs(1);
-/// Most time that a change of a container waits for its ports. Names of nodes may have to be resolved first.
-const FOLLOW_PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum number of ingress connections, with two sockets each. The file descriptor limit may lower it.
+const MAX_CONNECTIONS: u64 = 32_768;
+/// File descriptors kept foreverything else: API clients, engines, the log.
+const RESERVED_FDS: u64 = 2048;
+/// How many times to check for the initial sync at startup.
+const SYNC_POLL_ATTEMPTS: usize = 60;
+/// The interval between those checks.
+const SYNC_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between attempts to open a blocked port.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a container operation waits for its listeners. Node names may need resolving first.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ports on which the managers listen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -101,7 +101,7 @@ pub enum Scope {
     All,
 }
 
-/// The published ports at this manager.
+/// The ingress of this manager.
 #[derive(Debug)]
 pub struct EntryPoint {
     scope: Scope,
@@ -110,38 +110,38 @@ pub struct EntryPoint {
     manager: Arc<Manager>,
     fleet: Arc<Fleet>,
     tasks: Tasks,
-    book: Mutex<Book>,
-    listeners: tokio::sync::Mutex<BTreeMap<EntryPort, PortListener>>,
+    port_table: Mutex<PortTable>,
+    listeners: tokio::sync::Mutex<BTreeMap<IngressPort, PortListener>>,
     /// The ports on which the manager cannot listen, each with the reason.
-    blocked: Mutex<BTreeMap<EntryPort, String>>,
-    /// The nodes for which it is known whether they are this machine.
-    here: Mutex<BTreeMap<NodeId, bool>>,
-    taken_elsewhere: TakenElsewhere,
-    room: Arc<Semaphore>,
+    blocked: Mutex<BTreeMap<IngressPort, String>>,
+    /// Caches whether each node is this machine.
+    local_nodes: Mutex<BTreeMap<NodeId, bool>>,
+    peer_ports: PeerPorts,
+    capacity: Arc<Semaphore>,
     /// Limits the UDP flows of all ports.
     flows: Arc<Semaphore>,
     web: Arc<Web>,
     counters: Mutex<BTreeMap<ServiceId, Arc<Counters>>>,
-    /// The containers to which ports lead, and those with open connections.
+    /// The containers that are routed to or have open connections.
     open: UnderWay<ContainerId>,
     /// The part of [`SharedInventory::published_news`](flotilla_engine::SharedInventory::published_news) that has been
     /// applied.
-    arranged: watch::Sender<u64>,
+    reconciled: watch::Sender<u64>,
 }
 
 /// A port on which the manager listens.
 #[derive(Debug)]
 struct PortListener {
     address: Option<IpAddr>,
-    behind: Arc<Behind>,
+    upstream: Arc<Upstream>,
     closing: watch::Sender<bool>,
     closed: watch::Receiver<bool>,
 }
 
-/// The place to which a port leads. Its connections share it.
+/// The routing of a port, shared by its connections.
 #[derive(Debug)]
-struct Behind {
-    /// The containers that get whole connections. There are none in HTTP mode.
+struct Upstream {
+    /// The backends in TCP or UDP mode. Empty in HTTP mode.
     backends: Arc<Backends>,
     /// The services that get requests, in HTTP mode.
     sites: ArcSwapOption<Sites>,
@@ -149,17 +149,16 @@ struct Behind {
 }
 
 impl PortListener {
-    /// Stops listening. Open connections go on. When this returns, another process may listen on the port.
+    /// Stops listening and waits until the port is free. Established connections stay open.
     async fn close(mut self) {
         self.closing.send_replace(true);
         let _ = self.closed.wait_for(|closed| *closed).await;
-        self.behind.sites.store(None);
+        self.upstream.sites.store(None);
     }
 }
 
 impl EntryPoint {
-    /// Creates an entry point that does not listen before [`run`](Self::run). It then uses `address`, or all addresses of
-    /// this machine.
+    /// Creates the ingress. Once [`run`](Self::run) starts, it listens on `address`, or on all addresses.
     pub fn new(
         scope: Scope,
         address: Option<IpAddr>,
@@ -167,22 +166,22 @@ impl EntryPoint {
         fleet: Arc<Fleet>,
         tasks: Tasks,
     ) -> Arc<Self> {
-        let taken_elsewhere = TakenElsewhere::default();
-        let others = Arc::clone(&taken_elsewhere);
+        let peer_ports = PeerPorts::default();
+        let others = Arc::clone(&peer_ports);
         manager.avoid_ports(move |protocol, number| {
-            let is_taken_elsewhere = || {
+            let is_used_on_peer = || {
                 let others = lock(&others);
                 others
                     .values()
                     .any(|ports| ports.contains(&(protocol, number)))
             };
-            (scope == Scope::All && is_taken(address, protocol, number)) || is_taken_elsewhere()
+            (scope == Scope::All && is_in_use(address, protocol, number)) || is_used_on_peer()
         });
         let entry = Arc::new(Self {
             web: Arc::new(Web {
                 manager: Arc::clone(&manager),
-                room: Arc::new(Semaphore::new(connections())),
-                lanes: Lanes::default(),
+                capacity: Arc::new(Semaphore::new(connections())),
+                workers: PinnedPool::default(),
             }),
             counters: Mutex::default(),
             scope,
@@ -190,15 +189,15 @@ impl EntryPoint {
             manager,
             fleet,
             tasks,
-            book: Mutex::default(),
+            port_table: Mutex::default(),
             listeners: tokio::sync::Mutex::default(),
             blocked: Mutex::default(),
-            here: Mutex::default(),
-            taken_elsewhere,
-            room: Arc::new(Semaphore::new(connections())),
+            local_nodes: Mutex::default(),
+            peer_ports,
+            capacity: Arc::new(Semaphore::new(connections())),
             flows: Arc::new(Semaphore::new(connections().min(udp::MAX_FLOWS))),
             open: UnderWay::default(),
-            arranged: watch::Sender::new(0),
+            reconciled: watch::Sender::new(0),
         });
         let of = Arc::downgrade(&entry);
         entry.manager.counts_by(move || {
@@ -232,24 +231,24 @@ impl EntryPoint {
             if self.scope == Scope::Off {
                 return stopping.wait().await;
             }
-            self.until_all_are_listed().await;
-            let upkeep = Arc::clone(&self).upkeep(self.tasks.stopping());
-            self.tasks.spawn(tracing::info_span!("upkeep"), upkeep);
-            let mut news = self.fleet.inventory.follow_published();
+            self.wait_for_initial_sync().await;
+            let maintenance = Arc::clone(&self).maintenance(self.tasks.stopping());
+            self.tasks.spawn(tracing::info_span!("upkeep"), maintenance);
+            let mut revision = self.fleet.inventory.follow_published();
             let mut commits = self.manager.watch();
             let mut seen = Arc::default();
-            let mut retry_at = clock::deadline(RETRY);
+            let mut retry_at = clock::deadline(RETRY_INTERVAL);
             loop {
-                let told = *news.borrow_and_update();
+                let applied = *revision.borrow_and_update();
                 commits.borrow_and_update();
                 let now = self.manager.cluster();
                 let mut ports = self.changed_ports();
                 ports.extend(changed_services(&seen, &now));
                 seen = now;
                 for port in ports {
-                    self.arrange(port).await;
+                    self.reconcile_port(port).await;
                 }
-                self.arranged.send_replace(told);
+                self.reconciled.send_replace(applied);
                 let is_blocked = !lock(&self.blocked).is_empty();
                 let again = async {
                     match is_blocked {
@@ -260,12 +259,12 @@ impl EntryPoint {
                 tokio::select! {
                     biased;
                     () = stopping.wait() => break,
-                    changed = news.changed() => if changed.is_err() { break },
+                    changed = revision.changed() => if changed.is_err() { break },
                     () = again => {
-                        self.try_blocked().await;
-                        retry_at = clock::deadline(RETRY);
+                        self.retry_blocked().await;
+                        retry_at = clock::deadline(RETRY_INTERVAL);
                     }
-                    // Comes last, since it may never rest.
+                    // Last, because constant commits would starve the other branches.
                     changed = commits.changed() => if changed.is_err() { break },
                 }
             }
@@ -273,48 +272,48 @@ impl EntryPoint {
             for listener in listeners.into_values() {
                 listener.close().await;
             }
-            self.arranged.send_replace(u64::MAX);
+            self.reconciled.send_replace(u64::MAX);
         })
     }
 
-    /// Does what is due from time to time, until the manager stops.
-    async fn upkeep(self: Arc<Self>, mut stopping: Stopping) {
+    /// Runs periodic maintenance until shutdown.
+    async fn maintenance(self: Arc<Self>, mut stopping: Stopping) {
         tokio::select! {
             biased;
             () = stopping.wait() => {}
             () = self.sweep() => {}
-            () = web::keep_certificates(&self.manager) => {}
+            () = web::manage_certificates(&self.manager) => {}
         }
     }
 
-    /// Returns once the manager listens on exactly the ports that the container publishes now. So a client that is told
-    /// of its start can connect, as on an engine.
+    /// Waits until the listeners match the container's published ports, so that a client can connect as soon as a start
+    /// returns, as on a single engine.
     pub fn follows<'a>(&'a self, container: &'a Container) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let now = self.fleet.inventory.get(&container.id);
             let now_publishes = now.is_some_and(|now| !now.published.is_empty());
             if now_publishes || !container.published.is_empty() {
-                let news = self.fleet.inventory.published_news();
-                let mut arranged = self.arranged.subscribe();
-                let follows = arranged.wait_for(|arranged| *arranged >= news);
-                let _ = tokio::time::timeout(FOLLOW_PATIENCE, follows).await;
+                let revision = self.fleet.inventory.published_news();
+                let mut reconciled = self.reconciled.subscribe();
+                let follows = reconciled.wait_for(|reconciled| *reconciled >= revision);
+                let _ = tokio::time::timeout(RECONCILE_TIMEOUT, follows).await;
             }
-            // A reservation of this container, running or not, may have kept a port from the manager.
-            let _ = tokio::time::timeout(FOLLOW_PATIENCE, self.try_blocked()).await;
+            // The container's reservation may have been blocking a port, even if it was not running.
+            let _ = tokio::time::timeout(RECONCILE_TIMEOUT, self.retry_blocked()).await;
         })
     }
 
     /// Tries again to listen on the ports that were not free.
-    async fn try_blocked(&self) {
+    async fn retry_blocked(&self) {
         let blocked: Vec<_> = lock(&self.blocked).keys().copied().collect();
         for port in blocked {
-            self.arrange(port).await;
+            self.reconcile_port(port).await;
         }
     }
 
     /// Stops listening on ports that a container of this machine's engine is about to use.
     async fn release_ports(&self, host: &NodeInfo, ports: &[PortClaim]) {
-        if self.scope == Scope::Off || !self.is_here(host).await {
+        if self.scope == Scope::Off || !self.is_local(host).await {
             return;
         }
         let cluster = self.manager.cluster();
@@ -330,15 +329,14 @@ impl EntryPoint {
                 .listeners
                 .lock()
                 .await
-                .remove(&EntryPort::from(&claim.port));
+                .remove(&IngressPort::from(&claim.port));
             if let Some(listener) = listener {
                 listener.close().await;
             }
         }
     }
 
-    /// The warnings for a new container about its ports: those that lead to another container at the managers, and those
-    /// that are not open there.
+    /// Returns warnings about a new container's ports that conflict with another container or cannot be opened.
     pub fn warnings<'a>(&'a self, created: &'a Created) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let mut warnings = Vec::new();
@@ -346,25 +344,26 @@ impl EntryPoint {
                 claim.port.address.is_none() && claim.origin != PortOrigin::Exposed
             };
             for claim in created.ports.iter().filter(on_all) {
-                let (node, port) = (&created.node, EntryPort::from(&claim.port));
-                if let Some(taken) = self.leads_elsewhere(node, claim) {
+                let (node, port) = (&created.node, IngressPort::from(&claim.port));
+                if let Some(taken) = self.check_conflict(node, claim) {
                     warnings.push(taken);
                 } else if let Err(why) = self.check_can_listen(node, port).await {
-                    warnings.push(is_closed(port, node, &why));
+                    warnings.push(container_port_closed(port, node, &why));
                 }
             }
             warnings
         })
     }
 
-    /// The warning for a container on `node` whose port leads to an unrelated one.
-    fn leads_elsewhere(&self, node: &NodeName, claim: &PortClaim) -> Option<String> {
-        let others = lock(&self.book).others(EntryPort::from(&claim.port), claim.group.as_deref());
+    /// Returns a warning if the port of a container on `node` is routed to an unrelated container.
+    fn check_conflict(&self, node: &NodeName, claim: &PortClaim) -> Option<String> {
+        let others =
+            lock(&self.port_table).others(IngressPort::from(&claim.port), claim.group.as_deref());
         let other = self.fleet.inventory.get(&others.first()?.container)?;
-        leads_to(&other, node, claim)
+        container_conflict(&other, node, claim)
     }
 
-    /// The warnings for a service about its ports: those that lead elsewhere, and those that are not open at this manager.
+    /// Returns warnings about a service's ports that conflict or cannot be opened on this manager.
     pub fn service_warnings<'a>(&'a self, service: &'a Service) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let listen = service.spec.entry().listen;
@@ -374,17 +373,17 @@ impl EntryPoint {
                 warnings.extend(closed_by_networks(&self.manager.cluster(), &spec));
             }
             for port in service.spec.ports.iter().filter(|port| port.is_ingress) {
-                let port = EntryPort {
+                let port = IngressPort {
                     protocol: port.protocol,
                     number: port.published,
                 };
-                let others = lock(&self.book).backends(port);
+                let others = lock(&self.port_table).backends(port);
                 let other = others.first().filter(|other| !other.is_task);
                 let other = other.and_then(|one| self.fleet.inventory.get(&one.container));
                 if let Some(other) = other {
-                    warnings.push(leads_to_container(port, &other));
+                    warnings.push(service_conflict(port, &other));
                 } else if let Err(why) = self.check_can_open(port, listen).await {
-                    warnings.push(is_closed_to_service(port, &why));
+                    warnings.push(service_port_closed(port, &why));
                 }
             }
             warnings
@@ -393,19 +392,23 @@ impl EntryPoint {
 
     /// Fails with the reason if this manager cannot listen on the port of a container on `node`. If the node is this
     /// machine, its engine listens instead.
-    async fn check_can_listen(&self, node: &NodeName, port: EntryPort) -> Result<(), String> {
-        let is_passed_on = matches!(port.protocol, Protocol::Tcp | Protocol::Udp);
+    async fn check_can_listen(&self, node: &NodeName, port: IngressPort) -> Result<(), String> {
+        let is_proxied = matches!(port.protocol, Protocol::Tcp | Protocol::Udp);
         let Some(host) = self.fleet.named(node.as_str()) else {
             return Ok(());
         };
-        if self.scope != Scope::All || !is_passed_on || self.is_here(&host.info).await {
+        if self.scope != Scope::All || !is_proxied || self.is_local(&host.info).await {
             return Ok(());
         }
         self.check_can_open(port, None).await
     }
 
     /// Fails with the reason if this manager cannot listen on a port.
-    async fn check_can_open(&self, port: EntryPort, wanted: Option<IpAddr>) -> Result<(), String> {
+    async fn check_can_open(
+        &self,
+        port: IngressPort,
+        wanted: Option<IpAddr>,
+    ) -> Result<(), String> {
         let address = self.address_for(wanted)?;
         let listeners = self.listeners.lock().await;
         if listeners.contains_key(&port) {
@@ -416,35 +419,35 @@ impl EntryPoint {
             Protocol::Udp => bind_udp(address, port.number).map(drop),
             _ => bind_tcp(address, port.number).map(drop),
         };
-        bound.map_err(|error| why_closed(&error, address))
+        bound.map_err(|error| explain_bind_error(&error, address))
     }
 
     /// Applies the latest changes of published ports. Returns the affected ports.
-    fn changed_ports(&self) -> BTreeSet<EntryPort> {
+    fn changed_ports(&self) -> BTreeSet<IngressPort> {
         let ids = self.fleet.inventory.take_published();
-        let serving = |id| {
+        let publication = |id| {
             let container = self.fleet.inventory.get(&id)?;
             let is_served = self.scope == Scope::All || container.is_task();
-            Serving::of(&container).filter(|_| is_served)
+            Publication::of(&container).filter(|_| is_served)
         };
-        let changes = ids.into_iter().map(|id| (id, serving(id)));
-        lock(&self.book).apply(changes.collect())
+        let changes = ids.into_iter().map(|id| (id, publication(id)));
+        lock(&self.port_table).apply(changes.collect())
     }
 
-    /// Waits after a start until all nodes that are up have been listed. Only then is it known who has which port.
-    async fn until_all_are_listed(&self) {
-        for _ in 0..LISTED_TRIES {
+    /// Waits until all reachable nodes are synced, since port ownership is unknown before that.
+    async fn wait_for_initial_sync(&self) {
+        for _ in 0..SYNC_POLL_ATTEMPTS {
             let hosts = self.fleet.hosts();
             if hosts.values().all(|host| host.is_synced() || !host.is_up()) {
                 return;
             }
-            tokio::time::sleep(LISTED_PERIOD).await;
+            tokio::time::sleep(SYNC_POLL_INTERVAL).await;
         }
     }
 
-    /// Opens, updates or closes the listener of a port to match the book. The lock is held, so a later call never uses
-    /// older data.
-    async fn arrange(&self, port: EntryPort) {
+    /// Opens, updates or closes a port's listener to match the port table. Holds the lock throughout, so a later call
+    /// never uses older data.
+    async fn reconcile_port(&self, port: IngressPort) {
         let mut listeners = self.listeners.lock().await;
         let outcome = self.listen(&mut listeners, port).await;
         if outcome != Ok(true)
@@ -458,15 +461,15 @@ impl EntryPoint {
         }
     }
 
-    /// Opens or updates the listener of a port. Returns false if nobody needs it, and fails with the reason if it cannot be open.
+    /// Opens or updates a port's listener. Returns false if it is not needed, or the reason if it cannot be opened.
     async fn listen(
         &self,
-        listeners: &mut BTreeMap<EntryPort, PortListener>,
-        port: EntryPort,
+        listeners: &mut BTreeMap<IngressPort, PortListener>,
+        port: IngressPort,
     ) -> Result<bool, String> {
         let publishers = self.publishers(port);
-        // Tasks alone keep no port open: without their service, nobody would know its address and its routes.
-        if publishers.is_empty() && !lock(&self.book).is_of_containers(port) {
+        // Tasks of a removed service do not keep a port open, since the service defines its address and routes.
+        if publishers.is_empty() && !lock(&self.port_table).is_owned_by_containers(port) {
             return Ok(false);
         }
         self.check_port_free(port).await?;
@@ -475,20 +478,23 @@ impl EntryPoint {
             None => self.address,
         };
         if let Some(listener) = listeners.get(&port).filter(|one| one.address == address) {
-            self.lead(port, &listener.behind, publishers);
+            self.route(port, &listener.upstream, publishers);
             return Ok(true);
         }
         if let Some(elsewhere) = listeners.remove(&port) {
             elsewhere.close().await;
         }
         let opened = self.open(port, address, publishers);
-        listeners.insert(port, opened.map_err(|error| why_closed(&error, address))?);
+        listeners.insert(
+            port,
+            opened.map_err(|error| explain_bind_error(&error, address))?,
+        );
         Ok(true)
     }
 
-    fn note_blocked(&self, port: EntryPort, why: &str) {
-        let told = lock(&self.blocked).insert(port, why.to_owned());
-        if told.as_deref() != Some(why) {
+    fn note_blocked(&self, port: IngressPort, why: &str) {
+        let previous = lock(&self.blocked).insert(port, why.to_owned());
+        if previous.as_deref() != Some(why) {
             tracing::warn!(
                 port = port.number,
                 protocol = %port.protocol,
@@ -499,7 +505,7 @@ impl EntryPoint {
     }
 
     /// Fails with the reason if a container of this machine's own engine publishes the port.
-    async fn check_port_free(&self, port: EntryPort) -> Result<(), String> {
+    async fn check_port_free(&self, port: IngressPort) -> Result<(), String> {
         let cluster = self.manager.cluster();
         let publishers: Vec<_> = cluster
             .ports()
@@ -508,7 +514,7 @@ impl EntryPoint {
         for node in publishers {
             let host = self.fleet.host(&node);
             if let Some(host) = host
-                && self.is_here(&host.info).await
+                && self.is_local(&host.info).await
             {
                 return Err(format!(
                     "a container of node {}, which is this machine, publishes it",
@@ -522,8 +528,8 @@ impl EntryPoint {
     fn targets(&self, backends: &[Backend]) -> Vec<Target> {
         let found = backends.iter().filter_map(|backend| {
             let host = self.fleet.host(&backend.node)?;
-            let address = reached_at(&host.info).into();
-            // Comes first: whoever sees no mark after the task was told to stop will see none later.
+            let address = node_address(&host.info).into();
+            // Mark before reading the state, so that no mark can appear after a stopping task was seen without one.
             let open = Arc::new(self.open.mark(backend.container));
             let cluster = self.manager.cluster();
             let takes_clients =
@@ -542,40 +548,40 @@ impl EntryPoint {
 
     fn open(
         &self,
-        port: EntryPort,
+        port: IngressPort,
         address: Option<IpAddr>,
         publishers: Vec<Publisher>,
     ) -> io::Result<PortListener> {
-        let behind = Arc::new(Behind {
+        let upstream = Arc::new(Upstream {
             backends: Arc::default(),
             sites: ArcSwapOption::empty(),
             web: Arc::clone(&self.web),
         });
-        self.lead(port, &behind, publishers);
+        self.route(port, &upstream, publishers);
         let (closing, closed) = (watch::Sender::new(false), watch::Sender::new(false));
         let listener = PortListener {
             address,
-            behind: Arc::clone(&behind),
+            upstream: Arc::clone(&upstream),
             closed: closed.subscribe(),
             closing,
         };
-        let told = listener.closing.subscribe();
+        let closing = listener.closing.subscribe();
         let span = tracing::info_span!("entry", port = port.number, protocol = %port.protocol);
         match port.protocol {
             Protocol::Udp => {
                 let socket = udp::PortSocket::new(bind_udp(address, port.number)?)?;
-                let (backends, flows) = (Arc::clone(&behind.backends), Arc::clone(&self.flows));
+                let (backends, flows) = (Arc::clone(&upstream.backends), Arc::clone(&self.flows));
                 self.tasks.spawn(span, async move {
-                    udp::serve(port, socket, backends, flows, told).await;
+                    udp::serve(port, socket, backends, flows, closing).await;
                     closed.send_replace(true);
                 });
             }
             _ => {
                 let listener = bind_tcp(address, port.number)?;
-                let room = Arc::clone(&self.room);
+                let capacity = Arc::clone(&self.capacity);
                 let metrics = Arc::clone(&self.manager.metrics);
                 self.tasks.spawn(span, async move {
-                    tcp::serve(port, listener, behind, room, metrics, told).await;
+                    tcp::serve(port, listener, upstream, capacity, metrics, closing).await;
                     closed.send_replace(true);
                 });
             }
@@ -589,43 +595,43 @@ impl EntryPoint {
         self.scope != Scope::Off
     }
 
-    /// The node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
+    /// Returns the node whose engine runs on this machine, if any. Fails while the name of a node cannot be resolved.
     pub fn node_here(&self) -> BoxFuture<'_, Result<Option<NodeId>, Unresolved>> {
         Box::pin(async move {
             let mut is_known = true;
             for host in self.fleet.by_name() {
-                if self.is_here(&host.info).await {
+                if self.is_local(&host.info).await {
                     return Ok(Some(host.info.id));
                 }
-                is_known &= lock(&self.here).contains_key(&host.info.id);
+                is_known &= lock(&self.local_nodes).contains_key(&host.info.id);
             }
             is_known.then_some(None).ok_or(Unresolved)
         })
     }
 
     /// Returns true if a node is this machine: its engine has a socket file here, or one of this machine's addresses.
-    async fn is_here(&self, host: &NodeInfo) -> bool {
-        if let Some(known) = lock(&self.here).get(&host.id) {
+    async fn is_local(&self, host: &NodeInfo) -> bool {
+        if let Some(known) = lock(&self.local_nodes).get(&host.id) {
             return *known;
         }
-        let is_here = match host.endpoint {
+        let is_local = match host.endpoint {
             Endpoint::Unix(_) => Some(true),
-            _ => resolves_here(reached_at(host)).await,
+            _ => resolves_locally(node_address(host)).await,
         };
-        if let Some(is_here) = is_here {
-            lock(&self.here).insert(host.id, is_here);
+        if let Some(is_local) = is_local {
+            lock(&self.local_nodes).insert(host.id, is_local);
         }
         // A name that cannot be resolved now is resolved again next time.
-        is_here.unwrap_or(false)
+        is_local.unwrap_or(false)
     }
 }
 
-/// Nobody knows yet which node this machine is: the name of one does not resolve.
+/// The local node is unknown, because a node's name does not resolve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unresolved;
 
-/// The ports of services that have changed, or whose tasks have.
-fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<EntryPort> {
+/// Returns the ports of services that have changed, or whose tasks have.
+fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<IngressPort> {
     let changed = now.services_changed_since(before).into_iter();
     let services = changed.flat_map(|id| [before.service(id), now.service(id)]);
     let specs = services
@@ -633,22 +639,24 @@ fn changed_services(before: &Cluster, now: &Cluster) -> BTreeSet<EntryPort> {
         .flat_map(|service| service.previous.iter().chain([&service.spec]));
     let ports = specs.flat_map(|spec| &spec.ports);
     let ports = ports.filter(|port| port.is_ingress && port.protocol != Protocol::Sctp);
-    let ports = ports.map(|port| EntryPort {
+    let ports = ports.map(|port| IngressPort {
         protocol: port.protocol,
         number: port.published,
     });
     ports.collect()
 }
 
-/// Most connections that the process's limit on file descriptors allows.
+/// Returns the connection limit that the file descriptor limit allows.
 fn connections() -> usize {
-    let most = rustix::process::getrlimit(Resource::Nofile).current;
-    let room = most.map_or(CONNECTIONS, |most| most.saturating_sub(OTHERS) / 2);
-    usize::try_from(room.clamp(64, CONNECTIONS)).unwrap_or(64)
+    let limit = rustix::process::getrlimit(Resource::Nofile).current;
+    let capacity = limit.map_or(MAX_CONNECTIONS, |limit| {
+        limit.saturating_sub(RESERVED_FDS) / 2
+    });
+    usize::try_from(capacity.clamp(64, MAX_CONNECTIONS)).unwrap_or(64)
 }
 
-/// The address at which a node's published ports are reached from here.
-fn reached_at(host: &NodeInfo) -> &str {
+/// Returns the address at which a node's published ports are reached from here.
+fn node_address(host: &NodeInfo) -> &str {
     let given = host.address.as_deref();
     given
         .or_else(|| host.endpoint.published_address())

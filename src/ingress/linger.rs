@@ -1,7 +1,7 @@
 //! Closes a connection whose client may still be sending, like nginx's `lingering_close`.
 //!
-//! Closing a socket with unread data resets the connection. A client that is still uploading would then lose the response
-//! that rejected its upload.
+//! Closing a socket with unread data resets the connection. A client that is still uploading would then lose the
+//! response that rejected its upload.
 //!
 //! **Invariant**: a connection lingers for at most [`TOTAL`].
 
@@ -13,9 +13,9 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Time limit for the client's next bytes.
+/// Timeout for the client's next bytes.
 const IDLE: Duration = Duration::from_secs(5);
-/// Time limit for the rest of an upload.
+/// Timeout for the rest of an upload.
 const TOTAL: Duration = Duration::from_secs(30);
 /// Bytes per read.
 const BUFFER_BYTES: usize = 64 << 10;

@@ -1,15 +1,15 @@
 //! Determines whether a name or address belongs to this machine.
 //!
-//! **Invariant**: the result comes from the network interfaces. A successful bind proves nothing: with `ip_nonlocal_bind=1`,
-//! which is usual beside keepalived, every address can be bound.
+//! **Invariant**: the result comes from the network interfaces. A successful bind proves nothing: with
+//! `ip_nonlocal_bind=1`, which is usual beside keepalived, every address can be bound.
 
 use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
 
-/// Returns true if the name resolves to an address of this machine. `None` if it cannot be resolved, or if the interfaces
-/// cannot be listed now.
-pub(super) async fn resolves_here(name: &str) -> Option<bool> {
+/// Returns true if the name resolves to an address of this machine. `None` if it cannot be resolved, or if the
+/// interfaces cannot be listed now.
+pub(super) async fn resolves_locally(name: &str) -> Option<bool> {
     let resolved = tokio::net::lookup_host((name, 0)).await.ok()?;
     let resolved: Vec<_> = resolved.map(|it| it.ip().to_canonical()).collect();
     let is_always_local = |address: &IpAddr| address.is_loopback() || address.is_unspecified();

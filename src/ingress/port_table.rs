@@ -1,13 +1,11 @@
-//! The published ports of the cluster, and the containers that answer on each, as observed.
+//! Maps each published port to its backends, from observed state. Pure.
 //!
-//! | question | answer |
-//! | --- | --- |
-//! | who shares a port | containers of one group (compose service or `com.flotilla.entry` label); others are alone |
-//! | who has a port of several groups | the first group, while a container of it serves; then the oldest of the others |
-//! | who serves | running containers with the port on all addresses of their node; `backends` prefers healthy ones |
-//! | which port leads there | the same number on the node; for a task the one that its engine chose |
+//! - Containers of one group (a Compose service, or a `com.flotilla.entry` label) share a port.
+//! - If several groups publish a port, the first owns it while it has a running container; then the oldest of the rest.
+//! - Backends are running containers that publish the port on all addresses of their node.
+//! - The node port has the same number, except for tasks, whose engine chooses it.
 //!
-//! **Invariant**: a change of one container costs time only for its own ports, however many others there are.
+//! **Invariant**: the cost of a container change depends only on its own ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +16,14 @@ use flotilla_model::{ContainerId, NodeId, Protocol, PublishedPort};
 
 /// A port of the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct EntryPort {
+pub(crate) struct IngressPort {
     /// The transport: TCP or UDP.
     pub(crate) protocol: Protocol,
     /// The number.
     pub(crate) number: u16,
 }
 
-impl From<&PublishedPort> for EntryPort {
+impl From<&PublishedPort> for IngressPort {
     fn from(port: &PublishedPort) -> Self {
         Self {
             protocol: port.protocol,
@@ -34,7 +32,7 @@ impl From<&PublishedPort> for EntryPort {
     }
 }
 
-impl From<&Ingress> for EntryPort {
+impl From<&Ingress> for IngressPort {
     fn from(port: &Ingress) -> Self {
         Self {
             protocol: port.protocol,
@@ -48,13 +46,13 @@ impl From<&Ingress> for EntryPort {
 pub(crate) enum Group {
     /// All containers of this group.
     Named(Arc<str>),
-    /// The container of this name alone. While it moves there are two of them, and both serve.
+    /// A single container, by name. During a move both instances serve.
     Alone(Arc<str>),
 }
 
-/// The ports that a container serves, and the facts that decide who gets them.
+/// A container's published ports, and the attributes that decide their ownership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Serving {
+pub(crate) struct Publication {
     /// The container's node.
     pub(crate) node: NodeId,
     /// The group with which it shares ports.
@@ -66,12 +64,12 @@ pub(crate) struct Serving {
     /// True if it is a task. Its service decides whether it gets connections.
     pub(crate) is_task: bool,
     /// The cluster's ports that it publishes, each with the number on its node.
-    pub(crate) ports: BTreeMap<EntryPort, u16>,
+    pub(crate) ports: BTreeMap<IngressPort, u16>,
 }
 
-impl Serving {
-    /// The ports that a container serves at the managers. `None` if it does not run, is unmanaged, or publishes only on
-    /// single addresses of its node.
+impl Publication {
+    /// Returns a container's ingress ports. `None` if it is not running, is unmanaged, or publishes only on specific
+    /// addresses.
     pub(crate) fn of(container: &Container) -> Option<Self> {
         container.request?;
         if container.state != RunState::Running {
@@ -93,41 +91,41 @@ impl Serving {
     }
 }
 
-/// The cluster's ports on which a container answers. A task answers on those of its service alone.
-fn ports(container: &Container) -> BTreeMap<EntryPort, u16> {
-    let is_passed_on = |port: &EntryPort| port.protocol != Protocol::Sctp;
+/// Maps a container's ingress ports to node ports. A task has only those of its service.
+fn ports(container: &Container) -> BTreeMap<IngressPort, u16> {
+    let is_proxied = |port: &IngressPort| port.protocol != Protocol::Sctp;
     if let Some(ingress) = &container.ingress {
         let ports = ingress
             .iter()
-            .map(|port| (EntryPort::from(port), port.on_node));
-        return ports.filter(|(port, _)| is_passed_on(port)).collect();
+            .map(|port| (IngressPort::from(port), port.on_node));
+        return ports.filter(|(port, _)| is_proxied(port)).collect();
     }
     let published = container.published.iter();
     let on_all = published.filter(|port| port.address.is_none());
-    let ports = on_all.map(|port| (EntryPort::from(port), port.number));
-    ports.filter(|(port, _)| is_passed_on(port)).collect()
+    let ports = on_all.map(|port| (IngressPort::from(port), port.number));
+    ports.filter(|(port, _)| is_proxied(port)).collect()
 }
 
-/// A container that answers on a port.
+/// A container that serves a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Backend {
     /// The container.
     pub(crate) container: ContainerId,
     /// Its node.
     pub(crate) node: NodeId,
-    /// The port of its node that leads to it.
+    /// Its published port on the node.
     pub(crate) port: u16,
-    /// See [`Serving::is_healthy`].
+    /// See [`Publication::is_healthy`].
     pub(crate) is_healthy: bool,
-    /// See [`Serving::is_task`].
+    /// See [`Publication::is_task`].
     pub(crate) is_task: bool,
 }
 
 /// All published ports.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
-    serving: BTreeMap<ContainerId, Serving>,
-    ports: BTreeMap<EntryPort, Port>,
+pub(crate) struct PortTable {
+    publication: BTreeMap<ContainerId, Publication>,
+    ports: BTreeMap<IngressPort, Port>,
 }
 
 #[derive(Debug)]
@@ -137,25 +135,32 @@ struct Port {
     owner: Group,
 }
 
-impl Book {
-    /// Records what these containers serve now. Returns the ports affected by the changes. If several containers appear at
-    /// once, as after a start of the manager, the one that started first gets the port.
+impl PortTable {
+    /// Applies container changes and returns the affected ports. If several containers appear at once, as at startup,
+    /// the one that started first gets the port.
     pub(crate) fn apply(
         &mut self,
-        mut changes: Vec<(ContainerId, Option<Serving>)>,
-    ) -> BTreeSet<EntryPort> {
-        changes.sort_by_key(|(_, serving)| serving.as_ref().map(|serving| serving.since));
+        mut changes: Vec<(ContainerId, Option<Publication>)>,
+    ) -> BTreeSet<IngressPort> {
+        changes.sort_by_key(|(_, publication)| {
+            publication.as_ref().map(|publication| publication.since)
+        });
         let changes = changes.into_iter();
         changes
-            .flat_map(|(container, serving)| self.set(container, serving))
+            .flat_map(|(container, publication)| self.set(container, publication))
             .collect()
     }
 
     /// Records the ports that a container serves now, if any. Returns the ports affected by the change.
-    fn set(&mut self, container: ContainerId, serving: Option<Serving>) -> BTreeSet<EntryPort> {
-        let before = self.serving.remove(&container);
-        if before == serving {
-            self.serving.extend(serving.map(|same| (container, same)));
+    fn set(
+        &mut self,
+        container: ContainerId,
+        publication: Option<Publication>,
+    ) -> BTreeSet<IngressPort> {
+        let before = self.publication.remove(&container);
+        if before == publication {
+            self.publication
+                .extend(publication.map(|same| (container, same)));
             return BTreeSet::new();
         }
         let mut touched = BTreeSet::new();
@@ -167,16 +172,16 @@ impl Book {
                 touched.insert(*port);
             }
         }
-        if let Some(serving) = serving {
-            for port in serving.ports.keys() {
+        if let Some(publication) = publication {
+            for port in publication.ports.keys() {
                 let entry = self.ports.entry(*port).or_insert_with(|| Port {
                     publishers: BTreeSet::new(),
-                    owner: serving.group.clone(),
+                    owner: publication.group.clone(),
                 });
-                entry.publishers.insert((serving.since, container));
+                entry.publishers.insert((publication.since, container));
                 touched.insert(*port);
             }
-            self.serving.insert(container, serving);
+            self.publication.insert(container, publication);
         }
         for port in &touched {
             self.choose_owner(*port);
@@ -184,18 +189,19 @@ impl Book {
         touched
     }
 
-    /// The containers that answer on a port, oldest first. If there are none, nobody listens on the port.
-    pub(crate) fn backends(&self, port: EntryPort) -> Vec<Backend> {
+    /// Returns the backends of a port, oldest first.
+    pub(crate) fn backends(&self, port: IngressPort) -> Vec<Backend> {
         self.members(port, None)
     }
 
-    /// The containers of a group that publish a port, whoever owns it. The state decides which services have a port.
-    pub(crate) fn backends_in(&self, port: EntryPort, group: &str) -> Vec<Backend> {
+    /// Returns a group's backends for a port, regardless of its owner. Service ports are assigned by the committed
+    /// state.
+    pub(crate) fn backends_in(&self, port: IngressPort, group: &str) -> Vec<Backend> {
         self.members(port, Some(&Group::Named(group.into())))
     }
 
-    /// Returns true if containers that are no tasks own a port.
-    pub(crate) fn is_of_containers(&self, port: EntryPort) -> bool {
+    /// Returns true if standalone containers own the port.
+    pub(crate) fn is_owned_by_containers(&self, port: IngressPort) -> bool {
         let is_service =
             |owner: &Group| matches!(owner, Group::Named(name) if is_service_group(name));
         self.ports
@@ -203,26 +209,26 @@ impl Book {
             .is_some_and(|port| !is_service(&port.owner))
     }
 
-    /// The publishers of a port that are in this group, or else in that of its owner.
-    fn members(&self, port: EntryPort, group: Option<&Group>) -> Vec<Backend> {
+    /// Returns the backends of a port in `group`, which defaults to the owner.
+    fn members(&self, port: IngressPort, group: Option<&Group>) -> Vec<Backend> {
         let Some(entry) = self.ports.get(&port) else {
             return Vec::new();
         };
-        let behind = entry.publishers.iter().filter_map(|(_, container)| {
-            let serving = self.serving.get(container)?;
-            (serving.group == *group.unwrap_or(&entry.owner)).then_some(Backend {
+        let members = entry.publishers.iter().filter_map(|(_, container)| {
+            let publication = self.publication.get(container)?;
+            (publication.group == *group.unwrap_or(&entry.owner)).then_some(Backend {
                 container: *container,
-                node: serving.node,
-                port: *serving.ports.get(&port)?,
-                is_healthy: serving.is_healthy,
-                is_task: serving.is_task,
+                node: publication.node,
+                port: *publication.ports.get(&port)?,
+                is_healthy: publication.is_healthy,
+                is_task: publication.is_task,
             })
         });
-        behind.collect()
+        members.collect()
     }
 
-    /// The containers that keep a port from a new container of this group, or of no group.
-    pub(crate) fn others(&self, port: EntryPort, group: Option<&str>) -> Vec<Backend> {
+    /// Returns the backends that would conflict with a new container of `group`.
+    pub(crate) fn others(&self, port: IngressPort, group: Option<&str>) -> Vec<Backend> {
         let is_same =
             |owner: &Group| matches!((owner, group), (Group::Named(a), Some(b)) if **a == *b);
         if self
@@ -236,14 +242,18 @@ impl Book {
         }
     }
 
-    /// Chooses the group that owns a port. It stays while one of its containers is there.
-    fn choose_owner(&mut self, port: EntryPort) {
+    /// Chooses the group that owns a port. The owner keeps it while it has a backend.
+    fn choose_owner(&mut self, port: IngressPort) {
         let Some(entry) = self.ports.get_mut(&port) else {
             return;
         };
         let groups = || {
             let ids = entry.publishers.iter().map(|(_, container)| container);
-            ids.filter_map(|id| self.serving.get(id).map(|serving| &serving.group))
+            ids.filter_map(|id| {
+                self.publication
+                    .get(id)
+                    .map(|publication| &publication.group)
+            })
         };
         if groups().any(|group| *group == entry.owner) {
             return;
@@ -265,19 +275,19 @@ mod tests {
         ContainerId::from_bytes([number; 32])
     }
 
-    fn port(number: u16) -> EntryPort {
-        EntryPort {
+    fn port(number: u16) -> IngressPort {
+        IngressPort {
             protocol: Protocol::Tcp,
             number,
         }
     }
 
     /// `7 g@2: 80 81` is container 7 of group `g`, started at 2, with two ports. `7 -: ` serves nothing.
-    fn read(line: &str) -> (ContainerId, Option<Serving>) {
+    fn read(line: &str) -> (ContainerId, Option<Publication>) {
         let (head, ports) = line.split_once(':').expect("ports");
         let (number, group) = head.split_once(' ').expect("a group");
         let number: u8 = number.parse().expect("a number");
-        let serving = group.split_once('@').map(|(group, since)| Serving {
+        let publication = group.split_once('@').map(|(group, since)| Publication {
             node: NodeId::from_bytes([number; 16]),
             group: match group {
                 "" => Group::Alone(format!("{number}").into()),
@@ -292,78 +302,81 @@ mod tests {
                 .map(|number| (port(number), number))
                 .collect(),
         });
-        (id(number), serving)
+        (id(number), publication)
     }
 
-    fn tell(book: &mut Book, line: &str) -> Vec<u16> {
-        let touched = book.apply(vec![read(line)]);
+    fn apply_line(port_table: &mut PortTable, line: &str) -> Vec<u16> {
+        let touched = port_table.apply(vec![read(line)]);
         touched.into_iter().map(|port| port.number).collect()
     }
 
-    fn behind(book: &Book, number: u16) -> Vec<u8> {
-        let backends = book.backends(port(number));
+    fn members(port_table: &PortTable, number: u16) -> Vec<u8> {
+        let backends = port_table.backends(port(number));
         backends.iter().map(|b| b.container.as_bytes()[0]).collect()
     }
 
     #[test]
     fn a_group_shares_a_port_and_the_first_keeps_it() {
-        let mut book = Book::default();
-        assert_eq!(tell(&mut book, "1 web@5: 80 81"), [80, 81]);
-        assert_eq!(tell(&mut book, "2 web@9: 80"), [80]);
+        let mut port_table = PortTable::default();
+        assert_eq!(apply_line(&mut port_table, "1 web@5: 80 81"), [80, 81]);
+        assert_eq!(apply_line(&mut port_table, "2 web@9: 80"), [80]);
         // An unrelated container does not get the port, even if it started earlier: the first to publish has it.
-        assert_eq!(tell(&mut book, "3 @1: 80"), [80]);
-        assert_eq!(behind(&book, 80), [1, 2]);
-        assert_eq!(behind(&book, 81), [1]);
-        assert_eq!(book.others(port(80), None).len(), 2);
-        assert!(book.others(port(80), Some("web")).is_empty());
-        // The same facts again change nothing.
-        assert!(tell(&mut book, "2 web@9: 80").is_empty());
-        assert_eq!(tell(&mut book, "1 -:"), [80, 81]);
-        assert_eq!(behind(&book, 80), [2]);
-        assert!(behind(&book, 81).is_empty());
-        tell(&mut book, "2 -:");
-        assert_eq!(behind(&book, 80), [3]);
-        // A container that comes back has lost its place.
-        tell(&mut book, "2 web@9: 80");
-        assert_eq!(behind(&book, 80), [3]);
-        tell(&mut book, "3 -:");
-        tell(&mut book, "2 -:");
-        assert!(book.ports.is_empty());
+        assert_eq!(apply_line(&mut port_table, "3 @1: 80"), [80]);
+        assert_eq!(members(&port_table, 80), [1, 2]);
+        assert_eq!(members(&port_table, 81), [1]);
+        assert_eq!(port_table.others(port(80), None).len(), 2);
+        assert!(port_table.others(port(80), Some("web")).is_empty());
+        // A repeated update changes nothing.
+        assert!(apply_line(&mut port_table, "2 web@9: 80").is_empty());
+        assert_eq!(apply_line(&mut port_table, "1 -:"), [80, 81]);
+        assert_eq!(members(&port_table, 80), [2]);
+        assert!(members(&port_table, 81).is_empty());
+        apply_line(&mut port_table, "2 -:");
+        assert_eq!(members(&port_table, 80), [3]);
+        // A container that returns does not regain ownership.
+        apply_line(&mut port_table, "2 web@9: 80");
+        assert_eq!(members(&port_table, 80), [3]);
+        apply_line(&mut port_table, "3 -:");
+        apply_line(&mut port_table, "2 -:");
+        assert!(port_table.ports.is_empty());
     }
 
     #[test]
     fn a_container_that_moves_serves_in_both_places() {
-        let mut book = Book::default();
+        let mut port_table = PortTable::default();
         let moved = |number: u8, since: i64| {
-            let (_, serving) = read(&format!("{number} @{since}: 80"));
+            let (_, publication) = read(&format!("{number} @{since}: 80"));
             let group = Group::Alone("web".into());
             (
                 id(number),
-                serving.map(|serving| Serving { group, ..serving }),
+                publication.map(|publication| Publication {
+                    group,
+                    ..publication
+                }),
             )
         };
-        book.apply(vec![moved(1, 5), read("2 @6: 80")]);
-        assert_eq!(behind(&book, 80), [1]);
-        book.apply(vec![moved(3, 9)]);
-        assert_eq!(behind(&book, 80), [1, 3]);
-        book.apply(vec![(id(1), None)]);
-        assert_eq!(behind(&book, 80), [3]);
+        port_table.apply(vec![moved(1, 5), read("2 @6: 80")]);
+        assert_eq!(members(&port_table, 80), [1]);
+        port_table.apply(vec![moved(3, 9)]);
+        assert_eq!(members(&port_table, 80), [1, 3]);
+        port_table.apply(vec![(id(1), None)]);
+        assert_eq!(members(&port_table, 80), [3]);
     }
 
     #[test]
-    fn of_those_who_wait_the_oldest_is_next() {
-        let mut book = Book::default();
+    fn oldest_remaining_publisher_inherits_the_port() {
+        let mut port_table = PortTable::default();
         for line in ["1 @5: 80", "2 @9: 80", "3 @7: 80", "1 -:"] {
-            tell(&mut book, line);
+            apply_line(&mut port_table, line);
         }
-        assert_eq!(behind(&book, 80), [3]);
+        assert_eq!(members(&port_table, 80), [3]);
     }
 
     #[test]
-    fn of_those_who_appear_at_once_the_oldest_is_first() {
-        let mut book = Book::default();
+    fn oldest_publisher_in_a_batch_owns_the_port() {
+        let mut port_table = PortTable::default();
         let lines = ["1 @5: 80", "2 @3: 80", "3 @4: 80"];
-        book.apply(lines.map(read).into());
-        assert_eq!(behind(&book, 80), [2]);
+        port_table.apply(lines.map(read).into());
+        assert_eq!(members(&port_table, 80), [2]);
     }
 }

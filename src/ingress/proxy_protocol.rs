@@ -1,6 +1,6 @@
-//! The header of HAProxy's PROXY protocol, which tells a task who its client is.
+//! The header of HAProxy's PROXY protocol, which passes the client's address to a task.
 //!
-//! **Invariant**: an IPv4 client appears as IPv4, also if an IPv6 socket has accepted it.
+//! **Invariant**: an IPv4 client appears as IPv4, even if an IPv6 socket accepted it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,7 +9,7 @@ use api_compat::swarm::entry_spec::ProxyProtocol;
 /// The signature of version 2, and its command `PROXY`.
 const BINARY: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
 
-/// The bytes that go before those of the client. Both addresses are of one socket.
+/// Returns the header to send before the client's data. Both addresses must belong to the same socket.
 pub(super) fn header(version: ProxyProtocol, client: SocketAddr, server: SocketAddr) -> Vec<u8> {
     let (from, to) = (client.ip().to_canonical(), server.ip().to_canonical());
     let (family, family_and_length): (&str, [u8; 3]) = match from {

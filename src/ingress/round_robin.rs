@@ -1,21 +1,21 @@
-//! The order in which the containers behind one port are tried.
+//! Round-robin backend selection with passive health checks.
 //!
-//! Healthy containers take turns. While none is healthy, all running ones do: as on an engine, a container answers before
-//! its first health check has passed. A container that refused or did not answer is set aside for a while, and so are
-//! those on nodes that are down. They are tried only after all others.
+//! Healthy backends are used in rotation. If none is healthy, all are used, since on an engine a container also serves
+//! before its first health check passes. A backend that refuses or times out is ejected temporarily. Ejected backends
+//! and those on down nodes are tried last.
 //!
-//! **Invariant**: a container that may serve is never left out, only moved back.
+//! **Invariant**: ejection lowers a backend's priority but never excludes it.
 
 use std::time::{Duration, Instant};
 
 use crate::port_table::Backend;
 
-/// Time for which a failed container is set aside.
-const EJECTED: Duration = Duration::from_secs(5);
+/// How long a failed backend stays ejected.
+const EJECTION_TIME: Duration = Duration::from_secs(5);
 
-/// The containers behind one port. `T` is the way to reach one.
+/// The backends of one port. `T` holds the connection details of each.
 #[derive(Debug)]
-pub(super) struct Turns<T> {
+pub(super) struct RoundRobin<T> {
     all: Vec<Member<T>>,
     next: usize,
 }
@@ -23,12 +23,12 @@ pub(super) struct Turns<T> {
 #[derive(Debug)]
 struct Member<T> {
     backend: Backend,
-    way: T,
-    /// The time until which it is set aside, if it has failed.
-    out: Option<Instant>,
+    target: T,
+    /// The end of its ejection, if it has failed.
+    ejected_until: Option<Instant>,
 }
 
-/// The facts that decide whether a container is tried, and when.
+/// The state that determines a backend's eligibility and priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Condition {
     /// True if its node is up.
@@ -39,7 +39,7 @@ struct Condition {
     has_failed: bool,
 }
 
-impl<T> Default for Turns<T> {
+impl<T> Default for RoundRobin<T> {
     fn default() -> Self {
         Self {
             all: Vec::new(),
@@ -48,20 +48,20 @@ impl<T> Default for Turns<T> {
     }
 }
 
-impl<T: Clone> Turns<T> {
-    /// Replaces the containers behind the port. A failed one stays set aside if it was there before.
+impl<T: Clone> RoundRobin<T> {
+    /// Replaces the backends, preserving ejections.
     pub(super) fn set(&mut self, backends: impl IntoIterator<Item = (Backend, T)>) {
         let before = std::mem::take(&mut self.all);
-        let out = |backend: &Backend| {
+        let ejected_until = |backend: &Backend| {
             let mut before = before.iter();
             before
                 .find(|old| old.backend.container == backend.container)?
-                .out
+                .ejected_until
         };
-        let members = backends.into_iter().map(|(backend, way)| Member {
-            out: out(&backend),
+        let members = backends.into_iter().map(|(backend, target)| Member {
+            ejected_until: ejected_until(&backend),
             backend,
-            way,
+            target,
         });
         self.all = members.collect();
     }
@@ -73,55 +73,57 @@ impl<T: Clone> Turns<T> {
         };
         self.next = first + 1;
         let all = self.all.iter().map(|member| Condition {
-            is_up: is_up(&member.way),
+            is_up: is_up(&member.target),
             is_healthy: member.backend.is_healthy,
-            has_failed: member.out.is_some_and(|until| until > now),
+            has_failed: member.ejected_until.is_some_and(|until| until > now),
         });
         let order = order(first, &all.collect::<Vec<_>>()).into_iter();
-        order.map(|at| self.all[at].way.clone()).collect()
+        order.map(|at| self.all[at].target.clone()).collect()
     }
 
-    /// Returns the next container with which nothing is wrong. Unlike [`Self::next`], it does not look at the others.
+    /// Returns the next healthy, reachable backend. Cheaper than [`Self::next`], which orders all of them.
     pub(super) fn first(&mut self, now: Instant, is_up: impl Fn(&T) -> bool) -> Option<T> {
         let from = self.next.checked_rem(self.all.len())?;
         let is_good = |one: &Member<T>| {
-            one.backend.is_healthy && one.out.is_none_or(|until| until <= now) && is_up(&one.way)
+            one.backend.is_healthy
+                && one.ejected_until.is_none_or(|until| until <= now)
+                && is_up(&one.target)
         };
         let at = (from..self.all.len())
             .chain(0..from)
             .find(|at| is_good(&self.all[*at]))?;
         self.next = at + 1;
-        Some(self.all[at].way.clone())
+        Some(self.all[at].target.clone())
     }
 
-    /// The ways to all containers.
-    pub(super) fn ways(&self) -> impl Iterator<Item = &T> {
-        self.all.iter().map(|member| &member.way)
+    /// Returns all targets.
+    pub(super) fn targets(&self) -> impl Iterator<Item = &T> {
+        self.all.iter().map(|member| &member.target)
     }
 
-    /// Sets a failed container aside for a while.
+    /// Ejects a failed backend temporarily.
     pub(super) fn eject(&mut self, backend: Backend, now: Instant) {
-        self.note(backend, Some(now + EJECTED));
+        self.set_ejected(backend, Some(now + EJECTION_TIME));
     }
 
-    /// Notes that a container answers again.
-    pub(super) fn answers(&mut self, backend: Backend) {
-        self.note(backend, None);
+    /// Ends a backend's ejection.
+    pub(super) fn mark_reachable(&mut self, backend: Backend) {
+        self.set_ejected(backend, None);
     }
 
-    fn note(&mut self, backend: Backend, out: Option<Instant>) {
+    fn set_ejected(&mut self, backend: Backend, ejected_until: Option<Instant>) {
         let mut all = self.all.iter_mut();
         if let Some(member) = all.find(|one| one.backend.container == backend.container) {
-            member.out = out;
+            member.ejected_until = ejected_until;
         }
     }
 }
 
-/// Returns the indexes to try, in order, when the turn starts at `first`.
+/// Returns the indexes to try, in order, for a rotation that starts at `first`.
 fn order(first: usize, all: &[Condition]) -> Vec<usize> {
     let some_healthy = all.iter().any(|one| one.is_up && one.is_healthy);
-    let in_turn = (first..all.len()).chain(0..first);
-    let (good, bad): (Vec<_>, Vec<_>) = in_turn
+    let rotated = (first..all.len()).chain(0..first);
+    let (good, bad): (Vec<_>, Vec<_>) = rotated
         .filter(|at| all[*at].is_healthy || !some_healthy)
         .partition(|at| all[*at].is_up && !all[*at].has_failed);
     good.into_iter().chain(bad).collect()
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_ones_take_turns_and_without_any_all_do() {
+    fn rotates_healthy_backends_or_all_if_none_is_healthy() {
         check(0, "healthy healthy healthy", &[0, 1, 2]);
         check(2, "healthy healthy healthy", &[2, 0, 1]);
         check(0, "ill healthy ill", &[1]);
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_or_is_on_a_lost_node_is_tried_last() {
+    fn failed_and_unreachable_backends_are_tried_last() {
         check(0, "healthy-failed healthy-down healthy", &[2, 0, 1]);
         // Its connection failed, yet it is the only one known to be healthy.
         check(0, "healthy-failed ill", &[0]);
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_tried_last_for_a_while() {
+    fn ejection_is_temporary() {
         let backend = |number| Backend {
             container: ContainerId::from_bytes([number; 32]),
             node: NodeId::from_bytes([1; 16]),
@@ -171,24 +173,24 @@ mod tests {
             is_healthy: true,
             is_task: false,
         };
-        let set = |turns: &mut Turns<u8>, all: &[u8]| {
-            turns.set(all.iter().map(|number| (backend(*number), *number)));
+        let set = |round_robin: &mut RoundRobin<u8>, all: &[u8]| {
+            round_robin.set(all.iter().map(|number| (backend(*number), *number)));
         };
         let now = flotilla_runtime::clock::instant();
-        let mut turns = Turns::default();
-        assert!(turns.next(now, |_| true).is_empty());
-        set(&mut turns, &[1, 2]);
-        turns.eject(backend(1), now);
-        assert_eq!(turns.next(now, |_| true), [2, 1]);
-        // A change of the others does not bring it back, but time does.
-        set(&mut turns, &[1, 2, 3]);
-        turns.next = 0;
-        assert_eq!(turns.next(now, |_| true), [2, 3, 1]);
-        assert_eq!(turns.next(now + EJECTED, |_| true), [2, 3, 1]);
-        assert_eq!(turns.next(now + EJECTED, |_| true), [3, 1, 2]);
-        turns.eject(backend(1), now);
-        turns.answers(backend(1));
-        assert_eq!(turns.next(now, |_| true), [1, 2, 3]);
-        assert_eq!(turns.next(now, |number| *number != 2), [3, 1, 2]);
+        let mut round_robin = RoundRobin::default();
+        assert!(round_robin.next(now, |_| true).is_empty());
+        set(&mut round_robin, &[1, 2]);
+        round_robin.eject(backend(1), now);
+        assert_eq!(round_robin.next(now, |_| true), [2, 1]);
+        // An ejection survives changes to other backends, and then expires.
+        set(&mut round_robin, &[1, 2, 3]);
+        round_robin.next = 0;
+        assert_eq!(round_robin.next(now, |_| true), [2, 3, 1]);
+        assert_eq!(round_robin.next(now + EJECTION_TIME, |_| true), [2, 3, 1]);
+        assert_eq!(round_robin.next(now + EJECTION_TIME, |_| true), [3, 1, 2]);
+        round_robin.eject(backend(1), now);
+        round_robin.mark_reachable(backend(1));
+        assert_eq!(round_robin.next(now, |_| true), [1, 2, 3]);
+        assert_eq!(round_robin.next(now, |number| *number != 2), [3, 1, 2]);
     }
 }

@@ -1,6 +1,6 @@
-//! Leads a port to the services that have it, in the way that their labels ask for.
+//! Routes a port to the services that publish it, as their labels specify.
 //!
-//! **Invariant**: a service keeps its backends through changes, and with them its waiting clients and idle connections.
+//! **Invariant**: a service keeps its [`Backends`] across updates, including waiting clients and idle connections.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use flotilla_state::Cluster;
 use jiff::Timestamp;
 
 use crate::backends::Backends;
-use crate::port_table::EntryPort;
+use crate::port_table::IngressPort;
 use crate::web::{Site, Sites};
-use crate::{Behind, EntryPoint, lock};
+use crate::{EntryPoint, Upstream, lock};
 
-/// Pause between two looks for what is no longer used.
-const SWEEP: Duration = Duration::from_secs(5);
+/// The interval between cleanups of idle connections and counters.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A service that has a port.
+/// A service that publishes a port.
 #[derive(Debug)]
 pub(super) struct Publisher {
     pub(super) service: Arc<Service>,
@@ -29,7 +29,7 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    fn of(service: &Arc<Service>, port: EntryPort) -> Option<Self> {
+    fn of(service: &Arc<Service>, port: IngressPort) -> Option<Self> {
         let (spec, _) = service.ingress(port.protocol, port.number)?;
         Some(Self {
             service: Arc::clone(service),
@@ -39,9 +39,9 @@ impl Publisher {
 }
 
 impl EntryPoint {
-    /// The services to which a port leads, oldest first. Empty if a container that is no task has had it for longer.
-    pub(super) fn publishers(&self, port: EntryPort) -> Vec<Publisher> {
-        if lock(&self.book).is_of_containers(port) {
+    /// Returns the services that publish a port, oldest first. Empty if a standalone container owns it.
+    pub(super) fn publishers(&self, port: IngressPort) -> Vec<Publisher> {
+        if lock(&self.port_table).is_owned_by_containers(port) {
             return Vec::new();
         }
         let cluster = self.manager.cluster();
@@ -53,7 +53,8 @@ impl EntryPoint {
         all
     }
 
-    /// The address on which to open a port for which a service wants this one. No service gets past the operator's limit.
+    /// Returns the bind address for a service that requests `wanted`. A service cannot override
+    /// `--entry-point-address`.
     pub(super) fn address_for(&self, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
         match (wanted, self.address) {
             (Some(wanted), Some(only)) if wanted != only && !only.is_unspecified() => Err(format!(
@@ -64,60 +65,60 @@ impl EntryPoint {
         }
     }
 
-    /// Makes a port lead to these services. With none, it leads to the containers that own it.
-    pub(super) fn lead(&self, port: EntryPort, behind: &Behind, publishers: Vec<Publisher>) {
+    /// Routes a port to these services or, if there are none, to the containers that own it.
+    pub(super) fn route(&self, port: IngressPort, upstream: &Upstream, publishers: Vec<Publisher>) {
         match publishers.first() {
             Some(first) if port.protocol == Protocol::Tcp && first.spec.is_http(port.number) => {
-                return self.lead_requests(port, behind, publishers);
+                return self.route_http(port, upstream, publishers);
             }
-            Some(first) => self.lead_to_tasks(port, &behind.backends, first.service.id),
+            Some(first) => self.route_to_tasks(port, &upstream.backends, first.service.id),
             None => {
-                let containers = lock(&self.book).backends(port);
-                behind
+                let containers = lock(&self.port_table).backends(port);
+                upstream
                     .backends
                     .set(&containers, self.targets(&containers), None);
-                behind.backends.count_with(Arc::default());
+                upstream.backends.set_counters(Arc::default());
             }
         }
-        behind.sites.store(None);
+        upstream.sites.store(None);
     }
 
-    fn lead_requests(&self, port: EntryPort, behind: &Behind, publishers: Vec<Publisher>) {
-        let before = behind.sites.load_full();
+    fn route_http(&self, port: IngressPort, upstream: &Upstream, publishers: Vec<Publisher>) {
+        let before = upstream.sites.load_full();
         let sites = publishers.into_iter().map(|publisher| {
             let id = publisher.service.id;
             let site = Site::new(publisher, before.as_deref());
-            self.lead_to_tasks(port, &site.backends, id);
+            self.route_to_tasks(port, &site.backends, id);
             site
         });
-        behind.sites.store(Some(Arc::new(Sites::new(sites))));
-        behind.backends.set(&[], Vec::new(), None);
+        upstream.sites.store(Some(Arc::new(Sites::new(sites))));
+        upstream.backends.set(&[], Vec::new(), None);
     }
 
-    fn lead_to_tasks(&self, port: EntryPort, backends: &Backends, service: ServiceId) {
+    fn route_to_tasks(&self, port: IngressPort, backends: &Backends, service: ServiceId) {
         let group = labels::service_group(&service.to_string());
-        let tasks = lock(&self.book).backends_in(port, &group);
+        let tasks = lock(&self.port_table).backends_in(port, &group);
         let cluster = self.manager.cluster();
         let scaling = cluster
             .service(service)
             .and_then(|one| one.spec.autoscaled());
         let may_sleep = scaling.is_some_and(Scaling::may_sleep);
-        let answers = cluster
+        let ready_by = cluster
             .first_answer_by(service)
             .or(may_sleep.then_some(Timestamp::MAX));
-        backends.wake_with(may_sleep.then(|| (Arc::clone(&self.manager), service)));
-        backends.count_with(self.counters_of(service));
-        backends.set(&tasks, self.targets(&tasks), answers);
+        backends.set_wake_target(may_sleep.then(|| (Arc::clone(&self.manager), service)));
+        backends.set_counters(self.counters_of(service));
+        backends.set(&tasks, self.targets(&tasks), ready_by);
     }
 
-    /// Closes connections to tasks that were idle for long, and forgets the traffic of removed services. Never returns.
+    /// Periodically closes expired idle connections and drops the counters of removed services. Never returns.
     pub(super) async fn sweep(&self) {
         loop {
-            tokio::time::sleep(SWEEP).await;
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             let listeners = self.listeners.lock().await;
             for sites in listeners
                 .values()
-                .filter_map(|one| one.behind.sites.load_full())
+                .filter_map(|one| one.upstream.sites.load_full())
             {
                 sites.close_idle();
             }
@@ -127,7 +128,7 @@ impl EntryPoint {
     }
 }
 
-/// The header that a container expects. Its own spec counts: during an update, old and new tasks may differ.
+/// Returns the PROXY protocol version from the task's own spec, since old and new tasks may differ during an update.
 pub(super) fn proxy_protocol_of(
     cluster: &Cluster,
     container: ContainerId,

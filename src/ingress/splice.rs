@@ -1,8 +1,8 @@
-//! Long streams: the kernel moves their bytes from socket to socket through a pipe (`splice(2)`).
+//! Zero-copy forwarding between sockets through a pipe, with `splice(2)`.
 //!
-//! A pipe costs two file descriptors per direction, so only streams that have proved long get one.
+//! A pipe costs two file descriptors per direction, so only streams that have already carried much data get one.
 //!
-//! **Invariant**: the pipe is emptied before more is read, so it is empty when the stream ends.
+//! **Invariant**: the pipe is drained before each read, so it is empty when the stream ends.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -31,8 +31,8 @@ impl Pipe {
         Ok(Self { out, into })
     }
 
-    /// Copies until the reading side ends, then ends the writing side.
-    pub(super) async fn carry(
+    /// Copies until EOF, then shuts down the writing side.
+    pub(super) async fn transfer(
         self,
         from: &OwnedReadHalf,
         to: &mut OwnedWriteHalf,
@@ -80,24 +80,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_comes_goes_on_whole_and_so_does_its_end() {
+    async fn forwards_all_data_and_eof() {
         for bytes in [0, 1, PIPE_BYTES - 1, 3 * PIPE_BYTES + 7] {
             let sent: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
             let ((mut client, from), (to, mut server)) = (pair().await, pair().await);
             let ((from, _from), (_to, mut to)) = (from.into_split(), to.into_split());
             let pipe = Pipe::new().expect("a pipe");
-            let mut came = Vec::new();
+            let mut received = Vec::new();
             let send = async {
                 client.write_all(&sent).await?;
                 client.shutdown().await
             };
             let (up, carried, down) = tokio::join!(
                 send,
-                pipe.carry(&from, &mut to),
-                server.read_to_end(&mut came)
+                pipe.transfer(&from, &mut to),
+                server.read_to_end(&mut received)
             );
             assert!(up.is_ok() && carried.is_ok() && down.is_ok());
-            assert!(came == sent, "{} of {bytes}", came.len());
+            assert!(received == sent, "{} of {bytes}", received.len());
         }
     }
 }

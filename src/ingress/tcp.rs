@@ -1,4 +1,4 @@
-//! TCP: accepts connections on a port, and joins each with one to a container behind it.
+//! The TCP proxy: accepts connections on a port and relays each to a backend.
 //!
 //! **Invariant**: an idle connection has no buffer. It costs only two sockets and a task.
 
@@ -20,37 +20,37 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::Instrument as _;
 
 use crate::backends::{Backends, Target};
-use crate::port_table::EntryPort;
+use crate::port_table::IngressPort;
 use crate::splice::Pipe;
-use crate::{Behind, keepalive, linger, proxy_protocol, web};
+use crate::{Upstream, keepalive, linger, proxy_protocol, web};
 
-/// Time limit for one container to accept a connection while others could be tried.
-pub(super) const ATTEMPT: Duration = Duration::from_millis(250);
-/// Time limit for the last container.
-const LAST_ATTEMPT: Duration = Duration::from_secs(3);
+/// Connect timeout while other backends remain.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Connect timeout for the last backend.
+const LAST_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes per read.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Bytes after which a stream counts as long.
-const LONG_BYTES: usize = 1 << 20;
+/// Bytes after which a stream switches to `splice`.
+const SPLICE_THRESHOLD_BYTES: usize = 1 << 20;
 /// A client that closes its sending side within this time of connecting is taken to wait for the response.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_secs(1);
-/// Time limit for delivering what a peer sent before it reset its connection.
+/// Timeout for delivering what a peer sent before it reset its connection.
 const AFTER_RESET: Duration = Duration::from_secs(5);
-/// Pause after an error of the machine itself, such as no free file descriptors.
-const BREATHER: Duration = Duration::from_millis(50);
+/// Delay after a failed accept, as when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Accepts connections until it is told to close.
+/// Accepts connections until `closing` is set.
 pub(super) async fn serve(
-    port: EntryPort,
+    port: IngressPort,
     listener: TcpListener,
-    behind: Arc<Behind>,
-    room: Arc<Semaphore>,
+    upstream: Arc<Upstream>,
+    capacity: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     mut closing: watch::Receiver<bool>,
 ) {
     loop {
         let accepted = async {
-            let permit = Arc::clone(&room).acquire_owned().await.ok()?;
+            let permit = Arc::clone(&capacity).acquire_owned().await.ok()?;
             Some((listener.accept().await, permit))
         };
         let accepted = tokio::select! {
@@ -61,50 +61,50 @@ pub(super) async fn serve(
         match accepted {
             None => return,
             Some((Ok((client, peer)), permit)) => {
-                let (behind, metrics) = (Arc::clone(&behind), Arc::clone(&metrics));
+                let (upstream, metrics) = (Arc::clone(&upstream), Arc::clone(&metrics));
                 let span = tracing::debug_span!("connection", port = port.number, %peer);
-                spawn_stream(span, answer(client, behind, metrics, permit));
+                spawn_stream(span, handle_connection(client, upstream, metrics, permit));
             }
             Some((Err(error), _)) => {
                 tracing::warn!(port = port.number, %error, "a connection was not accepted");
-                tokio::time::sleep(BREATHER).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn answer(
+async fn handle_connection(
     client: TcpStream,
-    behind: Arc<Behind>,
+    upstream: Arc<Upstream>,
     metrics: Arc<Metrics>,
     permit: OwnedSemaphorePermit,
 ) {
-    if behind.sites.load().is_none() {
-        return note_end(join(client, &behind.backends, &metrics).await);
+    if upstream.sites.load().is_none() {
+        return log_error(join(client, &upstream.backends, &metrics).await);
     }
-    // The thread that serves the socket has to watch it too.
-    let (client, web) = (client.into_std(), Arc::clone(&behind.web));
+    // The socket must be registered with the runtime of the thread that serves it.
+    let (client, web) = (client.into_std(), Arc::clone(&upstream.web));
     let serve = async move {
         let _open = metrics.connected();
-        Box::pin(web::serve(TcpStream::from_std(client?)?, behind, permit)).await
+        Box::pin(web::serve(TcpStream::from_std(client?)?, upstream, permit)).await
     };
-    // In a box, so that other connections need no memory for it.
-    Box::pin(web.lanes.start(serve.map(note_end).in_current_span())).await;
+    // Boxed, so that plain TCP connections need no memory for it.
+    Box::pin(web.workers.start(serve.map(log_error).in_current_span())).await;
 }
 
-fn note_end(ended: io::Result<()>) {
+fn log_error(ended: io::Result<()>) {
     if let Err(error) = ended {
-        tracing::debug!(%error, "the connection broke off");
+        tracing::debug!(%error, "connection failed");
     }
 }
 
 async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) -> io::Result<()> {
-    let counted = backends.count();
+    let active = backends.count();
     keepalive::configure(&client);
     // The target is kept as long as the connection is open.
     let Some((target, mut container)) = connect(&client, backends).await else {
         metrics.not_connected();
-        // Closed with a reset, as on a port where nobody listens.
+        // Reset the connection, as a closed port would.
         return client.set_zero_linger();
     };
     let open = metrics.connected();
@@ -118,7 +118,7 @@ async fn join(client: TcpStream, backends: &Backends, metrics: &Metrics) -> io::
         return Ok(());
     };
     if linger::is_reset(&error) {
-        drop((container, target, counted, open));
+        drop((container, target, active, open));
         Box::pin(linger::close(client.0.as_ref())).await;
     } else {
         // A peer has vanished. After a FIN, the other one would take a truncated stream for a complete one.
@@ -167,7 +167,7 @@ async fn relay(
     }
 }
 
-/// Connects to a container behind the port. Waits for one that may soon accept, for as long as the client does.
+/// Connects to a backend. If one is expected soon, retries while the client stays connected.
 async fn connect(client: &TcpStream, backends: &Backends) -> Option<(Target, TcpStream)> {
     let (mut waiting, mut is_half_closed) = (None, false);
     let prompt_until = clock::deadline(HALF_CLOSE_WITHIN);
@@ -184,13 +184,13 @@ async fn connect(client: &TcpStream, backends: &Backends) -> Option<(Target, Tcp
                 return None;
             }
         }
-        if !backends.will_answer(&mut waiting).await {
+        if !backends.wait_for_retry(&mut waiting).await {
             return None;
         }
     }
 }
 
-/// Returns true if the client has closed its side, whether all that it has sent is read or not.
+/// Returns true if the client has sent a FIN, even if unread data remains.
 fn has_closed(client: &TcpStream) -> bool {
     let ready = client.ready(Interest::READABLE).now_or_never();
     matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
@@ -198,13 +198,17 @@ fn has_closed(client: &TcpStream) -> bool {
 
 /// Connects to the first container behind the port that accepts.
 pub(super) async fn connect_now(backends: &Backends) -> Option<(Target, TcpStream)> {
-    let targets = backends.turn();
+    let targets = backends.candidates();
     let last = targets.len().saturating_sub(1);
-    for (turn, target) in targets.into_iter().enumerate() {
-        let patience = if turn == last { LAST_ATTEMPT } else { ATTEMPT };
-        match attempt(&target, patience).await {
+    for (index, target) in targets.into_iter().enumerate() {
+        let timeout = if index == last {
+            LAST_CONNECT_TIMEOUT
+        } else {
+            CONNECT_TIMEOUT
+        };
+        match attempt(&target, timeout).await {
             Ok(stream) => {
-                backends.answers(target.backend);
+                backends.mark_reachable(target.backend);
                 return Some((target, stream));
             }
             Err(error) => {
@@ -216,13 +220,13 @@ pub(super) async fn connect_now(backends: &Backends) -> Option<(Target, TcpStrea
     None
 }
 
-pub(super) async fn attempt(target: &Target, patience: Duration) -> io::Result<TcpStream> {
+pub(super) async fn attempt(target: &Target, timeout: Duration) -> io::Result<TcpStream> {
     let connecting = TcpStream::connect((&*target.address, target.backend.port));
-    let connected = tokio::time::timeout(patience, connecting).await;
+    let connected = tokio::time::timeout(timeout, connecting).await;
     connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-/// Copies until the reading side ends or either side is reset, then ends the writing side.
+/// Copies until EOF or a reset on either side, then shuts down the writing side.
 async fn copy(from: &OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
     let copied = copy_to_end(from, to).await;
     if copied.as_ref().is_err_and(linger::is_reset) {
@@ -232,23 +236,23 @@ async fn copy(from: &OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
 }
 
 async fn copy_to_end(from: &OwnedReadHalf, to: &mut OwnedWriteHalf) -> io::Result<()> {
-    let mut brought: usize = 0;
+    let mut copied: usize = 0;
     loop {
         from.readable().await?;
-        if brought >= LONG_BYTES {
-            brought = 0;
+        if copied >= SPLICE_THRESHOLD_BYTES {
+            copied = 0;
             if let Ok(pipe) = Pipe::new() {
-                return pipe.carry(from, to).await;
+                return pipe.transfer(from, to).await;
             }
         }
         let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-        while brought < LONG_BYTES {
+        while copied < SPLICE_THRESHOLD_BYTES {
             buffer.clear();
             match from.try_read_buf(&mut buffer) {
                 Ok(0) => return to.shutdown().await,
                 Ok(length) => {
                     to.write_all(&buffer).await?;
-                    brought = brought.saturating_add(length);
+                    copied = copied.saturating_add(length);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
@@ -262,7 +266,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_has_given_up_is_known() {
+    async fn detects_a_closed_client_despite_unread_data() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = listener.local_addr().expect("an address");
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());

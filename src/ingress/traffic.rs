@@ -1,6 +1,6 @@
-//! Counts the clients of each service at this manager.
+//! Per-service traffic counters of this manager.
 //!
-//! **Invariant**: a client counts from its arrival, also if no task is there to answer it.
+//! **Invariant**: a request is counted on arrival, even if no task is running.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ pub(super) struct Counters {
 
 /// Counts a request as open until it is dropped.
 #[derive(Debug)]
-pub(super) struct Counted(Arc<Counters>);
+pub(super) struct ActiveRequest(Arc<Counters>);
 
 impl Counters {
-    pub(super) fn count(self: Arc<Self>) -> Counted {
+    pub(super) fn count(self: Arc<Self>) -> ActiveRequest {
         self.requests.fetch_add(1, Relaxed);
         self.open.fetch_add(1, Relaxed);
-        Counted(self)
+        ActiveRequest(self)
     }
 
     fn read(&self) -> Traffic {
@@ -36,14 +36,14 @@ impl Counters {
     }
 }
 
-impl Drop for Counted {
+impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.0.open.fetch_sub(1, Relaxed);
     }
 }
 
 impl EntryPoint {
-    /// The traffic at this manager of each service that has published a port. One that was just removed may be among them.
+    /// Returns this manager's traffic for each service with published ports. May include recently removed services.
     pub fn traffic(&self) -> BTreeMap<ServiceId, Traffic> {
         let all = lock(&self.counters);
         all.iter().map(|(id, one)| (*id, one.read())).collect()

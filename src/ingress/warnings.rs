@@ -1,6 +1,6 @@
-//! Explains to users why a port that they publish does not lead to their container at the manager.
+//! Warnings about published ports that the ingress does not route to their container.
 //!
-//! **Invariant**: each text says where the container is reached, or what opens the port.
+//! **Invariant**: each warning states where the container is reachable, or how to open the port.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,46 +11,51 @@ use flotilla_model::{NodeName, PortClaim};
 use flotilla_planner::view::is_isolated;
 use flotilla_state::Cluster;
 
-use crate::port_table::EntryPort;
+use crate::port_table::IngressPort;
 
-/// The warning for a container on `node` if its port leads to `other`. On the same node the engine refuses the port.
-pub(super) fn leads_to(other: &Container, node: &NodeName, claim: &PortClaim) -> Option<String> {
+/// Returns the warning for a port that is routed to `other`. `None` on the same node, where the engine rejects the
+/// port.
+pub(super) fn container_conflict(
+    other: &Container,
+    node: &NodeName,
+    claim: &PortClaim,
+) -> Option<String> {
     let number = claim.port.number;
     (other.host.name != *node).then(|| {
         format!(
-            "port {number} of the cluster leads to container {} on {}; this container is reached at {node}:{number} only: give both the \
-             label com.flotilla.entry to share the port, or publish another",
+            "port {number} of the cluster is routed to container {} on {}; this container is reached at \
+             {node}:{number} only: give both the label com.flotilla.entry to share the port, or publish another",
             other.name(),
             other.host.name
         )
     })
 }
 
-/// The warning for a container on `node` whose port is not open at the manager.
-pub(super) fn is_closed(port: EntryPort, node: &NodeName, why: &str) -> String {
-    let EntryPort { protocol, number } = port;
+/// Returns the warning for a container on `node` whose port is not open at the manager.
+pub(super) fn container_port_closed(port: IngressPort, node: &NodeName, why: &str) -> String {
+    let IngressPort { protocol, number } = port;
     format!(
         "port {number}/{protocol} is not open at the manager: {why}. This container is reached at {node}:{number} only"
     )
 }
 
-/// The warning for a service whose port leads to an unrelated container.
-pub(super) fn leads_to_container(port: EntryPort, other: &Container) -> String {
-    let EntryPort { protocol, number } = port;
+/// Returns the warning for a service whose port is routed to an unrelated container.
+pub(super) fn service_conflict(port: IngressPort, other: &Container) -> String {
+    let IngressPort { protocol, number } = port;
     format!(
-        "port {number}/{protocol} leads to container {} on {}, and to the service once that is gone",
+        "port {number}/{protocol} is routed to container {} on {}, and to the service once that is gone",
         other.name(),
         other.host.name
     )
 }
 
-/// The warning for a service whose port is not open at the manager.
-pub(super) fn is_closed_to_service(port: EntryPort, why: &str) -> String {
-    let EntryPort { protocol, number } = port;
+/// Returns the warning for a service whose port is not open at the manager.
+pub(super) fn service_port_closed(port: IngressPort, why: &str) -> String {
+    let IngressPort { protocol, number } = port;
     format!("port {number}/{protocol} is not open at the manager: {why}")
 }
 
-/// The warning for a service whose ports no engine will publish.
+/// Returns the warning for a service whose ports no engine will publish.
 pub(super) fn closed_by_networks(cluster: &Cluster, spec: &ServiceSpec) -> Option<String> {
     let has_only_host_ports = !spec.ports.is_empty() && !spec.has_ingress_ports();
     (has_only_host_ports && is_isolated(cluster, spec)).then(|| {
@@ -60,11 +65,11 @@ pub(super) fn closed_by_networks(cluster: &Cluster, spec: &ServiceSpec) -> Optio
     })
 }
 
-/// The reason why a port could not be opened on this address, or on all.
-pub(super) fn why_closed(error: &io::Error, address: Option<IpAddr>) -> String {
+/// Explains a failed bind.
+pub(super) fn explain_bind_error(error: &io::Error, address: Option<IpAddr>) -> String {
     match (error.kind(), address) {
         (io::ErrorKind::AddrInUse, _) => {
-            "something else on its machine listens there (publish another port, or see --entry-point-address)".to_owned()
+            "another process on its machine is using the port (publish another port, or see --entry-point-address)".to_owned()
         }
         (io::ErrorKind::PermissionDenied, _) => {
             "it may not open ports below 1024 (run it as root, or give it CAP_NET_BIND_SERVICE)".to_owned()
@@ -81,10 +86,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_port_says_what_opens_it() {
+    fn bind_errors_include_advice() {
         let check = |kind: io::ErrorKind, address: Option<&str>, expected: &str| {
             let address = address.map(|address| address.parse().expect("an address"));
-            let why = why_closed(&kind.into(), address);
+            let why = explain_bind_error(&kind.into(), address);
             assert!(why.contains(expected), "{why}");
         };
         check(io::ErrorKind::AddrInUse, None, "publish another port");

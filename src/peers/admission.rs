@@ -1,6 +1,6 @@
-//! The side of the cluster when a machine wants to become a manager.
+//! The server side of the join protocol.
 //!
-//! **Invariant**: without the token's secret, a machine learns nothing, and keeps no other one from joining.
+//! **Invariant**: without the token's secret, a client learns nothing and cannot block others from joining.
 
 use std::io;
 use std::time::Duration;
@@ -14,75 +14,75 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use crate::Managers;
 use crate::contact::{Contact, is_address};
 use crate::membership_loop::CHANGE_TIMEOUT;
-use crate::stream::{in_time, reach};
-use crate::wire::{self, Answer, QUESTION_BYTES, Question};
+use crate::stream::{connect_tcp, with_timeout};
+use crate::wire::{self, JoinRequest, JoinResponse, MAX_REQUEST_BYTES};
 
-/// Time limit for a question, once the connection is there.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for writing an answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before a wrong secret is refused.
-const WRONG_PAUSE: Duration = Duration::from_secs(1);
+/// Timeout for reading a request after the handshake.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for writing a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before rejecting a wrong secret.
+const REJECTION_DELAY: Duration = Duration::from_secs(1);
 
 impl Managers {
-    /// Answers the question of a machine that wants to become a manager.
+    /// Serves one join request.
     pub(super) async fn admit(
         &self,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let Some(question) = as_stranger(self.with_token(&mut stream)).await? else {
+        let Some(request) = as_stranger(self.authenticate(&mut stream)).await? else {
             return Ok(());
         };
-        // Few machines join at a time. The others wait for a moment.
-        let turn = async { self.joins.acquire().await.map_err(io::Error::other) };
-        let _turn = in_time(QUESTION_TIMEOUT, turn).await?;
-        send(&mut stream, &self.answer(question).await).await
+        // Limit concurrent joins. The rest wait briefly.
+        let permit = async { self.joins.acquire().await.map_err(io::Error::other) };
+        let _permit = with_timeout(REQUEST_TIMEOUT, permit).await?;
+        send(&mut stream, &self.handle_join(request).await).await
     }
 
-    /// Reads the question, and returns it if it has the token's secret. Refuses any other.
-    async fn with_token(
+    /// Reads a request and returns it if its secret is valid. Otherwise sends a rejection.
+    async fn authenticate(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    ) -> io::Result<Option<Question>> {
-        let question: Question =
-            in_time(QUESTION_TIMEOUT, wire::read(stream, QUESTION_BYTES)).await?;
+    ) -> io::Result<Option<JoinRequest>> {
+        let request: JoinRequest =
+            with_timeout(REQUEST_TIMEOUT, wire::read(stream, MAX_REQUEST_BYTES)).await?;
         let generation = self.store.view().join_generation();
-        if self.trust().admits(&question.secret, generation) {
-            return Ok(Some(question));
+        if self.trust().admits(&request.secret, generation) {
+            return Ok(Some(request));
         }
-        tokio::time::sleep(WRONG_PAUSE).await;
-        let why = "the token is wrong, or not valid any more: `flotilla manager token`, run where a manager is, prints the valid one";
-        send(stream, &Answer::Refused(why.to_owned())).await?;
+        tokio::time::sleep(REJECTION_DELAY).await;
+        let why = "the token is wrong, or not valid any more: `flotilla manager token` on a manager's host prints the valid one";
+        send(stream, &JoinResponse::Refused(why.to_owned())).await?;
         Ok(None)
     }
 
-    async fn answer(&self, question: Question) -> Answer {
-        if question.level < self.store.view().feature_level() {
-            return Answer::Refused(format!(
-                "it would not understand what this cluster does: install version {} or a newer one there",
+    async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
+        if request.level < self.store.view().feature_level() {
+            return JoinResponse::Refused(format!(
+                "it does not support this cluster's feature level: install version {} or a newer one there",
                 env!("CARGO_PKG_VERSION")
             ));
         }
-        let address = question.address;
+        let address = request.address;
         if !is_address(&address) {
-            return Answer::Refused(format!(
-                "`{address}` is no address: give --advertise HOST:PORT, where the other managers reach it"
+            return JoinResponse::Refused(format!(
+                "`{address}` is not a valid address: give --advertise HOST:PORT, where the other managers reach it"
             ));
         }
-        if let Err(error) = reach(&address).await {
-            return Answer::Refused(format!(
-                "it is not reached at {address} from here ({error}): open that port, or give --advertise HOST:PORT, where the \
-                 other managers reach it"
+        if let Err(error) = connect_tcp(&address).await {
+            return JoinResponse::Refused(format!(
+                "it is unreachable at {address} from here ({error}): open that port, or give --advertise \
+                 HOST:PORT, where the other managers reach it"
             ));
         }
-        match question.add {
-            None => Answer::Cluster {
+        match request.add {
+            None => JoinResponse::Cluster {
                 cluster: self.trust().cluster(),
                 key: self.trust().seal_key(),
                 engines: self.engines(),
             },
             Some(member) => {
-                let contact = Contact::of(&address, question.level);
+                let contact = Contact::of(&address, request.level);
                 self.add(member, &contact).await
             }
         }
@@ -98,8 +98,8 @@ impl Managers {
         engines
     }
 
-    /// Adds a manager, or notes where it is now and what it understands. Only the leader can.
-    async fn add(&self, member: ManagerId, contact: &Contact) -> Answer {
+    /// Adds a manager, or updates its address and feature level. Succeeds only on the leader.
+    async fn add(&self, member: ManagerId, contact: &Contact) -> JoinResponse {
         let add = Change::Add {
             member: MemberId(*member.as_bytes()),
             context: contact.write(),
@@ -109,38 +109,38 @@ impl Managers {
             .change(vec![add], clock::deadline(CHANGE_TIMEOUT));
         match changed.await {
             Ok(()) => {
-                tracing::info!(%member, address = contact.address, "a manager belongs to the cluster");
-                Answer::Added
+                tracing::info!(%member, address = contact.address, "added or updated a manager");
+                JoinResponse::Added
             }
             Err(ChangeError::Propose(ProposeError::NotLeader { .. })) => {
                 match self.leader_address() {
-                    Some(leader) => Answer::Leader(leader),
-                    None => Answer::Later("no leader can be reached now".to_owned()),
+                    Some(leader) => JoinResponse::Leader(leader),
+                    None => JoinResponse::Later("no leader can be reached now".to_owned()),
                 }
             }
-            Err(ChangeError::Refused(Refusal::WasRemoved(_))) => Answer::Refused(
+            Err(ChangeError::Refused(Refusal::WasRemoved(_))) => JoinResponse::Refused(
                 "it was removed from the cluster: empty its data directory, or give it another one with --data, and let it join \
                  again"
                     .to_owned(),
             ),
-            Err(ChangeError::Refused(refusal)) => Answer::Refused(refusal.to_string()),
+            Err(ChangeError::Refused(refusal)) => JoinResponse::Refused(refusal.to_string()),
             Err(error @ (ChangeError::Busy | ChangeError::Propose(_))) => {
-                Answer::Later(error.to_string())
+                JoinResponse::Later(error.to_string())
             }
         }
     }
 }
 
-async fn send(stream: &mut (impl AsyncWrite + Unpin), answer: &Answer) -> io::Result<()> {
-    let answering = async {
-        wire::write(stream, answer).await?;
+async fn send(stream: &mut (impl AsyncWrite + Unpin), response: &JoinResponse) -> io::Result<()> {
+    let write = async {
+        wire::write(stream, response).await?;
         stream.shutdown().await
     };
-    in_time(ANSWER_TIMEOUT, answering).await
+    with_timeout(RESPONSE_TIMEOUT, write).await
 }
 
-/// The endpoint of a node's engine. A machine gets shared TLS files only with the state, so until then it cannot try more than
-/// the way to the engine.
+/// Returns a node's endpoint without shared TLS files. A joining manager receives those only with the state, so it can
+/// check no more than TCP connectivity.
 fn without_files(node: &Node) -> String {
     let endpoint = node
         .tls_files

@@ -1,38 +1,38 @@
-//! What the members of the log know of each other beside their ids: where a manager can be reached, and what it understands.
+//! A manager's address and feature level, stored as its Raft member context.
 //!
-//! It is the context of a member in the log. A newer version may add fields, which older ones ignore.
+//! Newer versions may add fields, which older ones ignore.
 
 use bytes::Bytes;
 use flotilla_state::FEATURE_LEVEL;
 use raft_store::Status;
 use serde::{Deserialize, Serialize};
 
-/// The version of the form that this binary writes.
+/// The format version that this binary writes.
 const VERSION: u32 = 1;
 
-/// How to reach a manager.
+/// A manager's member context.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Contact {
     version: u32,
-    /// The `HOST:PORT` where it listens for the others.
+    /// Its advertised `HOST:PORT`.
     pub(super) address: String,
-    /// The newest feature level that it understands.
+    /// The highest feature level that it supports.
     #[serde(default = "first_level")]
     pub(super) level: u32,
 }
 
-/// The level of managers that name none.
+/// Returns the default level for managers that report none.
 pub(super) fn first_level() -> u32 {
     1
 }
 
 impl Contact {
-    /// This manager, if the others reach it at `address`.
+    /// Creates the contact of this manager.
     pub(super) fn at(address: &str) -> Self {
         Self::of(address, FEATURE_LEVEL)
     }
 
-    /// A manager that understands this feature level.
+    /// Creates a contact with the given feature level.
     pub(super) fn of(address: &str, level: u32) -> Self {
         Self {
             version: VERSION,
@@ -41,18 +41,18 @@ impl Contact {
         }
     }
 
-    /// Reads the context of a member. A manager that listens for nobody has none.
+    /// Parses a member context. A manager without a peer listener has none.
     pub(super) fn read(context: &[u8]) -> Option<Self> {
         serde_json::from_slice(context).ok()
     }
 
-    /// Writes the context of a member.
+    /// Encodes the contact as a member context.
     pub(super) fn write(&self) -> Bytes {
         Bytes::from(serde_json::to_vec(self).expect("a contact is plain data"))
     }
 }
 
-/// The newest feature level that all managers understand.
+/// Returns the highest feature level that all managers support.
 pub(super) fn common_level(status: &Status) -> u32 {
     let others = status.members.iter();
     let others = others.filter(|(member, _)| **member != status.member);
@@ -63,7 +63,7 @@ pub(super) fn common_level(status: &Status) -> u32 {
     levels.fold(FEATURE_LEVEL, u32::min)
 }
 
-/// The `HOST:PORT` of each manager that has one.
+/// Returns the `HOST:PORT` of each manager that has one.
 pub(super) fn addresses(status: &Status) -> Vec<String> {
     let members = status.members.values();
     members
@@ -71,12 +71,12 @@ pub(super) fn addresses(status: &Status) -> Vec<String> {
         .collect()
 }
 
-/// The `HOST:PORT` in the context of a member.
+/// Returns the `HOST:PORT` in the context of a member.
 pub fn address_in(context: &[u8]) -> Option<String> {
     Some(Contact::read(context)?.address)
 }
 
-/// The most bytes of an address. A host name has 253 at most.
+/// Length limit of an address. A host name has at most 253 bytes.
 const ADDRESS_BYTES: usize = 300;
 
 /// Returns true for `HOST:PORT`, where IPv6 addresses are in brackets.
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_uses_what_all_managers_understand() {
+    fn common_level_is_the_lowest_of_all_managers() {
         let check = |others: &[&str], expected: u32| {
             let member = |number: u8| raft_store::MemberId([number; 16]);
             let peer = |context: &str| Peer {
@@ -145,7 +145,7 @@ mod tests {
         check(&[], FEATURE_LEVEL);
         check(&[newer, newer], FEATURE_LEVEL);
         check(&[newer, older], 0);
-        // It is from a time without levels, or listens for nobody.
+        // A manager that predates feature levels, and one without a peer listener.
         check(&[newer, r#"{"version":1,"address":"m3:1"}"#], 1);
         check(&[newer, ""], 1);
     }

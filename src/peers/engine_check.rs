@@ -1,7 +1,7 @@
-//! Checks that a new manager reaches the cluster's engines.
+//! Checks that a joining manager can reach the cluster's engines.
 //!
-//! **Invariant**: an engine that only another machine can reach never counts as reached, though this machine may have one at
-//! the same endpoint.
+//! **Invariant**: a loopback or Unix socket endpoint always fails the check, even if this machine has its own engine
+//! there.
 
 use std::io;
 use std::time::Duration;
@@ -10,24 +10,27 @@ use flotilla_model::{Endpoint, NodeName};
 use flotilla_transport::{Dial, Dials as _, Transports};
 use futures_util::StreamExt as _;
 
-/// Time limit for one attempt.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Attempts over ssh. The login to a slow host outlasts one attempt, and goes on for the next.
+/// Timeout for one attempt.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Attempts over SSH. A slow login outlasts one attempt and continues during the next.
 const SSH_ATTEMPTS: u32 = 4;
-/// Most engines that are dialled at a time.
-const AT_ONCE: usize = 32;
+/// Maximum number of engines that are dialled at a time.
+const MAX_CONCURRENT: usize = 32;
 
-/// A sentence for each engine that cannot be reached from here.
+/// Returns an error message for each unreachable engine.
 pub(super) async fn unreachable(engines: Vec<(NodeName, String)>) -> Vec<String> {
     let checks = engines.into_iter().map(|(name, endpoint)| async move {
-        let why = why_not(&endpoint).await.err()?;
+        let why = check_engine(&endpoint).await.err()?;
         Some(format!("node {name} ({endpoint}): {why}"))
     });
-    let checks = futures_util::stream::iter(checks).buffered(AT_ONCE);
-    checks.filter_map(|missed| async { missed }).collect().await
+    let checks = futures_util::stream::iter(checks).buffered(MAX_CONCURRENT);
+    checks
+        .filter_map(|failure| async { failure })
+        .collect()
+        .await
 }
 
-async fn why_not(endpoint: &str) -> Result<(), String> {
+async fn check_engine(endpoint: &str) -> Result<(), String> {
     let endpoint: Endpoint = endpoint.parse().map_err(|error| format!("{error}"))?;
     if let Some(why) = local_only(&endpoint) {
         return Err(why);
@@ -44,10 +47,10 @@ async fn why_not(endpoint: &str) -> Result<(), String> {
 /// Opens a connection. Only an attempt that times out is repeated.
 async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
     let attempt = || async {
-        let silence = format!("no answer within {}s", PATIENCE.as_secs());
-        match tokio::time::timeout(PATIENCE, dialler.dial()).await {
+        let message = format!("no answer within {}s", TIMEOUT.as_secs());
+        match tokio::time::timeout(TIMEOUT, dialler.dial()).await {
             Ok(dialled) => dialled.map(drop),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, silence)),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, message)),
         }
     };
     for _ in 1..attempts {
@@ -59,7 +62,7 @@ async fn connect(dialler: &dyn Dial, attempts: u32) -> io::Result<()> {
     attempt().await
 }
 
-/// What to do about an engine that only its own machine reaches at this endpoint.
+/// Returns advice if the endpoint is reachable only from its own machine.
 fn local_only(endpoint: &Endpoint) -> Option<String> {
     let is_local = match endpoint {
         Endpoint::Unix(_) => true,
@@ -83,7 +86,7 @@ mod tests {
     use super::*;
     use flotilla_transport::Dialling;
 
-    /// A host that times out so often, and then refuses.
+    /// A host that times out this many times and then refuses.
     #[derive(Debug)]
     struct Slow(AtomicU32);
 
@@ -98,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_login_is_awaited_until_the_host_answers() {
+    async fn only_timeouts_are_retried() {
         for (timeouts, expected) in [
             (0, io::ErrorKind::PermissionDenied),
             (SSH_ATTEMPTS - 1, io::ErrorKind::PermissionDenied),
@@ -110,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_endpoint_is_another_machines() {
+    fn local_endpoints_are_rejected() {
         let check = |endpoint: &str, expected| {
             let endpoint = endpoint.parse().expect("an endpoint");
             assert_eq!(local_only(&endpoint).is_some(), expected, "{endpoint}");

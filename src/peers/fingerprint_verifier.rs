@@ -1,6 +1,6 @@
-//! How a machine that has a token, and no certificate yet, recognises the cluster that the token is from.
+//! Authenticates the cluster to a joining manager, which has only a token.
 //!
-//! **Invariant**: a manager is accepted only if the authority that signed for it has the token's fingerprint.
+//! **Invariant**: a server is accepted only if its CA matches the token's fingerprint.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use crate::trust::fingerprint;
 
 /// Accepts a manager whose issuer has this fingerprint.
 #[derive(Debug)]
-pub(super) struct ByFingerprint {
+pub(super) struct FingerprintVerifier {
     issuer: [u8; PART_BYTES],
     provider: Arc<CryptoProvider>,
 }
 
-impl ByFingerprint {
-    /// Accepts this fingerprint only.
+impl FingerprintVerifier {
+    /// Creates a verifier pinned to this fingerprint.
     pub(super) fn new(issuer: [u8; PART_BYTES]) -> Self {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         Self { issuer, provider }
@@ -36,7 +36,7 @@ impl ByFingerprint {
     }
 }
 
-impl ServerCertVerifier for ByFingerprint {
+impl ServerCertVerifier for FingerprintVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

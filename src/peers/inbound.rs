@@ -1,4 +1,4 @@
-//! Connections that other managers open, at the port where clients come in too.
+//! Inbound peer connections, which share the API's TLS port.
 
 use std::io;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use tokio_rustls::StartHandshake;
 
 use crate::Managers;
 use crate::purpose::Purpose;
-use crate::stream::watch_over;
+use crate::stream::enable_keepalive;
 
-/// A connection that another manager, or a machine that wants to become one, has opened.
+/// An inbound connection from a peer or a joining manager.
 pub enum Visit {
-    /// Messages of the log.
+    /// Raft messages.
     Log(Connection, ManagerId),
-    /// HTTP requests, for the proxy to answer.
+    /// HTTP requests for the proxy.
     Api(Connection, ManagerId),
-    /// The question of a machine that joins.
+    /// A join request.
     Join(Connection),
 }
 
@@ -37,7 +37,7 @@ impl Managers {
         Box::pin(async move {
             let config = self.trust().server(purpose, clock::now());
             let stream = start.into_stream(config.map_err(io::Error::other)?).await?;
-            watch_over(stream.get_ref().0, purpose)?;
+            enable_keepalive(stream.get_ref().0, purpose)?;
             if purpose == Purpose::Join {
                 return Ok(Visit::Join(Box::new(stream)));
             }
@@ -47,14 +47,14 @@ impl Managers {
             let member =
                 member.ok_or_else(|| io::Error::other("its certificate names no manager"))?;
             if purpose == Purpose::Log {
-                // One that was removed may come in: the store tells it so.
+                // Accept removed members too, so that the store can notify them of their removal.
                 return Ok(Visit::Log(Box::new(stream), member));
             }
             let id = MemberId(*member.as_bytes());
             match self.store.status().borrow().members.contains_key(&id) {
                 true => Ok(Visit::Api(Box::new(stream), member)),
                 false => Err(io::Error::other(
-                    "it is no manager of this cluster any more",
+                    "it is no longer a manager of this cluster",
                 )),
             }
         })
@@ -75,7 +75,7 @@ impl Managers {
                 let managers = Arc::clone(self);
                 spawn_stream(tracing::info_span!("join"), async move {
                     if let Err(error) = managers.admit(stream).await {
-                        tracing::info!(%error, "a machine that wanted to join has left");
+                        tracing::info!(%error, "join request failed");
                     }
                 });
             }

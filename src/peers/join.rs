@@ -1,9 +1,9 @@
-//! The side of the machine that wants to become a manager.
+//! The client side of the join protocol.
 //!
-//! It asks twice: first for what a manager needs, which it writes into its data directory, and then to be added under the id
-//! that stands there. So a crash at any point leaves no member that nobody is.
+//! A new manager first fetches the cluster's ID and key and writes its data directory. Only then does it request
+//! membership, under the ID stored there, so a crash never leaves an orphaned member.
 //!
-//! **Invariant**: the secret is told only to a machine whose issuer has the token's fingerprint.
+//! **Invariant**: the secret is sent only to a server whose CA matches the token's fingerprint.
 
 use std::io;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use rustls::CertificateError;
 use tokio_rustls::TlsConnector;
 
 use crate::engine_check::unreachable;
-use crate::fingerprint_verifier::ByFingerprint;
+use crate::fingerprint_verifier::FingerprintVerifier;
 use crate::storage::data_dir::{self, Folder};
-use crate::stream::{in_time, reach};
+use crate::stream::{connect_tcp, with_timeout};
 use crate::token::Token;
-use crate::trust::{issuer_of, server_name, stranger};
-use crate::wire::{self, Answer, Question};
+use crate::trust::{issuer_of, join_client_config, server_name};
+use crate::wire::{self, JoinRequest, JoinResponse};
 
-/// Time limit for an answer. The other side may try to reach this one, and commit.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Pause after an answer that asks for patience.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Most questions until the leader is found.
-const TRIES: usize = 20;
+/// Timeout for a response. It allows for the server to connect back and to commit.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay between attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Maximum number of attempts, including redirects to the leader.
+const MAX_ATTEMPTS: usize = 20;
 
-/// Where to join a cluster, and with which token.
+/// The options for joining a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation {
     /// The `HOST:PORT` of one of its managers.
@@ -41,12 +41,12 @@ pub struct Invitation {
     pub force: bool,
 }
 
-/// The reason why a machine does not become a manager.
+/// A failure to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The other manager could not be asked.
+    /// The manager at the join address is unreachable.
     #[error(
-        "cannot join by way of {address}: {source} (--join takes the address that `flotilla manager ls` shows for a manager)"
+        "cannot join through {address}: {source} (--join takes the address that `flotilla manager ls` shows for a manager)"
     )]
     Unreachable {
         /// Its address.
@@ -54,22 +54,22 @@ pub enum Error {
         /// The reason.
         source: io::Error,
     },
-    /// The other manager is not of the token's cluster.
+    /// The manager and the token belong to different clusters.
     #[error(
-        "the manager at {address} is of another cluster than the token: give the address and the token that `flotilla manager \
-         token` prints"
+        "the manager at {address} and the token belong to different clusters: give the address and the token \
+         that `flotilla manager token` prints"
     )]
-    Stranger {
+    WrongCluster {
         /// Its address.
         address: String,
     },
-    /// The cluster refused it.
-    #[error("the cluster does not take this manager: {0}")]
+    /// The cluster rejected the request.
+    #[error("the cluster rejected this manager: {0}")]
     Refused(String),
     /// Engines of the cluster cannot be reached.
     #[error(
-        "this machine cannot reach all engines of the cluster, and each manager has to: {0}. `--force` joins all the same: such \
-         nodes take no new work whenever this manager leads"
+        "this machine cannot reach all engines of the cluster, and each manager has to: {0}. `--force` joins \
+         anyway: such nodes take no new work whenever this manager leads"
     )]
     Engines(String),
     /// The data directory cannot be used.
@@ -79,26 +79,26 @@ pub enum Error {
 
 /// Prepares the data directory of a manager that joins. Does nothing if the directory already belongs to the cluster.
 pub fn prepare<'a>(
-    folder: &'a Folder,
+    directory: &'a Folder,
     invitation: &'a Invitation,
     own_address: &'a str,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
-        if let Some((cluster, key)) = folder.belongs_to()? {
+        if let Some((cluster, key)) = directory.belongs_to()? {
             if issuer_of(cluster, &key) == invitation.token.issuer {
                 return Ok(());
             }
-            return Err(folder.is_of_another(cluster).into());
+            return Err(directory.wrong_cluster_error(cluster).into());
         }
         tracing::info!(address = invitation.address, "joining a cluster");
-        let question = Question {
+        let request = JoinRequest {
             secret: invitation.token.secret,
             address: own_address.to_owned(),
             level: FEATURE_LEVEL,
             add: None,
         };
-        match insist(&invitation.address, invitation.token, question).await? {
-            Answer::Cluster {
+        match send_with_retry(&invitation.address, invitation.token, request).await? {
+            JoinResponse::Cluster {
                 cluster,
                 key,
                 engines,
@@ -107,80 +107,92 @@ pub fn prepare<'a>(
                 if !missed.is_empty() && !invitation.force {
                     return Err(Error::Engines(missed.join("; ")));
                 }
-                Ok(folder.join(cluster, &key)?)
+                Ok(directory.join(cluster, &key)?)
             }
             _ => Err(unexpected()),
         }
     })
 }
 
-/// Has the leader add `member`, or write down its new address.
-pub(super) async fn ask_to_be_added(
+/// Requests that the leader add `member` or update its address.
+pub(super) async fn request_membership(
     address: &str,
     token: Token,
     member: ManagerId,
     own_address: &str,
 ) -> Result<(), Error> {
-    let question = Question {
+    let request = JoinRequest {
         secret: token.secret,
         address: own_address.to_owned(),
         level: FEATURE_LEVEL,
         add: Some(member),
     };
-    match insist(address, token, question).await? {
-        Answer::Added => Ok(()),
+    match send_with_retry(address, token, request).await? {
+        JoinResponse::Added => Ok(()),
         _ => Err(unexpected()),
     }
 }
 
 fn unexpected() -> Error {
-    Error::Refused("its answer belongs to another question".to_owned())
+    Error::Refused("unexpected response type".to_owned())
 }
 
-/// Asks until there is an answer, first at `address` and then where the leader is.
-async fn insist(address: &str, token: Token, question: Question) -> Result<Answer, Error> {
-    let mut asked = address.to_owned();
+/// Sends a request to `address`, following redirects to the leader and retrying temporary failures.
+async fn send_with_retry(
+    address: &str,
+    token: Token,
+    request: JoinRequest,
+) -> Result<JoinResponse, Error> {
+    let mut target = address.to_owned();
     let mut last = String::new();
-    for _ in 0..TRIES {
-        match ask(&asked, token, &question).await {
-            Ok(Answer::Leader(leader)) if leader != asked => asked = leader,
-            Ok(Answer::Leader(_)) => last = "its leader is changing".to_owned(),
-            Ok(Answer::Later(why)) => last = why,
-            Ok(Answer::Refused(why)) => return Err(Error::Refused(why)),
-            Ok(answer @ (Answer::Cluster { .. } | Answer::Added)) => return Ok(answer),
-            // The leader may have just gone. The first manager then knows the next one.
-            Err(_) if asked != address => address.clone_into(&mut asked),
+    for _ in 0..MAX_ATTEMPTS {
+        match send_request(&target, token, &request).await {
+            Ok(JoinResponse::Leader(leader)) if leader != target => target = leader,
+            Ok(JoinResponse::Leader(_)) => last = "its leader is changing".to_owned(),
+            Ok(JoinResponse::Later(why)) => last = why,
+            Ok(JoinResponse::Refused(why)) => return Err(Error::Refused(why)),
+            Ok(response @ (JoinResponse::Cluster { .. } | JoinResponse::Added)) => {
+                return Ok(response);
+            }
+            // The leader may have just failed. The original manager will know its successor.
+            Err(_) if target != address => address.clone_into(&mut target),
             Err(error) => return Err(error),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(Error::Refused(last))
 }
 
-/// Asks one manager one question.
-async fn ask(address: &str, token: Token, question: &Question) -> Result<Answer, Error> {
+/// Sends one request to one manager.
+async fn send_request(
+    address: &str,
+    token: Token,
+    request: &JoinRequest,
+) -> Result<JoinResponse, Error> {
     let unreachable = |source| Error::Unreachable {
         address: address.to_owned(),
         source,
     };
-    let config = stranger(Arc::new(ByFingerprint::new(token.issuer)));
+    let config = join_client_config(Arc::new(FingerprintVerifier::new(token.issuer)));
     let config = config.map_err(|error| unreachable(io::Error::other(error)))?;
-    let stream = reach(address).await.map_err(unreachable)?;
-    let asking = async {
+    let stream = connect_tcp(address).await.map_err(unreachable)?;
+    let exchange = async {
         let connector = TlsConnector::from(Arc::new(config));
         let mut stream = connector.connect(server_name(None), stream).await?;
-        wire::write(&mut stream, question).await?;
-        wire::read(&mut stream, wire::ANSWER_BYTES).await
+        wire::write(&mut stream, request).await?;
+        wire::read(&mut stream, wire::MAX_RESPONSE_BYTES).await
     };
-    in_time(ANSWER_TIMEOUT, asking).await.map_err(|source| {
-        let tls = source.get_ref().and_then(|it| it.downcast_ref());
-        match tls {
-            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                Error::Stranger {
-                    address: address.to_owned(),
+    with_timeout(RESPONSE_TIMEOUT, exchange)
+        .await
+        .map_err(|source| {
+            let tls = source.get_ref().and_then(|it| it.downcast_ref());
+            match tls {
+                Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                    Error::WrongCluster {
+                        address: address.to_owned(),
+                    }
                 }
+                _ => unreachable(source),
             }
-            _ => unreachable(source),
-        }
-    })
+        })
 }

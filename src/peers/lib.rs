@@ -1,20 +1,21 @@
-//! The managers of a cluster: how they find, trust and reach each other, and how a new one joins.
+//! The managers of a cluster: Raft transport, mutual authentication, membership and storage on disk.
 //!
-//! | file | what |
+//! | module | purpose |
 //! | --- | --- |
-//! | `trust.rs` | the keys and certificates that follow from the cluster's `seal-key` |
-//! | `purpose.rs`, `visits.rs` | connections that other managers open, told apart from those of clients |
-//! | `links.rs`, `outbox.rs` | messages of the replicated log on their way |
-//! | `contact.rs` | what the log says of each manager: its address, and what it understands |
-//! | `stream.rs` | TCP and TLS with their time limits |
-//! | `token.rs`, `join.rs`, `by_fingerprint.rs`, `admit.rs`, `wire.rs` | how a machine becomes a manager, from both sides |
-//! | `reached.rs` | whether a new manager reaches the engines |
-//! | `ready.rs` | the time until a manager knows the cluster's state |
-//! | `duties.rs`, `upkeep.rs` | votes and addresses, without being asked |
-//! | `members.rs` | lists and removes managers |
+//! | `trust` | keys and certificates derived from the cluster's `seal-key` |
+//! | `purpose`, `inbound` | accepting peer connections on the API port |
+//! | `links`, `outbox` | the transport for Raft messages |
+//! | `contact` | each member's address and feature level |
+//! | `stream` | TCP and TLS with timeouts |
+//! | `token`, `join`, `fingerprint_verifier`, `admission`, `wire` | the join protocol |
+//! | `engine_check` | checking that a joining manager reaches the engines |
+//! | `startup` | waiting for the cluster state |
+//! | `membership_plan`, `membership_loop` | promoting learners and updating addresses |
+//! | `members` | listing and removing managers |
+//! | [`storage`] | the data directory, backups and disaster recovery |
 //!
-//! **Invariant**: whoever comes in here has shown a certificate of the managers' issuer, or has a token. A client's certificate
-//! opens nothing.
+//! **Invariant**: a peer must present a certificate from the managers' CA, or a join token. API client certificates
+//! grant no access.
 
 mod admission;
 mod engine_check;
@@ -67,55 +68,55 @@ use futures_util::future::BoxFuture;
 use crate::storage::backup::Source;
 use contact::Contact;
 
-/// Most machines whose questions are answered at a time.
-const JOINS: usize = 8;
+/// Maximum number of join requests handled concurrently.
+const MAX_CONCURRENT_JOINS: usize = 8;
 
-/// Time limit for learning what is committed before a backup.
-const CATCH_UP: Duration = Duration::from_secs(5);
+/// Timeout for catching up with the commit index before a backup.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The reason why a backup does not begin.
+/// A failure to start a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// Nobody says what is committed.
+    /// There is no leader to confirm the commit index.
     #[error(
-        "no manager leads, so what was promised last is not known: try again. If most managers are lost, `flotilla recover` goes on \
-         with one that is left"
+        "there is no leader, so the latest committed state is unknown: try again. If most managers are lost, \
+         `flotilla recover` continues with a surviving one"
     )]
     NoLeader(#[from] ProposeError),
     /// This manager is behind.
-    #[error("this manager is behind, and a backup by it would be too: ask another one ({0})")]
+    #[error("this manager is behind, so its backup would be stale: use another one ({0})")]
     Behind(#[from] WaitError),
 }
 
-/// The managers of the cluster, as this one reaches them.
+/// This manager's handle to its peers.
 #[derive(Debug)]
 pub struct Managers {
     links: Links,
     store: Store<Cluster>,
-    /// The `HOST:PORT` where the others reach this manager. `None` if it listens for nobody.
+    /// This manager's advertised `HOST:PORT`. `None` without a peer listener.
     address: Option<String>,
     joins: Semaphore,
 }
 
 impl Managers {
-    /// Begins to connect to the other managers. All of that ends with the store, since a store that stops still has to pass
-    /// leadership on.
+    /// Starts connecting to the peers. The tasks run until the store ends, because it needs them to transfer leadership
+    /// during shutdown.
     pub fn start(links: Links, store: Store<Cluster>, address: Option<String>) -> Arc<Self> {
         let managers = Arc::new(Self {
             links: links.clone(),
             store: store.clone(),
             address,
-            joins: Semaphore::new(JOINS),
+            joins: Semaphore::new(MAX_CONCURRENT_JOINS),
         });
         spawn_stream(tracing::info_span!("links"), links.follow(store));
-        let upkeep = Arc::clone(&managers);
+        let reconciler = Arc::clone(&managers);
         spawn_stream(tracing::info_span!("managers"), async move {
-            upkeep.keep_up().await;
+            reconciler.reconcile_membership().await;
         });
         managers
     }
 
-    /// Opens a connection to another manager, which takes HTTP requests by it.
+    /// Opens an HTTP connection to another manager.
     pub async fn connect(&self, member: ManagerId) -> io::Result<Connection> {
         let address = self.address_of(member).ok_or_else(|| {
             let text = format!("manager {member} is gone, or has no address");
@@ -125,36 +126,36 @@ impl Managers {
         Ok(Box::new(stream))
     }
 
-    /// The manager that leads, if this one has heard of any. It may be this one.
+    /// Returns the leader, if known. It may be this manager.
     pub fn leader(&self) -> Option<ManagerId> {
         let leader = self.store.status().borrow().leader;
         leader.map(|leader| ManagerId::from_bytes(leader.0))
     }
 
-    /// Returns true if this manager leads.
+    /// Returns true if this manager is the leader.
     pub fn leads(&self) -> bool {
         self.store.status().borrow().is_leader()
     }
 
-    /// This manager's id.
+    /// This manager's ID.
     pub fn me(&self) -> ManagerId {
         self.trust().member()
     }
 
-    /// The `HOST:PORT` where the others reach this manager.
+    /// Returns this manager's advertised `HOST:PORT`.
     pub fn address(&self) -> Option<&str> {
         self.address.as_deref()
     }
 
-    /// The token with which a machine joins as a manager.
+    /// Returns the current join token.
     pub fn token(&self) -> Token {
         self.trust().token(self.store.view().join_generation())
     }
 
-    /// Begins a backup with all that is committed by now.
+    /// Starts a backup that includes everything committed so far.
     pub fn backup(&self) -> BoxFuture<'_, Result<Source, BackupError>> {
         Box::pin(async move {
-            let deadline = clock::deadline(CATCH_UP);
+            let deadline = clock::deadline(CATCH_UP_TIMEOUT);
             let index = self.store.read_index(deadline).await?;
             self.store.at_least(index, deadline).await?;
             let trust = self.trust();
@@ -163,7 +164,7 @@ impl Managers {
         })
     }
 
-    /// The `HOST:PORT` of the leader, if it is known.
+    /// Returns the `HOST:PORT` of the leader, if it is known.
     pub fn leader_address(&self) -> Option<String> {
         self.address_of(self.leader()?)
     }
@@ -198,21 +199,21 @@ impl flotilla_transport::PeerDialer for Managers {
     }
 
     fn dial(self: Arc<Self>, manager: ManagerId) -> Arc<dyn Dial> {
-        Arc::new(Way {
+        Arc::new(PeerDial {
             managers: self,
             manager,
         })
     }
 }
 
-/// The way to one manager, for HTTP requests.
+/// Dials one manager for HTTP requests.
 #[derive(Debug)]
-struct Way {
+struct PeerDial {
     managers: Arc<Managers>,
     manager: ManagerId,
 }
 
-impl Dial for Way {
+impl Dial for PeerDial {
     fn dial(&self) -> Dialling {
         let (managers, manager) = (Arc::clone(&self.managers), self.manager);
         Box::pin(async move { managers.connect(manager).await })

@@ -1,11 +1,10 @@
-//! The connections that carry the messages of the replicated log.
+//! The transport for Raft messages.
 //!
-//! Each manager dials each other one and sends its messages there. What comes in by that connection is for the rare case that
-//! the other manager cannot dial this one: because it does not know the address yet, or because this one was removed and is
-//! to hear of it.
+//! Each manager dials every peer and sends on that connection. It sends on an inbound connection only if it cannot dial
+//! the peer: because it does not know the address yet, or to notify a removed member.
 //!
-//! **Invariant**: whoever sends a message never waits. A message that cannot leave soon is dropped, and the store sends again
-//! what matters.
+//! **Invariant**: sending never blocks. A message that cannot be sent promptly is dropped, and Raft retransmits as
+//! needed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,31 +23,31 @@ use tokio::sync::Notify;
 use crate::contact::Contact;
 use crate::outbox::{Outbox, Outgoing, outbox};
 use crate::purpose::Purpose;
-use crate::stream::{connect, in_time};
+use crate::stream::{connect, with_timeout};
 use crate::trust::Trust;
 
-/// Pause after the first failed attempt to reach a manager. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// Longest pause between two attempts.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// Time limit for a batch of messages to leave.
+/// The first reconnect delay. It doubles with each failure.
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+/// The longest reconnect delay.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// Timeout for writing a batch of messages.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Most messages between two flushes.
+/// Maximum number of messages between two flushes.
 const BATCH: usize = 64;
 /// Size of the buffers of a connection.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// The ways to the other managers. Clones share them.
+/// The connections to all peers. Clones share them.
 #[derive(Debug, Clone)]
 pub struct Links(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
     trust: Trust,
-    /// The connections that this manager opens.
+    /// Outbound connections.
     links: Mutex<BTreeMap<ManagerId, Link>>,
-    /// The connections that others have opened.
-    returns: Mutex<BTreeMap<ManagerId, (u64, Outbox)>>,
+    /// Inbound connections.
+    inbound: Mutex<BTreeMap<ManagerId, (u64, Outbox)>>,
 }
 
 #[derive(Debug)]
@@ -58,35 +57,35 @@ struct Link {
     state: Arc<State>,
 }
 
-/// What a link's task says of it.
+/// The state that a link shares with its task.
 #[derive(Debug, Default)]
 struct State {
     phase: AtomicU8,
-    /// Ends a pause, because the other manager has just been heard.
-    hurry: Notify,
+    /// Cuts the backoff short when the peer connects to this manager.
+    retry_now: Notify,
 }
 
-/// The first attempt is under way, so messages may wait for it.
+/// The first attempt is in progress, so messages may be queued.
 const DIALLING: u8 = 0;
 const UP: u8 = 1;
 const DOWN: u8 = 2;
 
 impl Links {
-    /// Creates the links of a manager. They lead nowhere until [`Managers::start`](crate::Managers::start).
+    /// Creates the links. They stay disconnected until [`Managers::start`](crate::Managers::start).
     pub fn new(trust: Trust) -> Self {
         Self(Arc::new(Shared {
             trust,
             links: Mutex::default(),
-            returns: Mutex::default(),
+            inbound: Mutex::default(),
         }))
     }
 
-    /// The keys of the cluster's managers.
+    /// Returns the keys of the cluster's managers.
     pub(super) fn trust(&self) -> &Trust {
         &self.0.trust
     }
 
-    /// The way out for the messages of a store.
+    /// Returns the transport for the Raft store.
     pub fn transport(&self) -> impl Transport {
         let links = self.clone();
         move |message: Message| links.send(message)
@@ -97,7 +96,7 @@ impl Links {
         let links = self.0.links.lock();
         let link = links.get(&to);
         let phase = link.map_or(DOWN, |link| link.state.phase.load(Ordering::Acquire));
-        match (phase, link, self.0.returns.lock().get(&to)) {
+        match (phase, link, self.0.inbound.lock().get(&to)) {
             (UP, Some(link), _) | (DIALLING, Some(link), None) => link.outbox.put(message),
             (_, _, Some((_, outbox))) => outbox.put(message),
             (_, _, None) => false,
@@ -128,7 +127,7 @@ impl Links {
         self.0.links.lock().clear();
     }
 
-    /// Begins and ends links, so that they are those to `addresses`.
+    /// Opens and closes links to match `addresses`.
     fn adjust(&self, addresses: &BTreeMap<ManagerId, String>, store: &Store<Cluster>) {
         let mut links = self.0.links.lock();
         links.retain(|member, link| addresses.get(member) == Some(&link.address));
@@ -141,17 +140,17 @@ impl Links {
                     outbox,
                     state: Arc::clone(&state),
                 };
-                let keeping =
+                let task =
                     self.clone()
-                        .keep(*member, address.clone(), outgoing, state, store.clone());
-                spawn_stream(tracing::info_span!("link", %member, address), keeping);
+                        .maintain(*member, address.clone(), outgoing, state, store.clone());
+                spawn_stream(tracing::info_span!("link", %member, address), task);
                 link
             });
         }
     }
 
-    /// Keeps a connection to one manager, until nobody can send to it any more.
-    async fn keep(
+    /// Maintains the connection to one peer until its outbox is dropped.
+    async fn maintain(
         self,
         member: ManagerId,
         address: String,
@@ -159,31 +158,31 @@ impl Links {
         state: Arc<State>,
         store: Store<Cluster>,
     ) {
-        let mut pause = FIRST_PAUSE;
-        let mut was_told = false;
-        while !outgoing.is_over() {
+        let mut backoff = MIN_BACKOFF;
+        let mut was_logged = false;
+        while !outgoing.is_closed() {
             let connected = connect(self.trust(), member, &address, Purpose::Log).await;
             let error = match connected {
                 Ok(stream) => {
                     state.phase.store(UP, Ordering::Release);
                     tracing::info!("connected to another manager");
-                    (pause, was_told) = (FIRST_PAUSE, false);
-                    self.converse(stream, member, &mut outgoing, &store).await
+                    (backoff, was_logged) = (MIN_BACKOFF, false);
+                    self.exchange(stream, member, &mut outgoing, &store).await
                 }
                 Err(error) => error,
             };
             state.phase.store(DOWN, Ordering::Release);
-            // What waits would be out of date by the time it arrived.
-            while outgoing.next_now().is_some() {}
-            if outgoing.is_over() {
+            // Queued messages would be stale after reconnecting.
+            while outgoing.try_next().is_some() {}
+            if outgoing.is_closed() {
                 return;
             }
-            if !std::mem::replace(&mut was_told, true) {
+            if !std::mem::replace(&mut was_logged, true) {
                 tracing::warn!(%error, "another manager is not connected");
             }
-            // A pause may end early.
-            let _ = tokio::time::timeout(pause, state.hurry.notified()).await;
-            pause = LONGEST_PAUSE.min(pause * 2);
+            // An inbound connection from the peer ends the backoff early.
+            let _ = tokio::time::timeout(backoff, state.retry_now.notified()).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 
@@ -197,23 +196,23 @@ impl Links {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let (outbox, mut outgoing) = outbox();
-        self.0.returns.lock().insert(from, (number, outbox));
+        self.0.inbound.lock().insert(from, (number, outbox));
         if let Some(link) = self.0.links.lock().get(&from) {
-            link.state.hurry.notify_one();
+            link.state.retry_now.notify_one();
         }
-        let error = self.converse(stream, from, &mut outgoing, &store).await;
+        let error = self.exchange(stream, from, &mut outgoing, &store).await;
         tracing::debug!(%error, "another manager's connection has ended");
-        let mut returns = self.0.returns.lock();
-        if returns
+        let mut inbound = self.0.inbound.lock();
+        if inbound
             .get(&from)
             .is_some_and(|(latest, _)| *latest == number)
         {
-            returns.remove(&from);
+            inbound.remove(&from);
         }
     }
 
     /// Carries messages both ways until the connection or the store ends. Returns the reason.
-    async fn converse(
+    async fn exchange(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin,
         other: ManagerId,
@@ -222,19 +221,22 @@ impl Links {
     ) -> io::Error {
         let (reader, writer) = tokio::io::split(stream);
         let ended = tokio::select! {
-            heard = self.hear(reader, other, store) => heard,
-            sent = speak(writer, outgoing) => sent,
+            heard = self.read_messages(reader, other, store) => heard,
+            sent = write_messages(writer, outgoing) => sent,
             why = store.ended() => Err(io::Error::other(why.to_string())),
         };
         match ended {
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => error,
-            // A manager that is killed says no good-bye.
-            Ok(()) | Err(_) => io::Error::new(io::ErrorKind::ConnectionAborted, "it has left"),
+            // A killed manager sends no TLS close_notify.
+            Ok(()) | Err(_) => io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the peer closed the connection",
+            ),
         }
     }
 
-    /// Passes on what the other manager says. It can only speak for itself.
-    async fn hear(
+    /// Delivers the peer's messages to the store. Fails if one has the wrong cluster, sender or recipient.
+    async fn read_messages(
         &self,
         reader: impl AsyncRead + Unpin,
         other: ManagerId,
@@ -244,15 +246,15 @@ impl Links {
         let trust = self.trust();
         let expected = (trust.cluster(), other, trust.member());
         while let Some(message) = Message::read(&mut reader, FRAME_BYTES).await? {
-            let said = (
+            let actual = (
                 flotilla_model::ClusterId::from_bytes(message.cluster.0),
                 ManagerId::from_bytes(message.from.0),
                 ManagerId::from_bytes(message.to.0),
             );
-            if said != expected {
+            if actual != expected {
                 let text = format!(
                     "a message from {} to {} of cluster {}",
-                    said.1, said.2, said.0
+                    actual.1, actual.2, actual.0
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
@@ -263,26 +265,29 @@ impl Links {
     }
 }
 
-/// Writes messages as they come. Those that come together leave together.
-async fn speak(writer: impl AsyncWrite + Unpin, outgoing: &mut Outgoing) -> io::Result<()> {
+/// Writes queued messages in batches.
+async fn write_messages(
+    writer: impl AsyncWrite + Unpin,
+    outgoing: &mut Outgoing,
+) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     while let Some(first) = outgoing.next().await {
         let batch = async {
             first.write(&mut writer).await?;
             for _ in 1..BATCH {
-                let Some(next) = outgoing.next_now() else {
+                let Some(next) = outgoing.try_next() else {
                     break;
                 };
                 next.write(&mut writer).await?;
             }
             writer.flush().await
         };
-        in_time(WRITE_TIMEOUT, batch).await?;
+        with_timeout(WRITE_TIMEOUT, batch).await?;
     }
     Ok(())
 }
 
-/// The addresses of the other members, as far as they have one.
+/// Returns the addresses of the peers that have one.
 fn addresses(status: &Status) -> BTreeMap<ManagerId, String> {
     let others = status.members.iter();
     let others = others.filter(|(member, _)| **member != status.member);

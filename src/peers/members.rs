@@ -1,4 +1,4 @@
-//! Lists and removes managers, and passes leadership on.
+//! Lists and removes managers, and transfers leadership.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,78 +13,78 @@ use crate::Managers;
 use crate::contact::Contact;
 use crate::membership_loop::CHANGE_TIMEOUT;
 
-/// Time limit for a removal. If one of three was lost, both others have to agree, and they may be busy.
+/// Timeout for a removal. If one of three managers is lost, the quorum needs both others, which may be busy.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time after which a manager is no longer heard that was stopped, with some to spare.
-const UNTIL_MISSED: Duration = Duration::from_secs(3);
-/// Pause while the managers change otherwise.
-const WHILE_BUSY: Duration = Duration::from_millis(100);
+/// The time within which a stopped manager is detected as unreachable, with a margin.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval for polling reachability and for retrying during another membership change.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A manager's part in decisions.
+/// A manager's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It decides.
+    /// The leader.
     Leader,
-    /// Each decision needs a majority of these and the leader.
+    /// A follower that counts towards the quorum.
     Voter,
-    /// It follows all decisions and has no vote.
+    /// Replicates the log without voting.
     Learner,
 }
 
-/// A manager, as another one knows it.
+/// A manager's status, as seen from this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
-    /// Its id.
+    /// Its ID.
     pub id: ManagerId,
-    /// The `HOST:PORT` where the others reach it.
+    /// Its advertised `HOST:PORT`.
     pub address: Option<String>,
-    /// Its part in decisions.
+    /// Its Raft role.
     pub role: Role,
-    /// True if the leader hears it. Another manager that is asked says whether it has a connection to it.
+    /// On the leader, true if it responds to heartbeats. On a follower, true if there is a connection to it.
     pub reachable: bool,
-    /// The number of decisions that it does not have on disk yet. Only the leader knows.
+    /// Its replication lag in log entries. Known only on the leader.
     pub behind: Option<u64>,
-    /// True if it does not understand all that this binary does.
+    /// True if its feature level is lower than this binary's.
     pub is_older: bool,
 }
 
 impl Known {
-    /// Returns true if it decides.
+    /// Returns true if it is the leader.
     pub fn leads(&self) -> bool {
         self.role == Role::Leader
     }
 }
 
-/// The reason why the managers are not changed.
+/// A failed membership operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// There is no such manager.
     #[error("No such manager: {0}")]
     Unknown(String),
-    /// Several managers are meant.
-    #[error("{0} means several managers: give more of the id")]
+    /// The reference matches several managers.
+    #[error("{0} matches several managers: give more of the id")]
     Ambiguous(String),
-    /// It would take itself out.
-    #[error("manager {0} leads: let another one lead first (`flotilla manager step-down`)")]
+    /// The leader cannot remove itself.
+    #[error("manager {0} is the leader: transfer leadership first (`flotilla manager step-down`)")]
     Leads(ManagerId),
-    /// It still answers.
-    #[error("manager {0} still answers: stop it first, or force it (--force, force=1)")]
+    /// The manager is still reachable.
+    #[error("manager {0} is still reachable: stop it first, or force it (--force, force=1)")]
     Answers(ManagerId),
-    /// Only the leader can.
+    /// The operation requires the leader.
     #[error("this manager does not lead{}", .0.as_ref().map_or_else(|| ", and knows no leader now: try again".to_owned(), |at| format!(": ask the one at {at}")))]
     NotLeader(Option<String>),
     /// No other manager can lead.
     #[error(
-        "no other manager can take over now: `flotilla manager ls` shows which ones vote and answer"
+        "no other manager can take over now: `flotilla manager ls` shows which voters are reachable"
     )]
     NoSuccessor,
-    /// The change was not made.
+    /// The store did not commit the change.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
 
 impl Managers {
-    /// All managers, by id.
+    /// All managers, by ID.
     pub fn list(&self) -> Vec<Known> {
         let status = self.store.status();
         let status = status.borrow();
@@ -93,7 +93,7 @@ impl Managers {
         known.collect()
     }
 
-    /// Removes a manager for good. `reference` is its address or the beginning of its id.
+    /// Removes a manager permanently. `reference` is its address or an ID prefix.
     pub fn remove<'a>(
         &'a self,
         reference: &'a str,
@@ -102,20 +102,20 @@ impl Managers {
         Box::pin(async move {
             self.check_leads()?;
             let all = self.list();
-            let meant = find(&all, reference)?;
-            if meant.leads() {
-                return Err(Error::Leads(meant.id));
+            let matched = find(&all, reference)?;
+            if matched.leads() {
+                return Err(Error::Leads(matched.id));
             }
-            if !force && self.answers(meant.id).await {
-                return Err(Error::Answers(meant.id));
+            if !force && self.is_reachable(matched.id).await {
+                return Err(Error::Answers(matched.id));
             }
-            let change = Change::Remove(MemberId(*meant.id.as_bytes()));
-            let give_up = clock::deadline(REMOVAL_TIMEOUT);
+            let change = Change::Remove(MemberId(*matched.id.as_bytes()));
+            let deadline = clock::deadline(REMOVAL_TIMEOUT);
             loop {
-                match self.store.change(vec![change.clone()], give_up).await {
-                    // Another manager gets its vote, or a change is completed that the last leader began.
-                    Err(ChangeError::Busy) if clock::instant() < give_up => {
-                        tokio::time::sleep(WHILE_BUSY).await;
+                match self.store.change(vec![change.clone()], deadline).await {
+                    // A promotion, or a change from the previous leader, is still in progress.
+                    Err(ChangeError::Busy) if clock::instant() < deadline => {
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                     Err(ChangeError::Propose(ProposeError::NotLeader { .. })) => {
                         return Err(Error::NotLeader(self.leader_address()));
@@ -126,15 +126,16 @@ impl Managers {
         })
     }
 
-    /// Returns true if a manager answers. One that was stopped a moment ago may have been heard within the last second.
-    async fn answers(&self, manager: ManagerId) -> bool {
-        let give_up = clock::deadline(UNTIL_MISSED);
+    /// Returns true if a manager is reachable. Waits briefly, since one that has just stopped still has a recent
+    /// heartbeat.
+    async fn is_reachable(&self, manager: ManagerId) -> bool {
+        let deadline = clock::deadline(LIVENESS_TIMEOUT);
         let is_heard = |it: &Known| it.id == manager && it.reachable;
         while self.list().iter().any(is_heard) {
-            if self.links.is_up(manager) || clock::instant() >= give_up {
+            if self.links.is_up(manager) || clock::instant() >= deadline {
                 return true;
             }
-            tokio::time::sleep(WHILE_BUSY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         false
     }
@@ -144,7 +145,7 @@ impl Managers {
         !matches!(find(&self.list(), reference), Err(Error::Unknown(_)))
     }
 
-    /// Has another manager lead.
+    /// Transfers leadership to another voter.
     pub fn step_down(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.check_leads()?;
@@ -186,7 +187,7 @@ fn known(
             raft_store::Role::Voter => Role::Voter,
             raft_store::Role::Learner => Role::Learner,
         },
-        // The leader hears all others several times a second. The others hear only the leader.
+        // The leader exchanges heartbeats with all members, but followers only with the leader.
         reachable: peer.heard || !status.is_leader() && is_connected(manager),
         behind: peer
             .replicated
@@ -195,16 +196,16 @@ fn known(
     }
 }
 
-/// Finds a manager by its address, or by the beginning of its id.
+/// Finds a manager by address or ID prefix.
 fn find<'a>(all: &'a [Known], reference: &str) -> Result<&'a Known, Error> {
-    let is_meant = |it: &&Known| {
+    let is_match = |it: &&Known| {
         it.address.as_deref() == Some(reference)
             || !reference.is_empty() && it.id.to_string().starts_with(reference)
     };
-    let meant: BTreeMap<_, _> = all.iter().filter(is_meant).map(|it| (it.id, it)).collect();
-    match meant.len() {
+    let matched: BTreeMap<_, _> = all.iter().filter(is_match).map(|it| (it.id, it)).collect();
+    match matched.len() {
         0 => Err(Error::Unknown(reference.to_owned())),
-        1 => meant
+        1 => matched
             .into_values()
             .next()
             .ok_or_else(|| Error::Unknown(reference.to_owned())),
@@ -217,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_is_found_by_its_address_or_the_beginning_of_its_id() {
+    fn finds_a_manager_by_address_or_id_prefix() {
         let one = |byte: u8, address: &str| Known {
             id: ManagerId::from_bytes([0xa0 + byte; 16]),
             address: Some(address.to_owned()),
@@ -229,12 +230,12 @@ mod tests {
         let all = [one(1, "m1:1"), one(2, "m2:1")];
         let check = |reference: &str, expected: &str| {
             let found = find(&all, reference);
-            let said = found.map_or_else(|error| error.to_string(), |it| it.id.to_string());
-            assert!(said.starts_with(expected), "{reference}: {said}");
+            let actual = found.map_or_else(|error| error.to_string(), |it| it.id.to_string());
+            assert!(actual.starts_with(expected), "{reference}: {actual}");
         };
         check("a1", "a1a1");
         check("m2:1", "a2a2");
-        check("a", "a means several");
+        check("a", "a matches several");
         check("", "No such manager");
         check("m3:1", "No such manager: m3:1");
     }

@@ -1,33 +1,33 @@
-//! Does what each manager sees to by itself (`duties.rs`), as long as the program runs.
+//! The background task that executes [`crate::membership_plan`].
 //!
-//! **Invariant**: only the leader changes the members. Another manager asks it to.
+//! **Invariant**: only the leader changes the membership. Followers send it requests.
 
 use std::time::Duration;
 
 use flotilla_runtime::clock;
 use raft_store::{Change, ChangeError};
 
-use crate::membership_plan::{Duty, duty};
+use crate::membership_plan::{Action, next_action};
 use crate::{Managers, join};
 
-/// Time limit for a change of the members.
+/// Timeout for a membership change.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a change that failed.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Delay after a change that failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Managers {
-    /// Does what is due until the store ends.
-    pub(super) async fn keep_up(&self) {
+    /// Reconciles the membership until the store ends.
+    pub(super) async fn reconcile_membership(&self) {
         let mut status = self.store.status();
         let mut ended = std::pin::pin!(self.store.ended());
         let mut last_problem = String::new();
         loop {
             let now = status.borrow_and_update();
             let work = async {
-                match duty(&now, self.address.as_deref()) {
-                    Duty::Nothing => Ok(false),
-                    Duty::Change(changes) => self.change(changes).await,
-                    Duty::TellLeader => self.tell_leader().await,
+                match next_action(&now, self.address.as_deref()) {
+                    Action::Nothing => Ok(false),
+                    Action::Change(changes) => self.change(changes).await,
+                    Action::NotifyLeader => self.notify_leader().await,
                 }
             };
             let done = tokio::select! {
@@ -43,7 +43,7 @@ impl Managers {
                         tracing::warn!(problem, "the list of managers is not up to date yet");
                         last_problem = problem;
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             }
@@ -65,25 +65,25 @@ impl Managers {
         match changed.await {
             Ok(()) if votes.is_empty() => Ok(true),
             Ok(()) => {
-                tracing::info!(managers = votes.join(" "), "managers vote now");
+                tracing::info!(managers = votes.join(" "), "promoted managers to voters");
                 Ok(true)
             }
-            // Whoever makes the other change wakes this task again.
+            // The other change wakes this task when it completes.
             Err(ChangeError::Busy) => Ok(false),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Has the leader write down this manager's address.
-    async fn tell_leader(&self) -> Result<bool, String> {
+    /// Sends this manager's contact to the leader.
+    async fn notify_leader(&self) -> Result<bool, String> {
         let leader = self.leader_address().ok_or("the leader has no address")?;
         let generation = self.store.view().join_generation();
         let token = self.trust().token(generation);
         let address = self.address.as_deref().unwrap_or_default();
-        let told = join::ask_to_be_added(&leader, token, self.trust().member(), address);
-        told.await.map_err(|error| error.to_string())?;
-        // The news comes back by the log.
-        tokio::time::sleep(PAUSE).await;
+        let request = join::request_membership(&leader, token, self.trust().member(), address);
+        request.await.map_err(|error| error.to_string())?;
+        // Allow time for the update to replicate back.
+        tokio::time::sleep(RETRY_DELAY).await;
         Ok(true)
     }
 }

@@ -1,44 +1,45 @@
-//! Decides what a manager does by itself: it gives votes to those that have caught up, and sees that its own address is known.
+//! Plans automatic membership changes: promoting learners that have caught up, and updating this manager's contact.
+//! Pure.
 //!
-//! **Invariant**: only the manager that leads changes the members.
+//! **Invariant**: only the leader changes the membership.
 
 use raft_store::{Change, Status, to_promote};
 
 use crate::contact::Contact;
 
-/// What follows from what a manager knows of the others.
+/// The next step of the membership loop.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Duty {
+pub(super) enum Action {
     Nothing,
-    /// This manager leads, and makes these changes.
+    /// Propose these changes as the leader.
     Change(Vec<Change>),
-    /// The leader is to write down this manager's address.
-    TellLeader,
+    /// Send this manager's contact to the leader.
+    NotifyLeader,
 }
 
-/// Decides what to do. `address` is where this manager listens for others.
-pub(super) fn duty(status: &Status, address: Option<&str>) -> Duty {
+/// Returns the next step. `address` is this manager's advertised address.
+pub(super) fn next_action(status: &Status, address: Option<&str>) -> Action {
     let Some(me) = status.members.get(&status.member) else {
-        return Duty::Nothing;
+        return Action::Nothing;
     };
     let known = Contact::read(&me.context);
-    let news = address.map(Contact::at);
-    let news = news.filter(|news| known.as_ref() != Some(news));
+    let update = address.map(Contact::at);
+    let update = update.filter(|update| known.as_ref() != Some(update));
     if !status.is_leader() {
-        return match (status.leader, &news) {
-            (Some(_), Some(_)) => Duty::TellLeader,
-            _ => Duty::Nothing,
+        return match (status.leader, &update) {
+            (Some(_), Some(_)) => Action::NotifyLeader,
+            _ => Action::Nothing,
         };
     }
     let promotions = to_promote(status).into_iter().map(Change::Promote);
-    let news = news.map(|contact| Change::Add {
+    let update = update.map(|contact| Change::Add {
         member: status.member,
         context: contact.write(),
     });
-    let changes: Vec<_> = news.into_iter().chain(promotions).collect();
+    let changes: Vec<_> = update.into_iter().chain(promotions).collect();
     match changes.is_empty() || status.changing {
-        true => Duty::Nothing,
-        false => Duty::Change(changes),
+        true => Action::Nothing,
+        false => Action::Change(changes),
     }
 }
 
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
     use raft_store::{MemberId, Peer, Role};
 
-    /// Reads `*v1@a l2@b v3`: the leader is marked, and this manager is number 1.
+    /// Parses `*v1@a l2@b v3`: voters and learners with addresses. `*` marks the leader, and this manager is number 1.
     fn status(text: &str) -> Status {
         let id = |text: &str| MemberId([text.parse().expect("a number"); 16]);
         let mut status = Status {
@@ -84,13 +85,13 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_gives_votes_and_everyone_has_an_address() {
+    fn promotes_learners_and_updates_contacts() {
         let check = |text: &str, address: &str, expected: &str| {
             let address = (!address.is_empty()).then_some(address);
-            let said = match duty(&status(text), address) {
-                Duty::Nothing => String::new(),
-                Duty::TellLeader => "tell".to_owned(),
-                Duty::Change(changes) => {
+            let actual = match next_action(&status(text), address) {
+                Action::Nothing => String::new(),
+                Action::NotifyLeader => "tell".to_owned(),
+                Action::Change(changes) => {
                     let one = |change: &Change| match change {
                         Change::Add { member, .. } => format!("address {}", member.0[0]),
                         Change::Promote(member) => format!("vote {}", member.0[0]),
@@ -99,24 +100,27 @@ mod tests {
                     changes.iter().map(one).collect::<Vec<_>>().join(", ")
                 }
             };
-            assert_eq!(said, expected, "{text}");
+            assert_eq!(actual, expected, "{text}");
         };
         check("", "a:1", "");
         check("*v1", "", "");
         check("*v1", "a:1", "address 1");
         check("*v1@a:1", "a:1", "");
         check("*v1@a:1", "b:1", "address 1");
-        // The second manager votes only once a third one can.
+        // The second manager is promoted only together with a third.
         check("*v1@a:1 l2@b:1", "a:1", "");
         check("*v1@a:1 l2@b:1 l3@c:1", "a:1", "vote 2, vote 3");
         check("l1@a:1 *v2@b:1", "a:1", "");
         check("l1@a:1 *v2@b:1", "c:1", "tell");
         check("l1@a:1 v2@b:1", "c:1", "");
-        // It was upgraded.
+        // An upgrade has raised the feature level.
         let mut older = status("*v1@a:1");
         if let Some(me) = older.members.get_mut(&older.member) {
             me.context = Contact::of("a:1", 0).write();
         }
-        assert!(matches!(duty(&older, Some("a:1")), Duty::Change(_)));
+        assert!(matches!(
+            next_action(&older, Some("a:1")),
+            Action::Change(_)
+        ));
     }
 }

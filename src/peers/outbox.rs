@@ -1,6 +1,6 @@
-//! The queue of messages on their way to one manager.
+//! The queue of outgoing messages for one peer.
 //!
-//! **Invariant**: it is bounded in messages and in bytes, and whoever puts a message in never waits.
+//! **Invariant**: it is bounded in messages and bytes, and enqueueing never blocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,19 +8,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use raft_store::Message;
 use tokio::sync::mpsc;
 
-/// Most messages in a queue.
-const MESSAGES: usize = 1024;
-/// Most bytes in a queue, if there is more than one message.
-const BYTES: usize = 32 << 20;
+/// Maximum number of messages in a queue.
+const MAX_MESSAGES: usize = 1024;
+/// Maximum number of bytes in a queue, if there is more than one message.
+const MAX_BYTES: usize = 32 << 20;
 
-/// The end where messages go in.
+/// The sending half.
 #[derive(Debug, Clone)]
 pub(super) struct Outbox {
     queue: mpsc::Sender<Message>,
     bytes: Arc<AtomicUsize>,
 }
 
-/// The end where messages come out.
+/// The receiving half.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     queue: mpsc::Receiver<Message>,
@@ -29,7 +29,7 @@ pub(super) struct Outgoing {
 
 /// Creates an empty queue.
 pub(super) fn outbox() -> (Outbox, Outgoing) {
-    let (sender, receiver) = mpsc::channel(MESSAGES);
+    let (sender, receiver) = mpsc::channel(MAX_MESSAGES);
     let bytes = Arc::<AtomicUsize>::default();
     let outbox = Outbox {
         queue: sender,
@@ -43,11 +43,11 @@ pub(super) fn outbox() -> (Outbox, Outgoing) {
 }
 
 impl Outbox {
-    /// Puts a message in. Returns false if the queue is full or nobody takes from it any more.
+    /// Enqueues a message. Returns false if the queue is full or closed.
     pub(super) fn put(&self, message: Message) -> bool {
         let size = message.body.len();
         let before = self.bytes.fetch_add(size, Ordering::Relaxed);
-        let fits = before == 0 || before + size <= BYTES;
+        let fits = before == 0 || before + size <= MAX_BYTES;
         let is_in = fits && self.queue.try_send(message).is_ok();
         if !is_in {
             self.bytes.fetch_sub(size, Ordering::Relaxed);
@@ -57,20 +57,20 @@ impl Outbox {
 }
 
 impl Outgoing {
-    /// Waits for the next message. Returns `None` once nobody can send any more.
+    /// Waits for the next message. Returns `None` once all senders are dropped.
     pub(super) async fn next(&mut self) -> Option<Message> {
         let message = self.queue.recv().await?;
         Some(self.taken(message))
     }
 
-    /// The next message, if one is there.
-    pub(super) fn next_now(&mut self) -> Option<Message> {
+    /// Returns the next message without waiting.
+    pub(super) fn try_next(&mut self) -> Option<Message> {
         let message = self.queue.try_recv().ok()?;
         Some(self.taken(message))
     }
 
-    /// Returns true once nobody can send any more.
-    pub(super) fn is_over(&self) -> bool {
+    /// Returns true once all senders are dropped.
+    pub(super) fn is_closed(&self) -> bool {
         self.queue.is_closed()
     }
 
@@ -95,16 +95,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_takes_no_more_and_an_emptied_one_does() {
+    fn full_queue_rejects_messages_until_drained() {
         let (outbox, mut outgoing) = outbox();
         // A single message may have any size.
-        assert!(outbox.put(message(BYTES + 1)));
+        assert!(outbox.put(message(MAX_BYTES + 1)));
         assert!(!outbox.put(message(0)));
-        assert!(outgoing.next_now().is_some());
-        let taken = (0..MESSAGES + 10).filter(|_| outbox.put(message(1)));
-        assert_eq!(taken.count(), MESSAGES);
-        while outgoing.next_now().is_some() {}
-        assert!(outbox.put(message(BYTES)));
+        assert!(outgoing.try_next().is_some());
+        let taken = (0..MAX_MESSAGES + 10).filter(|_| outbox.put(message(1)));
+        assert_eq!(taken.count(), MAX_MESSAGES);
+        while outgoing.try_next().is_some() {}
+        assert!(outbox.put(message(MAX_BYTES)));
         drop(outgoing);
         assert!(!outbox.put(message(0)));
     }

@@ -1,9 +1,9 @@
-//! The time between the start of a manager and the moment at which it knows the cluster's state.
+//! Waits at startup until the manager has the cluster state.
 //!
-//! The state of a new manager comes from the others, and that of one that returns may need their votes. So it already listens for
-//! them, while clients wait.
+//! A new manager receives the state from its peers, and a restarted one may need their votes. It therefore accepts peer
+//! connections before it serves clients.
 //!
-//! **Invariant**: a manager that does not get a state says why, and what to do.
+//! **Invariant**: a manager that gets no state reports why, and what to do.
 
 use std::io;
 use std::sync::Arc;
@@ -19,49 +19,49 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
 use crate::Managers;
-use crate::join::{self, Invitation, ask_to_be_added};
+use crate::join::{self, Invitation, request_membership};
 use crate::purpose::Purpose;
-use crate::stream::in_time;
+use crate::stream::with_timeout;
 
-/// The time after which the log says that a manager still waits.
-const SILENT: Duration = Duration::from_secs(2);
-/// The time that a new manager waits for its first state.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The time that it waits if it has nobody to ask.
-const UNINVITED: Duration = Duration::from_secs(10);
-/// Most time that a leader waits for what was promised before.
-const CATCH_UP: Duration = Duration::from_secs(5);
-/// Time limit for a handshake.
+/// Delay before logging that there is no quorum.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
+/// How long a new manager waits for its first state.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits if it was started without a join token.
+const NO_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new leader waits to apply earlier commits.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Delay after a failed accept.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The reason why a manager does not get the cluster's state.
+/// A failure to obtain the cluster state.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster does not take it.
+    /// Joining failed.
     #[error(transparent)]
     Join(#[from] join::Error),
-    /// Nobody has added it, and it has nobody to ask.
+    /// The manager is not a member and has no join token.
     #[error(
-        "this manager has not joined its cluster yet: start it with the --join and --token that `flotilla manager token`, run where \
-         another manager is, prints"
+        "this manager has not joined its cluster yet: start it with the --join and --token that `flotilla \
+         manager token` on another manager's host prints"
     )]
     NotInvited,
-    /// It belongs to the cluster, and its state does not come.
+    /// The manager was added but received no state.
     #[error(
         "this manager belongs to the cluster, and got no state within {}s: the leader must reach it at {address}. Open that port, or \
          give --advertise HOST:PORT",
-        PATIENCE.as_secs()
+        TIMEOUT.as_secs()
     )]
-    Silence {
-        /// The address that the leader knows.
+    StateTimeout {
+        /// Its advertised address.
         address: String,
     },
     /// The manager was removed from the cluster.
     #[error(
-        "this manager was removed from the cluster. To have it back, empty its data directory and let it join again: \
-         `flotilla manager token`, run where another manager is, prints how"
+        "this manager was removed from the cluster. To add it again, empty its data directory and let it join \
+         again: `flotilla manager token` on another manager's host prints how"
     )]
     Removed,
     /// The store has ended.
@@ -78,13 +78,13 @@ impl From<Ended> for Error {
     }
 }
 
-/// Returns true if a manager can begin to serve. One that decides alone is the leader at once.
+/// Returns true if the manager can start serving. A sole voter becomes leader immediately.
 fn is_ready(status: &Status, has_state: bool) -> bool {
     status.is_leader() || has_state && status.members.len() > 1
 }
 
 impl Managers {
-    /// Waits until this manager knows the cluster's state. Meanwhile it answers other managers at `listeners`.
+    /// Waits until this manager has the cluster state, accepting peers on `listeners` meanwhile.
     pub fn ready<'a>(
         self: &'a Arc<Self>,
         listeners: &'a [&'a TcpListener],
@@ -108,7 +108,7 @@ impl Managers {
                 }
             };
             let receiving = async {
-                join_all(listeners.iter().map(|listener| self.receive_at(listener))).await;
+                join_all(listeners.iter().map(|listener| self.accept_peers(listener))).await;
                 std::future::pending().await
             };
             tokio::select! {
@@ -121,67 +121,67 @@ impl Managers {
         })
     }
 
-    /// Waits until the view shows all that was promised, since a new leader knows only then what is committed.
+    /// Waits until all entries committed in earlier terms are applied.
     async fn catch_up(&self) {
-        let deadline = clock::deadline(CATCH_UP);
+        let deadline = clock::deadline(CATCH_UP_TIMEOUT);
         if let Ok(index) = self.store.read_index(deadline).await {
-            // If it comes late, decisions wait for it too.
+            // A timeout is harmless, since decisions wait for these entries too.
             let _ = self.store.at_least(index, deadline).await;
         }
     }
 
-    /// Waits until this manager can decide nothing any more, and returns the reason.
+    /// Waits until the store has stopped, and returns the reason.
     pub async fn ended(&self) -> Error {
         self.store.ended().await.into()
     }
 
-    /// Has the cluster add this manager, if it is new. Returns only if that fails.
+    /// Requests membership if this manager is new. Returns only on failure.
     async fn enter(&self, invitation: Option<&Invitation>) -> Error {
         let is_new = self.store.status().borrow().members.is_empty();
         if !is_new {
-            tokio::time::sleep(SILENT).await;
-            tracing::warn!("waiting for other managers: too few of them answer for a decision");
+            tokio::time::sleep(WARNING_DELAY).await;
+            tracing::warn!("waiting for other managers: no quorum");
             return std::future::pending().await;
         }
         let (Some(invitation), Some(own)) = (invitation, self.address.as_deref()) else {
             // It may have been added before it stopped.
-            tokio::time::sleep(UNINVITED).await;
+            tokio::time::sleep(NO_TOKEN_TIMEOUT).await;
             return Error::NotInvited;
         };
         let Invitation { address, token, .. } = invitation;
-        if let Err(error) = ask_to_be_added(address, *token, self.me(), own).await {
+        if let Err(error) = request_membership(address, *token, self.me(), own).await {
             return error.into();
         }
         tracing::info!("this manager belongs to the cluster, and waits for its state");
-        tokio::time::sleep(PATIENCE).await;
-        Error::Silence {
+        tokio::time::sleep(TIMEOUT).await;
+        Error::StateTimeout {
             address: own.to_owned(),
         }
     }
 
-    /// Accepts other managers. Clients have to come again.
-    pub(super) async fn receive_at(self: &Arc<Self>, listener: &TcpListener) {
+    /// Accepts peer connections. API clients are disconnected and must retry.
+    pub(super) async fn accept_peers(self: &Arc<Self>, listener: &TcpListener) {
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => {
                     let managers = Arc::clone(self);
                     spawn_stream(tracing::debug_span!("early", %address), async move {
-                        let greeting = Box::pin(managers.greet(stream));
-                        match as_stranger(in_time(HANDSHAKE_TIMEOUT, greeting)).await {
+                        let handshake = Box::pin(managers.handle_connection(stream));
+                        match as_stranger(with_timeout(HANDSHAKE_TIMEOUT, handshake)).await {
                             Ok(()) => {}
-                            Err(why) => tracing::debug!(%why, "a connection was turned away"),
+                            Err(why) => tracing::debug!(%why, "connection rejected"),
                         }
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
     }
 
-    async fn greet(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
+    async fn handle_connection(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let purpose = Purpose::of(&start.client_hello());

@@ -15,11 +15,11 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::storage::data_dir::{Data, Folder};
 
-/// Most time for anything that has to happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout forevery expected condition.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Machine {
-    folder: TempDir,
+    directory: TempDir,
     data: Option<crate::storage::data_dir::Lock>,
     managers: Arc<Managers>,
     address: String,
@@ -32,10 +32,10 @@ async fn listen() -> (TcpListener, String) {
 }
 
 impl Machine {
-    /// Starts a manager as `serve` does, without anything for clients.
-    async fn start(folder: TempDir, invitation: Option<Invitation>) -> Self {
+    /// Starts a manager as `serve` does, without the client API.
+    async fn start(directory: TempDir, invitation: Option<Invitation>) -> Self {
         let (listener, address) = listen().await;
-        let locked = Folder::lock(folder.path()).expect("locked");
+        let locked = Folder::lock(directory.path()).expect("locked");
         if let Some(invitation) = &invitation {
             let prepared = prepare(&locked, invitation, &address).await;
             prepared.expect("prepared");
@@ -47,12 +47,12 @@ impl Machine {
         let accepting = Arc::clone(&managers);
         spawn_stream(tracing::Span::none(), async move {
             tokio::select! {
-                () = accepting.receive_at(&listener) => {}
+                () = accepting.accept_peers(&listener) => {}
                 _ = accepting.store.ended() => {}
             }
         });
         Self {
-            folder,
+            directory,
             data: Some(data.lock),
             managers,
             address,
@@ -67,34 +67,34 @@ impl Machine {
         }
     }
 
-    /// Ends it without passing leadership on or saying good-bye in another way.
+    /// Shuts down the store and returns the data directory.
     async fn stop(mut self) -> TempDir {
         self.managers.store.shutdown().await;
         drop(self.data.take());
-        self.folder
+        self.directory
     }
 }
 
-fn folder() -> TempDir {
-    tempfile::tempdir().expect("a folder")
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a directory")
 }
 
-/// Waits until something holds.
+/// Waits for a condition.
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waiting = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, waiting).await;
+    let waited = tokio::time::timeout(TIMEOUT, waiting).await;
     assert!(waited.is_ok(), "{what}: not in time");
 }
 
-/// Commits a command at whichever manager leads.
+/// Commits a command on the current leader.
 async fn commit(machines: &[&Machine], command: Command) {
     let request = RequestId::from_bytes(clock::random_bytes());
     let envelope = Envelope::new(request, Caller::local(), clock::now(), command).encode();
-    let deadline = clock::deadline(PATIENCE);
+    let deadline = clock::deadline(TIMEOUT);
     loop {
         for machine in machines {
             let store = &machine.managers.store;
@@ -105,7 +105,7 @@ async fn commit(machines: &[&Machine], command: Command) {
                 Err(error) => panic!("{error}"),
             }
         }
-        assert!(clock::instant() < deadline, "nobody leads");
+        assert!(clock::instant() < deadline, "no leader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -126,17 +126,17 @@ fn votes(machine: &Machine) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn managers_join_decide_together_and_outlive_one() {
-    let first = Machine::start(folder(), None).await;
+async fn three_managers_replicate_and_survive_one_failure() {
+    let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
-    let second = Machine::start(folder(), Some(first.invitation())).await;
+    let second = Machine::start(directory(), Some(first.invitation())).await;
     until("the second one is known", || {
         first.managers.list().len() == 2
     })
     .await;
     assert_eq!(votes(&first), 1, "two voters are no safer than one");
-    // Any manager can be asked to let one in.
-    let third = Machine::start(folder(), Some(second.invitation())).await;
+    // Joining works through any manager.
+    let third = Machine::start(directory(), Some(second.invitation())).await;
     until("all vote", || votes(&third) == 3).await;
     let all = [&first, &second, &third];
     commit(&all, Command::RotateJoinToken { generation: 1 }).await;
@@ -153,7 +153,7 @@ async fn managers_join_decide_together_and_outlive_one() {
         Command::RotateJoinToken { generation: 2 },
     )
     .await;
-    // It comes back with another address, and the others hear of it.
+    // It restarts with a new address, which the others learn.
     let first = Machine::start(kept, None).await;
     let store = &first.managers.store;
     until("it knows the rest", || store.view().join_generation() == 2).await;
@@ -168,11 +168,11 @@ async fn managers_join_decide_together_and_outlive_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_stops_while_it_joins_goes_on_under_the_same_id() {
-    let first = Machine::start(folder(), None).await;
+async fn interrupted_join_resumes_with_the_same_id() {
+    let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
-    let (folder, invitation) = (folder(), first.invitation());
-    let locked = Folder::lock(folder.path()).expect("locked");
+    let (directory, invitation) = (directory(), first.invitation());
+    let locked = Folder::lock(directory.path()).expect("locked");
     let prepared = prepare(&locked, &invitation, &first.address).await;
     prepared.expect("prepared");
     let begun = Data::open_in(locked).expect("opened");
@@ -180,16 +180,16 @@ async fn a_machine_that_stops_while_it_joins_goes_on_under_the_same_id() {
     assert_eq!(first.managers.list().len(), 1, "it was not added yet");
     let id = begun.member;
     drop(begun);
-    let second = Machine::start(folder, Some(invitation)).await;
+    let second = Machine::start(directory, Some(invitation)).await;
     assert_eq!(second.managers.me(), id);
     assert_eq!(first.managers.list().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_that_was_removed_ends() {
-    let first = Machine::start(folder(), None).await;
+    let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
-    let second = Machine::start(folder(), Some(first.invitation())).await;
+    let second = Machine::start(directory(), Some(first.invitation())).await;
     until("it is reached", || {
         first.managers.list().iter().all(|it| it.reachable)
     })
@@ -201,49 +201,49 @@ async fn a_manager_that_was_removed_ends() {
         .remove(&second.address, true)
         .await
         .expect("removed");
-    let ended = tokio::time::timeout(PATIENCE, second.managers.store.ended()).await;
+    let ended = tokio::time::timeout(TIMEOUT, second.managers.store.ended()).await;
     assert_eq!(ended, Ok(raft_store::Ended::Removed));
     let leads = first.managers.remove(&first.address, true).await;
     assert_eq!(leads, Err(MemberError::Leads(first.managers.me())));
 }
 
-async fn why_not(folder: &Path, invitation: &Invitation, own: &str) -> String {
-    let folder = Folder::lock(folder).expect("locked");
-    let refused = prepare(&folder, invitation, own).await;
+async fn join_error(directory: &Path, invitation: &Invitation, own: &str) -> String {
+    let directory = Folder::lock(directory).expect("locked");
+    let refused = prepare(&directory, invitation, own).await;
     refused.expect_err("refused").to_string()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_cannot_join_is_told_why() {
-    let first = Machine::start(folder(), None).await;
+async fn rejected_joins_report_the_reason() {
+    let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
     let (_listener, own) = listen().await;
-    let (empty, good) = (folder(), first.invitation());
+    let (empty, good) = (directory(), first.invitation());
     let check = async |invitation: &Invitation, own: &str, expected: &str| {
-        let said = why_not(empty.path(), invitation, own).await;
-        assert!(said.contains(expected), "{said}");
+        let actual = join_error(empty.path(), invitation, own).await;
+        assert!(actual.contains(expected), "{actual}");
     };
     let mut wrong = good.clone();
     wrong.token.secret[0] ^= 1;
     check(&wrong, &own, "the token is wrong").await;
     let mut other = good.clone();
     other.token.issuer[0] ^= 1;
-    check(&other, &own, "is of another cluster than the token").await;
+    check(&other, &own, "and the token belong to different clusters").await;
     check(&good, "127.0.0.1:1", "give --advertise HOST:PORT").await;
-    check(&good, "here", "`here` is no address").await;
+    check(&good, "here", "`here` is not a valid address").await;
     commit(&[&first], Command::RotateJoinToken { generation: 1 }).await;
     check(&good, &own, "not valid any more").await;
     // A directory with a cluster of its own does not join another one.
-    let second = Machine::start(folder(), None).await;
+    let second = Machine::start(directory(), None).await;
     commit(&[&second], founding(&second)).await;
     let kept = second.stop().await;
-    let said = why_not(kept.path(), &good, &own).await;
-    assert!(said.contains("--join is for another one"), "{said}");
+    let actual = join_error(kept.path(), &good, &own).await;
+    assert!(actual.contains("--join is for another one"), "{actual}");
 }
 
 #[tokio::test]
-async fn only_managers_come_in_as_managers() {
-    let first = Machine::start(folder(), None).await;
+async fn peer_connections_require_mutual_authentication() {
+    let first = Machine::start(directory(), None).await;
     let me = first.managers.me();
     let theirs = |key| Trust::new(first.managers.trust().cluster(), key, me);
     let good = theirs(first.managers.trust().seal_key());
@@ -252,7 +252,7 @@ async fn only_managers_come_in_as_managers() {
     connected.expect("the same cluster");
     let other = ManagerId::from_bytes([9; 16]);
     let refused = stream::connect(&good, other, address, Purpose::Log).await;
-    refused.expect_err("it is not the one that is meant");
+    refused.expect_err("wrong manager ID");
     let refused = stream::connect(&theirs([7; 32]), me, address, Purpose::Log).await;
     refused.expect_err("the issuer is another one");
     // Without a certificate the connection ends before anything is read.
@@ -269,10 +269,10 @@ async fn only_managers_come_in_as_managers() {
 
 #[tokio::test]
 async fn requests_go_from_one_manager_to_another() {
-    let first = Machine::start(folder(), None).await;
+    let first = Machine::start(directory(), None).await;
     commit(&[&first], founding(&first)).await;
-    let second = Machine::start(folder(), Some(first.invitation())).await;
-    // In place of the proxy, the second one says who has come.
+    let second = Machine::start(directory(), Some(first.invitation())).await;
+    // A stand-in for the proxy responds with the caller's ID.
     let (listener, address) = listen().await;
     let managers = Arc::clone(&second.managers);
     spawn_stream(tracing::Span::none(), async move {
@@ -293,10 +293,10 @@ async fn requests_go_from_one_manager_to_another() {
     let id = second.managers.me();
     let trust = first.managers.trust();
     let connected = stream::connect(trust, id, &address, Purpose::Api).await;
-    let mut said = String::new();
+    let mut actual = String::new();
     let mut connection = connected.expect("connected");
-    connection.read_to_string(&mut said).await.expect("read");
-    assert_eq!(said, first.managers.me().to_string());
+    connection.read_to_string(&mut actual).await.expect("read");
+    assert_eq!(actual, first.managers.me().to_string());
     let unknown = first.managers.connect(ManagerId::from_bytes([9; 16]));
     let Err(error) = unknown.await else {
         panic!("there is no such manager")

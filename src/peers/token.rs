@@ -1,16 +1,16 @@
-//! The token with which a machine joins as a manager: `FLOTILLA-1-<issuer>-<secret>`.
+//! The join token: `FLOTILLA-1-<issuer>-<secret>`.
 //!
-//! The first part tells the machine whom to trust, the second one tells the cluster to trust the machine.
+//! The issuer's fingerprint authenticates the cluster, and the secret authenticates the joining manager.
 
 use std::fmt;
 use std::str::FromStr;
 
 /// Bytes of each of the two parts.
 pub(super) const PART_BYTES: usize = 16;
-/// The beginning of all tokens, with the version of their form.
+/// The token prefix, including the format version.
 const PREFIX: &str = "FLOTILLA-1-";
 
-/// A token. Whoever has one can become a manager, and is then root on every node.
+/// A join token. Its holder can become a manager, and so root on every node.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Token {
     /// The fingerprint of the managers' issuer.
@@ -19,13 +19,13 @@ pub struct Token {
     pub(super) secret: [u8; PART_BYTES],
 }
 
-/// The error for text that is no token.
+/// A malformed token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is no token: `flotilla manager token`, run where a manager is, prints one")]
+#[error("it is not a valid token: `flotilla manager token` on a manager's host prints one")]
 pub struct BadToken;
 
 impl Token {
-    /// The token in full, for the one who may see it.
+    /// Returns the token's text, including the secret.
     pub fn reveal(&self) -> String {
         let [issuer, secret] = [self.issuer, self.secret].map(u128::from_be_bytes);
         format!("{PREFIX}{issuer:032x}-{secret:032x}")
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_read_as_it_was_printed_and_nothing_else_is_one() {
+    fn token_round_trips_and_malformed_ones_are_rejected() {
         let token = Token {
             issuer: [0x0a; PART_BYTES],
             secret: [0xff; PART_BYTES],

@@ -1,10 +1,9 @@
-//! The keys that all managers of a cluster share without asking each other.
+//! The managers' CA and token key, both derived from the `seal-key`.
 //!
-//! They follow from the `seal-key` of the data directory. So each manager can sign a certificate for itself at any time, in
-//! the name of an issuer that all others know. The clients' authority is another one: its certificates mean nothing here, and
-//! those of managers mean nothing to it.
+//! Each manager can therefore issue itself a certificate that all peers trust, without coordination. API clients have a
+//! separate CA, and neither CA's certificates are valid for the other.
 //!
-//! **Invariant**: no key is ever shown. A certificate is signed for one handshake and is on no disk.
+//! **Invariant**: keys are never logged. Each certificate is issued for one handshake and never stored.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,8 +27,8 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use crate::purpose::Purpose;
 use crate::token::{self, Token};
 
-/// The name that the certificates of all managers have. It is never looked up.
-const EVERY_MANAGER: &str = "manager.flotilla.internal";
+/// A name in every manager's certificate. It is never resolved.
+const SHARED_NAME: &str = "manager.flotilla.internal";
 /// A certificate is valid for this long before and after its handshake, since clocks differ.
 const VALIDITY: Duration = Duration::from_secs(24 * 3600);
 /// The beginning of an Ed25519 key in PKCS #8 (RFC 8410). The seed follows.
@@ -78,7 +77,7 @@ impl Trust {
         }
     }
 
-    /// The cluster.
+    /// Returns the cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
@@ -88,12 +87,12 @@ impl Trust {
         self.member
     }
 
-    /// The key that all others follow from. Only a manager that joins gets it.
+    /// Returns the root key. It is sent only to joining managers and written to backups.
     pub(super) fn seal_key(&self) -> [u8; KEY_BYTES] {
         self.key
     }
 
-    /// The token with which a manager joins. Another generation has another secret.
+    /// Returns the join token. Each generation has a different secret.
     pub fn token(&self, generation: u64) -> Token {
         let tag = hmac::sign(&self.tokens, &generation.to_be_bytes());
         let mut secret = [0; token::PART_BYTES];
@@ -104,14 +103,14 @@ impl Trust {
         }
     }
 
-    /// Returns true if `secret` is that of this generation. Takes the same time for any wrong one.
+    /// Returns true if `secret` is valid for this generation. Runs in constant time.
     pub(super) fn admits(&self, secret: &[u8; token::PART_BYTES], generation: u64) -> bool {
         // Tags of both are compared instead of the secrets, because `ring` compares tags in constant time.
         let expected = hmac::sign(&self.tokens, &self.token(generation).secret);
         hmac::verify(&self.tokens, secret, expected.as_ref()).is_ok()
     }
 
-    /// The TLS settings for a connection that another machine has opened.
+    /// Returns the TLS configuration for an inbound connection.
     pub(super) fn server(
         &self,
         purpose: Purpose,
@@ -140,7 +139,7 @@ impl Trust {
         Ok(Arc::new(config))
     }
 
-    /// The TLS settings for a connection to another manager.
+    /// Returns the TLS configuration for a connection to another manager.
     pub(super) fn client(
         &self,
         purpose: Purpose,
@@ -163,9 +162,10 @@ impl Trust {
         PrivateKeyDer::Pkcs8(self.own_key.serialize_der().into())
     }
 
-    /// Signs a certificate for this manager. The issuer's own follows it, for those that know only a fingerprint.
+    /// Issues this manager's certificate chain. It includes the CA for joining managers, which know only its
+    /// fingerprint.
     fn certificates(&self, now: Timestamp) -> Result<Vec<CertificateDer<'static>>, rcgen::Error> {
-        let names = vec![EVERY_MANAGER.to_owned(), name_of(self.member)];
+        let names = vec![SHARED_NAME.to_owned(), name_of(self.member)];
         let mut params = CertificateParams::new(names)?;
         params.distinguished_name = named(&self.member.to_string());
         let now = date_time_ymd(1970, 1, 1)
@@ -182,7 +182,7 @@ impl Trust {
     }
 }
 
-/// The reason why there are no TLS settings for a connection between managers.
+/// A failure to build the TLS configuration for a peer connection.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error("this manager's certificate cannot be signed: {0}")]
@@ -191,8 +191,8 @@ pub(super) enum Error {
     Tls(#[from] rustls::Error),
 }
 
-/// The TLS settings for a machine that knows nothing of the cluster but its issuer's fingerprint.
-pub(super) fn stranger(
+/// Returns the TLS configuration for a joining manager, which has no certificate yet.
+pub(super) fn join_client_config(
     verifier: Arc<dyn ServerCertVerifier>,
 ) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -211,17 +211,17 @@ fn finish(mut config: ClientConfig, purpose: Purpose) -> ClientConfig {
     config
 }
 
-/// The name in the certificate of one manager, or the one that all have.
+/// Returns the server name of one manager, or the name shared by all.
 pub(super) fn server_name(member: Option<ManagerId>) -> ServerName<'static> {
-    let name = member.map_or_else(|| EVERY_MANAGER.to_owned(), name_of);
+    let name = member.map_or_else(|| SHARED_NAME.to_owned(), name_of);
     ServerName::try_from(name).expect("an id is a part of a name")
 }
 
 fn name_of(member: ManagerId) -> String {
-    format!("{member}.{EVERY_MANAGER}")
+    format!("{member}.{SHARED_NAME}")
 }
 
-/// The fingerprint of the issuer with this public key.
+/// Returns the fingerprint of the issuer with this public key.
 pub(super) fn fingerprint(public_key: &[u8]) -> [u8; token::PART_BYTES] {
     let mut fingerprint = [0; token::PART_BYTES];
     let hash = digest::digest(&digest::SHA256, public_key);
@@ -229,7 +229,7 @@ pub(super) fn fingerprint(public_key: &[u8]) -> [u8; token::PART_BYTES] {
     fingerprint
 }
 
-/// The fingerprint of the issuer that a cluster with this `seal-key` has.
+/// Returns the fingerprint of the issuer that a cluster with this `seal-key` has.
 pub(super) fn issuer_of(cluster: ClusterId, key: &[u8; KEY_BYTES]) -> [u8; token::PART_BYTES] {
     fingerprint(issuer_key(cluster, key).der_bytes())
 }
@@ -258,7 +258,7 @@ fn issuer_params(cluster: ClusterId) -> CertificateParams {
     params.distinguished_name = named(&format!("Managers of Flotilla cluster {cluster}"));
     params.serial_number = Some(vec![1].into());
     params.not_before = date_time_ymd(1970, 1, 1);
-    // RFC 5280 has this year for certificates without an end.
+    // RFC 5280 uses this year for certificates that never expire.
     params.not_after = date_time_ymd(9999, 12, 31);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_worth_nothing_in_the_next_generation() {
+    fn rotation_invalidates_a_token() {
         let trust = trust(1, 1, 1);
         let secret = trust.token(4).secret;
         assert!(trust.admits(&secret, 4));

@@ -1,6 +1,7 @@
-//! The questions and answers of a machine that joins: one of each on a connection, as JSON after a length of four bytes.
+//! The join protocol's messages: one request and one response per connection, each as JSON with a four-byte length
+//! prefix.
 //!
-//! **Invariant**: no more bytes are read than the limit allows, and nothing here is ever logged.
+//! **Invariant**: message sizes are bounded, and messages are never logged.
 
 use std::io;
 
@@ -13,31 +14,31 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::contact::first_level;
 use crate::token::PART_BYTES;
 
-/// Size limit of a question, which anybody can send.
-pub(super) const QUESTION_BYTES: usize = 4 << 10;
-/// Size limit of an answer.
-pub(super) const ANSWER_BYTES: usize = 1 << 20;
+/// Size limit of a request, which is read before authentication.
+pub(super) const MAX_REQUEST_BYTES: usize = 4 << 10;
+/// Size limit of a response.
+pub(super) const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// What a machine asks that wants to become a manager.
+/// A request from a joining manager.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Question {
+pub(super) struct JoinRequest {
     /// The secret of its token.
     pub(super) secret: [u8; PART_BYTES],
-    /// The `HOST:PORT` where it listens for the others.
+    /// Its advertised `HOST:PORT`.
     pub(super) address: String,
-    /// The newest feature level that it understands.
+    /// The highest feature level that it supports.
     #[serde(default = "first_level")]
     pub(super) level: u32,
-    /// The manager that is to be added; `None` to learn first what a manager needs.
+    /// The member to add, or `None` to fetch the cluster's credentials.
     pub(super) add: Option<ManagerId>,
 }
 
-/// A manager's answer.
+/// The response to a [`JoinRequest`].
 #[derive(Serialize, Deserialize)]
-pub(super) enum Answer {
-    /// What a manager of the cluster needs.
+pub(super) enum JoinResponse {
+    /// The cluster's credentials and engines.
     Cluster {
-        /// The cluster's id.
+        /// The cluster's ID.
         cluster: ClusterId,
         /// Its `seal-key`.
         key: [u8; KEY_BYTES],
@@ -46,15 +47,15 @@ pub(super) enum Answer {
     },
     /// The manager is a member now.
     Added,
-    /// Another manager leads, at this address.
+    /// A redirect to the leader's address.
     Leader(String),
-    /// Not now, for this reason.
+    /// A temporary failure, with the reason.
     Later(String),
-    /// Never, for this reason.
+    /// A permanent rejection, with the reason.
     Refused(String),
 }
 
-/// Writes a question or an answer.
+/// Writes a message.
 pub(super) async fn write(
     stream: &mut (impl AsyncWrite + Unpin),
     value: &impl Serialize,
@@ -66,21 +67,21 @@ pub(super) async fn write(
     stream.flush().await
 }
 
-/// Reads a question or an answer of at most `limit` bytes.
+/// Reads a message of at most `limit` bytes.
 pub(super) async fn read<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
     limit: usize,
 ) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > limit {
-        let text = format!("{length} bytes are announced: at most {limit} are read");
+        let text = format!("message of {length} bytes exceeds the limit of {limit}");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
     // The error of the parser may quote a secret.
     serde_json::from_slice(&bytes)
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it cannot be understood"))
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "invalid join message"))
 }
 
 #[cfg(test)]
@@ -88,31 +89,33 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_question_is_read_as_it_was_written() {
+    async fn join_request_round_trips() {
         let mut bytes = Vec::new();
-        let question = Question {
+        let request = JoinRequest {
             secret: [7; PART_BYTES],
             address: "m1:2376".to_owned(),
             level: 1,
             add: Some(ManagerId::from_bytes([1; 16])),
         };
-        write(&mut bytes, &question).await.expect("written");
-        let read: Question = read(&mut &bytes[..], QUESTION_BYTES).await.expect("read");
+        write(&mut bytes, &request).await.expect("written");
+        let read: JoinRequest = read(&mut &bytes[..], MAX_REQUEST_BYTES)
+            .await
+            .expect("read");
         assert_eq!(
             (read.secret, read.address),
-            (question.secret, question.address)
+            (request.secret, request.address)
         );
-        assert_eq!(read.add, question.add);
+        assert_eq!(read.add, request.add);
     }
 
     #[tokio::test]
-    async fn a_length_is_not_believed() {
+    async fn invalid_frames_are_rejected() {
         for (bytes, expected) in [
             (&[0xff, 0xff, 0xff, 0xff][..], io::ErrorKind::InvalidData),
             (&[0, 0, 0, 9, b'{'][..], io::ErrorKind::UnexpectedEof),
             (&[0, 0, 0, 1, b'{'][..], io::ErrorKind::InvalidData),
         ] {
-            let error = read::<Question>(&mut &bytes[..], QUESTION_BYTES)
+            let error = read::<JoinRequest>(&mut &bytes[..], MAX_REQUEST_BYTES)
                 .await
                 .err();
             assert_eq!(error.map(|error| error.kind()), Some(expected));

@@ -15,22 +15,22 @@ thread_local! {
 
 /// The simulated clock and random numbers of a thread.
 struct Simulated {
-    began: Timestamp,
+    started_at: Timestamp,
     from: Instant,
-    dice: Dice,
+    rng: Dice,
 }
 
 /// A simulation of clock and randomness for the thread that started it. It ends when dropped.
 #[derive(Debug)]
 pub struct Simulation(std::marker::PhantomData<*const ()>);
 
-/// Starts a simulation in this thread. The wall clock starts at `began` and follows [`instant`], which tests can
-/// pause with the runtime's clock. All random numbers follow from `seed`.
-pub fn simulate(began: Timestamp, seed: u64) -> Simulation {
+/// Starts a simulation on this thread. The wall clock starts at `started_at` and advances with [`instant`], which tests
+/// can pause. `seed` determines all random numbers.
+pub fn simulate(started_at: Timestamp, seed: u64) -> Simulation {
     let simulated = Simulated {
-        began,
+        started_at,
         from: instant(),
-        dice: Dice::new(seed),
+        rng: Dice::new(seed),
     };
     SIMULATED.set(Some(simulated));
     Simulation(std::marker::PhantomData)
@@ -42,34 +42,34 @@ impl Drop for Simulation {
     }
 }
 
-/// The wall clock, for commands, replies and ages.
+/// Returns the wall-clock time.
 #[expect(
     clippy::disallowed_methods,
-    reason = "this is the one home of the clock"
+    reason = "all clock reads go through this module"
 )]
 pub fn now() -> Timestamp {
     let simulated = SIMULATED.with_borrow(|simulated| {
         let simulated = simulated.as_ref()?;
-        let passed = instant().saturating_duration_since(simulated.from);
-        simulated.began.checked_add(passed).ok()
+        let elapsed = instant().saturating_duration_since(simulated.from);
+        simulated.started_at.checked_add(elapsed).ok()
     });
     simulated.unwrap_or_else(Timestamp::now)
 }
 
-/// The monotonic clock, for deadlines. It follows the runtime's clock, which tests can pause.
+/// Returns the monotonic time. It follows tokio's clock, which tests can pause.
 pub fn instant() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// The longest timeout. Settings may name times that would overflow an [`Instant`].
-const NEVER: Duration = Duration::from_hours(24 * 365 * 100);
+/// The cap on timeouts, since a configured value could overflow an [`Instant`].
+const MAX_TIMEOUT: Duration = Duration::from_hours(24 * 365 * 100);
 
-/// The instant that is `timeout` from now.
+/// Returns the instant that is `timeout` from now.
 pub fn deadline(timeout: Duration) -> Instant {
-    instant() + timeout.min(NEVER)
+    instant() + timeout.min(MAX_TIMEOUT)
 }
 
-/// Returns `N` random bytes, for ids and keys.
+/// Returns `N` random bytes, for IDs and keys.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     let simulated = SIMULATED.with_borrow_mut(|simulated| {
@@ -77,7 +77,7 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
             return false;
         };
         for byte in &mut bytes {
-            *byte = simulated.dice.roll().to_le_bytes()[0];
+            *byte = simulated.rng.roll().to_le_bytes()[0];
         }
         true
     });
@@ -92,18 +92,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_simulated_clock_follows_the_paused_one_and_dice_fall_by_seed() {
-        let began = Timestamp::UNIX_EPOCH;
+    async fn simulation_controls_time_and_randomness() {
+        let started_at = Timestamp::UNIX_EPOCH;
         let roll = || {
-            let _simulation = simulate(began, 7);
+            let _simulation = simulate(started_at, 7);
             random_bytes::<16>()
         };
         assert_eq!(roll(), roll());
-        let simulation = simulate(began, 7);
+        let simulation = simulate(started_at, 7);
         tokio::time::sleep(Duration::from_secs(90)).await;
-        assert_eq!(now().duration_since(began).as_secs(), 90);
+        assert_eq!(now().duration_since(started_at).as_secs(), 90);
         drop(simulation);
-        assert!(now().duration_since(began).as_secs() > 90);
+        assert!(now().duration_since(started_at).as_secs() > 90);
         assert_ne!(random_bytes::<16>(), random_bytes::<16>());
     }
 }

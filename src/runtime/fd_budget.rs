@@ -1,12 +1,12 @@
-//! Keeps connections from using up the process's file descriptors. A manager without any cannot reach its engines or the other
-//! managers, and takes them for lost.
+//! Keeps connections from exhausting the file descriptors. Without any, a manager cannot reach its engines or peers and
+//! would consider them down.
 //!
-//! | connections | may have of the limit |
-//! | --- | --- |
-//! | of strangers, who have shown neither a certificate nor a token yet | an eighth. A further one ends the oldest |
-//! | of clients | all but the last quarter. A further one is refused |
+//! | connections | share of the limit | on overflow |
+//! | --- | --- | --- |
+//! | unauthenticated | an eighth | the oldest is closed |
+//! | API clients | all but the last quarter | the new one is refused |
 //!
-//! **Invariant**: a stranger keeps nobody out by staying. The newest connection always gets its chance.
+//! **Invariant**: idle unauthenticated connections cannot lock out new ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::oneshot;
 
-/// Most strangers under any limit, since each takes memory too.
-const STRANGERS_MAX: usize = 8192;
+/// The absolute cap on unauthenticated connections, since each also uses memory.
+const MAX_UNAUTHENTICATED: usize = 8192;
 
-/// The limit is that of the process, so all listeners share one lobby.
-static LOBBY: Lobby = Lobby::new();
+/// Shared by all listeners, because the limit is per process.
+static UNAUTHENTICATED: PendingConnections = PendingConnections::new();
 
 /// Raises the limit of open files to the maximum. Every connection needs a file descriptor, and the usual limit of
 /// 1,024 is meant for programs that use `select`.
@@ -32,15 +32,17 @@ pub fn raise_limit() {
     }
 }
 
-/// Runs `work`, which holds the connection of a stranger. Drops it with an error once too many newer strangers have come.
+/// Runs `work`, which holds an unauthenticated connection. Cancels it with an error if too many newer ones arrive.
 pub async fn as_stranger<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    LOBBY.hold((limit() / 8).min(STRANGERS_MAX), work).await
+    UNAUTHENTICATED
+        .hold((limit() / 8).min(MAX_UNAUTHENTICATED), work)
+        .await
 }
 
-/// Returns true if a client that was just accepted would take a descriptor that the manager needs.
+/// Returns true if a newly accepted client would use a reserved descriptor.
 ///
-/// The system hands out the lowest free number, so all below that of `socket` are in use. Published ports may be the cause, so
-/// the first few clients come in anyway.
+/// The kernel assigns the lowest free number, so all below that of `socket` are in use. The ingress may be the cause,
+/// so the first few clients are always admitted.
 pub fn is_one_too_many(socket: &impl AsRawFd, clients: usize) -> bool {
     let (in_use, limit) = (usize::try_from(socket.as_raw_fd()).unwrap_or(0), limit());
     in_use >= limit / 4 * 3 && clients >= limit / 16
@@ -51,43 +53,43 @@ fn limit() -> usize {
     limit.map_or(usize::MAX, |it| it.try_into().unwrap_or(usize::MAX))
 }
 
-/// The strangers by the order of their coming, and the next one's number. Dropping a sender ends that stranger.
-struct Lobby(Mutex<(BTreeMap<u64, oneshot::Sender<()>>, u64)>);
+/// Unauthenticated connections in order of arrival, and a sequence counter. Dropping a sender evicts its connection.
+struct PendingConnections(Mutex<(BTreeMap<u64, oneshot::Sender<()>>, u64)>);
 
-/// A stranger's place in the lobby, until it is dropped.
-struct Place<'a>(&'a Lobby, u64);
+/// Unregisters a connection when dropped.
+struct Slot<'a>(&'a PendingConnections, u64);
 
-impl Lobby {
+impl PendingConnections {
     const fn new() -> Self {
         Self(Mutex::new((BTreeMap::new(), 0)))
     }
 
     async fn hold<T>(
         &self,
-        most: usize,
+        capacity: usize,
         work: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
-        let (sender, pushed_out) = oneshot::channel();
-        let _place = self.enter(most, sender);
+        let (sender, evicted) = oneshot::channel();
+        let _slot = self.enter(capacity, sender);
         tokio::select! {
             biased;
             done = work => done,
-            _ = pushed_out => Err(io::Error::other("too many newer connections wait to come in")),
+            _ = evicted => Err(io::Error::other("too many unauthenticated connections")),
         }
     }
 
-    fn enter(&self, most: usize, sender: oneshot::Sender<()>) -> Place<'_> {
-        let (strangers, next) = &mut *self.0.lock();
-        if strangers.len() >= most {
-            strangers.pop_first();
+    fn enter(&self, capacity: usize, sender: oneshot::Sender<()>) -> Slot<'_> {
+        let (connections, next) = &mut *self.0.lock();
+        if connections.len() >= capacity {
+            connections.pop_first();
         }
         *next += 1;
-        strangers.insert(*next, sender);
-        Place(self, *next)
+        connections.insert(*next, sender);
+        Slot(self, *next)
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.0.0.lock().0.remove(&self.1);
     }
@@ -102,18 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_further_stranger_ends_the_oldest_and_one_that_has_left_makes_room() {
-        let lobby = Lobby::new();
-        let stay = || {
-            let mut staying = Box::pin(lobby.hold(2, pending::<io::Result<()>>()));
-            assert!((&mut staying).now_or_never().is_none());
-            staying
+    fn overflow_evicts_the_oldest_and_completion_frees_a_slot() {
+        let connections = PendingConnections::new();
+        let connect = || {
+            let mut connection = Box::pin(connections.hold(2, pending::<io::Result<()>>()));
+            assert!((&mut connection).now_or_never().is_none());
+            connection
         };
-        let mut oldest = stay();
-        assert!(lobby.hold(2, ready(Ok(()))).now_or_never().is_some());
-        let mut second = stay();
+        let mut oldest = connect();
+        assert!(connections.hold(2, ready(Ok(()))).now_or_never().is_some());
+        let mut second = connect();
         assert!((&mut oldest).now_or_never().is_none());
-        let _third = stay();
+        let _third = connect();
         assert!(oldest.now_or_never().is_some_and(|ended| ended.is_err()));
         assert!((&mut second).now_or_never().is_none());
     }

@@ -1,4 +1,7 @@
-//! Time, randomness and task spawning, in one place so that the simulator can control them.
+//! Process-wide facilities: time and randomness ([`clock`]), task spawning ([`spawn`]) and the file descriptor budget
+//! ([`fd_budget`]).
+//!
+//! The manager's crates get time, randomness and tasks only from here, so that the simulator can control them.
 
 pub mod clock;
 pub mod fd_budget;

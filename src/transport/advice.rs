@@ -1,6 +1,6 @@
-//! Explains why an engine could not be reached, and what to do about it. Pure: errors and texts in, advice out.
+//! Turns connection errors into messages with advice. Pure.
 //!
-//! **Invariant**: each message names the address and ends with something that the reader can do.
+//! **Invariant**: each message names the address and ends with an action for the reader.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,7 +10,7 @@ use flotilla_model::SshTarget;
 use rustls::{AlertDescription, CertificateError};
 
 /// Formats `host:port` for messages.
-pub(super) fn place(host: &str, port: u16) -> String {
+pub(super) fn address(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -19,14 +19,14 @@ pub(super) fn place(host: &str, port: u16) -> String {
 }
 
 /// Advice for a connection that timed out.
-pub(super) fn of_silence(place: &str, patience: Duration) -> String {
+pub(super) fn of_timeout(address: &str, timeout: Duration) -> String {
     format!(
-        "no answer from {place} within {}s: is the host up, and does no firewall drop what goes there?",
-        patience.as_secs()
+        "no answer from {address} within {}s: is the host up, and does the firewall allow the connection?",
+        timeout.as_secs()
     )
 }
 
-/// Advice for a name that has no address.
+/// Advice for a failed DNS lookup.
 pub(super) fn of_lookup(error: &io::Error, host: &str) -> String {
     format!(
         "no address is known for `{host}`: is it spelt right, and in DNS or /etc/hosts? ({error})"
@@ -34,16 +34,16 @@ pub(super) fn of_lookup(error: &io::Error, host: &str) -> String {
 }
 
 /// Advice for a failed TCP connection.
-pub(super) fn of_tcp(error: &io::Error, place: &str) -> String {
+pub(super) fn of_tcp(error: &io::Error, address: &str) -> String {
     match error.kind() {
         ErrorKind::ConnectionRefused => format!(
-            "connection refused by {place}: is the engine running, and told to listen there (dockerd --host tcp://…)?"
+            "connection refused by {address}: is the engine running, and configured to listen there (dockerd --host tcp://…)?"
         ),
         ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => {
-            format!("no route to {place}: is the host up, and the address right?")
+            format!("no route to {address}: is the host up, and the address right?")
         }
-        ErrorKind::TimedOut => format!("no answer from {place}: is the host up?"),
-        _ => format!("cannot connect to {place}: {error}"),
+        ErrorKind::TimedOut => format!("no answer from {address}: is the host up?"),
+        _ => format!("cannot connect to {address}: {error}"),
     }
 }
 
@@ -69,10 +69,10 @@ pub(super) fn of_tls(error: &rustls::Error, host: &str, dir: &Path) -> String {
         rustls::Error::InvalidCertificate(why) => of_certificate(why, host, &dir.to_string()),
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure => format!(
-                "the server and we have no version or cipher of TLS in common ({alert:?}): upgrade it"
+                "the server and this client have no version or cipher of TLS in common ({alert:?}): upgrade it"
             ),
             AlertDescription::UnrecognisedName => {
-                format!("the server does not know itself as `{host}`: use the name in its certificate")
+                format!("the server does not recognise the name `{host}`: use the name in its certificate")
             }
             _ => format!(
                 "the server refuses our certificate {dir}/cert.pem ({alert:?}): it must be in date, for clients, not revoked, and \
@@ -80,8 +80,8 @@ pub(super) fn of_tls(error: &rustls::Error, host: &str, dir: &Path) -> String {
             ),
         },
         rustls::Error::InvalidMessage(_) => {
-            "what listens there does not speak TLS: is it the engine's port for TLS (usually 2376), and does dockerd run \
-             with --tlsverify?"
+            "the server does not speak TLS: is it the engine's port for TLS (usually 2376), and does dockerd \
+             run with --tlsverify?"
                 .to_owned()
         }
         other => format!("TLS failed: {other}"),
@@ -106,7 +106,7 @@ fn of_certificate(why: &CertificateError, host: &str, dir: &str) -> String {
                 .to_owned()
         }
         other => format!(
-            "the server's certificate is not accepted ({other}): make it anew, for a server"
+            "the server's certificate is not accepted ({other}): reissue it as a server certificate"
         ),
     }
 }
@@ -122,7 +122,7 @@ fn wrong_name(host: &str, presented: &[String]) -> String {
     )
 }
 
-/// Advice for a TLS handshake that the other side broke off.
+/// Advice for a TLS handshake that the server aborted.
 pub(super) fn of_broken_handshake(error: &io::Error) -> String {
     format!(
         "the connection ended within the TLS handshake ({error}): is it a Docker engine that listens there?"
@@ -140,42 +140,42 @@ pub(super) fn of_program(error: &io::Error) -> String {
 }
 
 /// Advice for an ssh login that takes too long.
-pub(super) fn of_slow_login(target: &SshTarget, patience: Duration) -> String {
+pub(super) fn of_slow_login(target: &SshTarget, timeout: Duration) -> String {
     format!(
         "no ssh login to {target} within {}s: is the host up, and does `{}` work?",
-        patience.as_secs(),
-        by_hand(target)
+        timeout.as_secs(),
+        manual_command(target)
     )
 }
 
-/// Advice for a failed `ssh` process. `said` is its standard error, `code` its exit code.
-pub(super) fn of_ssh(said: &str, code: Option<i32>, target: &SshTarget) -> (ErrorKind, String) {
-    let lower = said.to_lowercase();
+/// Advice for a failed `ssh` process, from its standard error and exit code.
+pub(super) fn of_ssh(output: &str, code: Option<i32>, target: &SshTarget) -> (ErrorKind, String) {
+    let lower = output.to_lowercase();
     let rule = SSH
         .iter()
-        .find(|rule| rule.says.iter().any(|part| lower.contains(part)));
-    let last = said.lines().map(str::trim).rfind(|line| !line.is_empty());
+        .find(|rule| rule.patterns.iter().any(|part| lower.contains(part)));
+    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
     let Some(rule) = rule else {
-        let words = match (last, code) {
+        let text = match (last, code) {
             (Some(last), _) => format!("ssh to {target} failed: {last}"),
             (None, Some(code)) => format!(
-                "ssh to {target} ended with code {code} and without a word: does `{}` work?",
-                by_hand(target)
+                "ssh to {target} ended with code {code} and no output: does `{}` work?",
+                manual_command(target)
             ),
-            (None, None) => format!("ssh to {target} was ended from outside"),
+            (None, None) => format!("ssh to {target} was killed by a signal"),
         };
-        return (ErrorKind::Other, words);
+        return (ErrorKind::Other, text);
     };
-    let words = rule
-        .means
+    let text = rule
+        .advice
         .replace("{target}", &target.to_string())
         .replace("{host}", &target.host)
-        .replace("{ssh}", &by_hand(target));
-    (rule.kind, words)
+        .replace("{ssh}", &manual_command(target));
+    (rule.kind, text)
 }
 
-/// The command with which a person can test the same login.
-fn by_hand(target: &SshTarget) -> String {
+/// Returns the command for testing the same login manually.
+fn manual_command(target: &SshTarget) -> String {
     let port = target
         .port
         .map_or_else(String::new, |port| format!("-p {port} "));
@@ -186,37 +186,37 @@ fn by_hand(target: &SshTarget) -> String {
     format!("ssh {port}{user}{}", target.host)
 }
 
-/// One message of `ssh`, or of the docker CLI at its other end, and its meaning.
+/// Maps an error message of `ssh` or the remote docker CLI to advice.
 struct Rule {
-    /// Texts in lower case. One match is enough.
-    says: &'static [&'static str],
+    /// Lower-case substrings, any of which may match.
+    patterns: &'static [&'static str],
     kind: ErrorKind,
-    means: &'static str,
+    advice: &'static str,
 }
 
-/// The rules in order: the first match counts. Messages about the engine come before messages of ssh with the same words.
+/// The first match wins. Engine errors precede ssh errors that contain the same words.
 const SSH: &[Rule] = &[
     Rule {
-        says: &[
+        patterns: &[
             "permission denied while trying to connect",
             "connect: permission denied",
         ],
         kind: ErrorKind::PermissionDenied,
-        means: "this user may not use the engine's socket on {host}: put it into the group `docker` there",
+        advice: "this user may not use the engine's socket on {host}: put it into the group `docker` there",
     },
     Rule {
-        says: &[
+        patterns: &[
             "cannot connect to the docker daemon",
             "is the docker daemon running",
             "connect: no such file",
             "connect: connection refused",
         ],
         kind: ErrorKind::ConnectionRefused,
-        means: "nothing listens at the socket on {host}: start the engine, or name another socket, as in \
+        advice: "nothing listens at the socket on {host}: start the engine, or name another socket, as in \
                 ssh://{host}/run/user/1000/docker.sock",
     },
     Rule {
-        says: &[
+        patterns: &[
             "docker: command not found",
             "docker: not found",
             "docker: no such file",
@@ -226,88 +226,89 @@ const SSH: &[Rule] = &[
             "command not found: docker",
         ],
         kind: ErrorKind::Other,
-        means: "there is no `docker` on {host}, or not in the PATH of commands by ssh: install Docker's CLI there; \
+        advice: "there is no `docker` on {host}, or not in the PATH of commands by ssh: install Docker's CLI there; \
                 `{ssh} docker version` must work",
     },
     Rule {
-        says: &[
+        patterns: &[
             "is not a docker command",
             "unknown command: dial-stdio",
             "unknown command: docker system",
         ],
         kind: ErrorKind::Other,
-        means: "the docker CLI on {host} has no `docker system dial-stdio`: upgrade it to 18.09 or newer",
+        advice: "the docker CLI on {host} has no `docker system dial-stdio`: upgrade it to 18.09 or newer",
     },
     Rule {
-        says: &["remote host identification has changed"],
+        patterns: &["remote host identification has changed"],
         kind: ErrorKind::Other,
-        means: "the host key of {host} is not the one that is known: if the host was set up anew remove the old key with \
-                `ssh-keygen -R {host}`, and accept the new one with `{ssh}`; if not, somebody may be listening in",
+        advice: "the host key of {host} has changed: if the host was reinstalled, remove the old key with \
+                `ssh-keygen -R {host}`, and accept the new one with `{ssh}`; if not, the connection may be \
+                intercepted",
     },
     Rule {
-        says: &["host key verification failed", "host key is known for"],
+        patterns: &["host key verification failed", "host key is known for"],
         kind: ErrorKind::Other,
-        means: "the host key of {host} is not known: run `{ssh}` once, as the user who runs `flotilla`, and accept it",
+        advice: "the host key of {host} is not known: run `{ssh}` once, as the user who runs `flotilla`, and accept it",
     },
     Rule {
-        says: &["unprotected private key file"],
+        patterns: &["unprotected private key file"],
         kind: ErrorKind::Other,
-        means: "ssh uses no private key that others may read: run `chmod 600` on it, for {target}",
+        advice: "ssh ignores private keys that others can read: run `chmod 600` on it, for {target}",
     },
     Rule {
-        says: &[
+        patterns: &[
             "permission denied (",
             "too many authentication failures",
             "no supported authentication methods",
         ],
         kind: ErrorKind::Other,
-        means: "{host} lets us in with no key that ssh has: `{ssh}` must work without a password, as the user who runs \
+        advice: "{host} accepts none of the ssh keys: `{ssh}` must work without a password, as the user who runs \
                 `flotilla`",
     },
     Rule {
-        says: &["could not resolve hostname"],
+        patterns: &["could not resolve hostname"],
         kind: ErrorKind::Other,
-        means: "no address is known for `{host}`: is it spelt right, and in DNS, /etc/hosts or ~/.ssh/config?",
+        advice: "no address is known for `{host}`: is it spelt right, and in DNS, /etc/hosts or ~/.ssh/config?",
     },
     Rule {
-        says: &["connection refused"],
+        patterns: &["connection refused"],
         kind: ErrorKind::ConnectionRefused,
-        means: "connection refused by the ssh port of {target}: does sshd run there, and on that port?",
+        advice: "connection refused by the ssh port of {target}: does sshd run there, and on that port?",
     },
     Rule {
-        says: &["no route to host", "network is unreachable"],
+        patterns: &["no route to host", "network is unreachable"],
         kind: ErrorKind::HostUnreachable,
-        means: "no route to {target}: is the host up, and the address right?",
+        advice: "no route to {target}: is the host up, and the address right?",
     },
     Rule {
-        says: &["timed out", "not responding"],
+        patterns: &["timed out", "not responding"],
         kind: ErrorKind::TimedOut,
-        means: "no answer from the ssh port of {target}: is the host up, and does no firewall drop what goes there?",
+        advice: "no answer from the ssh port of {target}: is the host up, and does the firewall allow the connection?",
     },
     Rule {
-        says: &["bad configuration option", "bad owner or permissions"],
+        patterns: &["bad configuration option", "bad owner or permissions"],
         kind: ErrorKind::Other,
-        means: "ssh does not accept its own settings: see what `{ssh}` says",
+        advice: "the ssh configuration is invalid: see what `{ssh}` says",
     },
     Rule {
-        says: &[
+        patterns: &[
             "kex_exchange_identification",
             "connection closed by",
             "connection reset by",
         ],
         kind: ErrorKind::ConnectionReset,
-        means: "{target} ended the connection: is it sshd that listens there, and does it take more logins (MaxStartups)?",
+        advice: "{target} ended the connection: is it sshd that listens there, and does it take more logins (MaxStartups)?",
     },
 ];
 
-/// Explains an engine's refusal of the very first request, if its own message does not suffice.
+/// Returns advice for an engine's error response to the first request, if its own message is not enough.
 pub fn of_refusal(message: &str) -> Option<&'static str> {
-    let spoken_to_in_the_clear = message
+    let is_plaintext = message
         .to_ascii_lowercase()
         .contains("client sent an http request to an https server");
-    spoken_to_in_the_clear.then_some(
-        "it speaks TLS there and was spoken to in the clear: give --engine-tls DIR, or ?tls=DIR behind its address, with its \
-         ca.pem and our cert.pem and key.pem",
+    is_plaintext.then_some(
+        "it requires TLS but received a plaintext request: give --engine-tls DIR, or ?tls=DIR after its \
+         address, with its ca.pem and the client's cert.pem and key.pem",
     )
 }
 
@@ -316,9 +317,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tcp_failure_says_where_to_look() {
-        let place = place("fd00::1", 2375);
-        for (kind, words) in [
+    fn tcp_errors_include_advice() {
+        let address = address("fd00::1", 2375);
+        for (kind, text) in [
             (
                 ErrorKind::ConnectionRefused,
                 "connection refused by [fd00::1]:2375: is the engine running",
@@ -331,17 +332,17 @@ mod tests {
                 "cannot connect to [fd00::1]:2375: ",
             ),
         ] {
-            let said = of_tcp(&kind.into(), &place);
-            assert!(said.starts_with(words), "{said}");
+            let output = of_tcp(&kind.into(), &address);
+            assert!(output.starts_with(text), "{output}");
         }
     }
 
     #[test]
-    fn a_tls_failure_says_which_side_to_change() {
+    fn tls_errors_include_advice() {
         let alert = rustls::Error::AlertReceived;
         let certificate = rustls::Error::InvalidCertificate;
         let message = rustls::InvalidMessage::InvalidContentType;
-        for (error, words) in [
+        for (error, text) in [
             (
                 certificate(CertificateError::UnknownIssuer),
                 "is not signed by the CA in /d/ca.pem",
@@ -375,7 +376,7 @@ mod tests {
                 certificate(CertificateError::NotValidYet),
                 "compare the clocks",
             ),
-            (certificate(CertificateError::BadEncoding), "make it anew"),
+            (certificate(CertificateError::BadEncoding), "reissue it"),
             (
                 alert(AlertDescription::CertificateRequired),
                 "refuses our certificate /d/cert.pem (CertificateRequired)",
@@ -392,34 +393,34 @@ mod tests {
             (rustls::Error::InvalidMessage(message), "does not speak TLS"),
             (rustls::Error::DecryptError, "TLS failed: "),
         ] {
-            let said = of_tls(&error, "h", Path::new("/d"));
-            assert!(said.contains(words), "{said}");
+            let output = of_tls(&error, "h", Path::new("/d"));
+            assert!(output.contains(text), "{output}");
         }
     }
 
     /// Real messages of OpenSSH and of the docker CLI, and the beginning of the advice for each.
     #[test]
-    fn an_ssh_failure_says_what_to_do_at_which_end() {
+    fn ssh_errors_include_advice() {
         let target = SshTarget {
             user: Some("ci".to_owned()),
             host: "h".to_owned(),
             port: Some(2222),
         };
-        for (said, kind, words) in [
+        for (output, kind, text) in [
             (
                 "ci@h: Permission denied (publickey).",
                 ErrorKind::Other,
-                "h lets us in with no key that ssh has: `ssh -p 2222 ci@h` must work",
+                "h accepts none of the ssh keys: `ssh -p 2222 ci@h` must work",
             ),
             (
                 "Received disconnect from h port 22:2: Too many authentication failures",
                 ErrorKind::Other,
-                "h lets us in with no key",
+                "h accepts none of the ssh keys",
             ),
             (
                 "@ WARNING: UNPROTECTED PRIVATE KEY FILE! @\nci@h: Permission denied (publickey).",
                 ErrorKind::Other,
-                "ssh uses no private key that others may read",
+                "ssh ignores private keys that others can read",
             ),
             (
                 "Host key verification failed.",
@@ -429,7 +430,7 @@ mod tests {
             (
                 "@ WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED! @\nHost key verification failed.",
                 ErrorKind::Other,
-                "the host key of h is not the one that is known",
+                "the host key of h has changed",
             ),
             (
                 "ssh: Could not resolve hostname h: Name or service not known",
@@ -464,7 +465,7 @@ mod tests {
             (
                 "/root/.ssh/config: line 1: Bad configuration option: x",
                 ErrorKind::Other,
-                "ssh does not accept its own settings",
+                "the ssh configuration is invalid",
             ),
             (
                 "bash: line 1: docker: command not found",
@@ -508,17 +509,17 @@ mod tests {
             ),
             ("", ErrorKind::Other, "ssh to ci@h:2222 ended with code 255"),
         ] {
-            let (of, means) = of_ssh(said, Some(255), &target);
-            assert_eq!(of, kind, "{said}");
-            assert!(means.starts_with(words), "{means}");
-            assert!(!means.contains('{'), "{means}");
+            let (of, advice) = of_ssh(output, Some(255), &target);
+            assert_eq!(of, kind, "{output}");
+            assert!(advice.starts_with(text), "{advice}");
+            assert!(!advice.contains('{'), "{advice}");
         }
         let (_, killed) = of_ssh("", None, &target);
-        assert!(killed.ends_with("was ended from outside"), "{killed}");
+        assert!(killed.ends_with("was killed by a signal"), "{killed}");
     }
 
     #[test]
-    fn only_a_port_for_tls_is_told_to_be_one() {
+    fn detects_plaintext_requests_to_a_tls_port() {
         let engine = "Client sent an HTTP request to an HTTPS server.\n";
         assert!(of_refusal(engine).is_some_and(|why| why.contains("--engine-tls")));
         assert_eq!(of_refusal("client version 1.24 is too old"), None);

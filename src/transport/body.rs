@@ -12,7 +12,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The body of a request to an engine, or of a reply to a client.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// Creates a body of known bytes.
+/// Creates a body from a buffer.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into())
         .map_err(|never| match never {})
@@ -24,12 +24,12 @@ pub fn empty() -> Body {
     full(Bytes::new())
 }
 
-/// The reason why a body could not be read whole.
+/// A failure to buffer a body.
 #[derive(Debug)]
 pub enum NotWhole {
     /// The body is longer than allowed.
     TooLong,
-    /// The body broke off.
+    /// The stream failed.
     Broken(BoxError),
 }
 
@@ -48,7 +48,7 @@ pub async fn read_whole(mut body: Body, max: usize) -> Result<Bytes, NotWhole> {
     Ok(whole.freeze())
 }
 
-/// Finds the transport's own error inside hyper's, so that callers can tell "refused" from "slow".
+/// Extracts the I/O error from a hyper error, so that callers can distinguish a refusal from a timeout.
 pub fn io_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
     let mut next = Some(error);
     let mut last = error;

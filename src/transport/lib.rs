@@ -1,19 +1,20 @@
-//! Opens all connections to engines. The typed client, the verbatim client and every splice use [`Dial`], so a new kind
-//! of transport is one more implementation.
+//! Connections to Docker engines over Unix sockets, TCP, TLS and SSH, and the certificates of the manager's listeners.
 //!
-//! | file | what |
+//! Every engine connection is opened through [`Dial`], so a new transport, or the simulator's, is one more
+//! implementation.
+//!
+//! | module | purpose |
 //! | --- | --- |
-//! | `plain.rs` | unix sockets, and TCP without TLS |
-//! | `tls.rs` | TLS over TCP, with the files of dockerd's `--tlsverify` |
-//! | `ssh.rs` | `docker system dial-stdio` at the other end of an `ssh` process |
-//! | `ssh_knock.rs` | whether an ssh host is running, without its engine |
-//! | `ssh_link.rs` | an ssh login to a host, shared by several such processes |
-//! | `ssh_process.rs` | the command line of `ssh`, and its messages when it ends |
-//! | `resolve.rs` | the IP addresses of a node that is known by host name |
-//! | `advice.rs` | explanations of failures, and what to do about them |
+//! | `plain` | Unix sockets and plain TCP |
+//! | `tls` | TLS to a dockerd with `--tlsverify` |
+//! | `ssh` | `docker system dial-stdio` through OpenSSH |
+//! | `resolve` | host name resolution |
+//! | `advice` | error messages for failed connections |
+//! | `body` | HTTP body types |
+//! | `peer_dialer` | the interface for dialling other managers |
+//! | [`certificates`] | the cluster CA and server TLS configuration |
 //!
-//! **Invariant**: every attempt ends in time, and its error says what to do. Processes started for a connection end with
-//! it.
+//! **Invariant**: every dial has a timeout and an actionable error. A process started for a connection exits with it.
 
 pub mod certificates;
 
@@ -88,7 +89,7 @@ impl Knock {
 
 /// Opens connections to one engine.
 pub trait Dial: fmt::Debug + Send + Sync + 'static {
-    /// Opens a connection. Fails after the transport's own time limit.
+    /// Opens a connection. Fails after the transport's own timeout.
     fn dial(&self) -> Dialling;
 
     /// Returns a separate transport for health probes, if a burst of requests can delay new connections of this one.
@@ -96,7 +97,7 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Opens a connection as far as the engine's host does it by itself, and closes it.
+    /// Checks whether the engine's host accepts a connection, without involving the engine.
     fn knock(&self) -> Knocking {
         let dialling = self.dial();
         Box::pin(async { Knock::of(&dialling.await) })
@@ -126,7 +127,7 @@ pub trait Dials: fmt::Debug + Send + Sync + 'static {
 
 /// Finds the TLS files that managers have shared for an engine.
 pub trait SharedFiles: fmt::Debug + Send + Sync + 'static {
-    /// The files, or `None` if there are none.
+    /// Returns the files, or `None` if there are none.
     fn files_for(&self, endpoint: &Endpoint) -> Option<TlsContent>;
 }
 
@@ -188,18 +189,18 @@ impl Dials for Transports {
     }
 }
 
-/// Time limit for a connection.
+/// Timeout for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Applies the time limit to an attempt to reach `place`.
-async fn within(
-    place: &str,
+/// Applies the connect timeout. `address` is for the error message.
+async fn with_timeout(
+    address: &str,
     dialling: impl Future<Output = io::Result<Connection>>,
 ) -> io::Result<Connection> {
     tokio::time::timeout(CONNECT_TIMEOUT, dialling)
         .await
         .unwrap_or_else(|_| {
-            let silence = advice::of_silence(place, CONNECT_TIMEOUT);
-            Err(io::Error::new(io::ErrorKind::TimedOut, silence))
+            let message = advice::of_timeout(address, CONNECT_TIMEOUT);
+            Err(io::Error::new(io::ErrorKind::TimedOut, message))
         })
 }

@@ -10,12 +10,12 @@ use crate::Dial;
 
 /// Dials the other managers.
 pub trait PeerDialer: fmt::Debug + Send + Sync {
-    /// The way to a manager. Both ends prove who they are.
+    /// Returns a mutually authenticated transport to a manager.
     fn dial(self: Arc<Self>, manager: ManagerId) -> Arc<dyn Dial>;
 
-    /// The newest feature level that all managers understand.
+    /// Returns the highest feature level that all managers support.
     fn feature_level(&self) -> u32;
 
-    /// The addresses at which hosts reach the managers, this one included.
+    /// Returns the addresses at which hosts reach the managers, this one included.
     fn addresses(&self) -> Vec<Ipv4Addr>;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::resolve::LastAddresses;
-use crate::{Connection, Dial, Dialling, Knock, Knocking, advice, within};
+use crate::{Connection, Dial, Dialling, Knock, Knocking, advice, with_timeout};
 
 /// Connects to a unix socket.
 #[derive(Debug)]
@@ -25,14 +25,14 @@ impl Dial for UnixDial {
     fn dial(&self) -> Dialling {
         let path = self.path.clone();
         Box::pin(async move {
-            let place = path.display().to_string();
+            let address = path.display().to_string();
             let connecting = async {
                 let stream = UnixStream::connect(&path).await;
-                let stream =
-                    stream.map_err(|error| told(&error, advice::of_socket(&error, &place)))?;
+                let stream = stream
+                    .map_err(|error| with_message(&error, advice::of_socket(&error, &address)))?;
                 Ok(Box::new(stream) as Connection)
             };
-            within(&place, connecting).await
+            with_timeout(&address, connecting).await
         })
     }
 }
@@ -71,14 +71,14 @@ impl Dial for TcpDial {
         let tcp = self.clone();
         Box::pin(async move {
             let connecting = async { Ok(Box::new(connect(&tcp).await?) as Connection) };
-            within(&advice::place(&tcp.host, tcp.port), connecting).await
+            with_timeout(&advice::address(&tcp.host, tcp.port), connecting).await
         })
     }
 }
 
 /// Opens a TCP connection with the options that all connections to engines have.
 pub(super) async fn connect(tcp: &TcpDial) -> io::Result<TcpStream> {
-    let place = advice::place(&tcp.host, tcp.port);
+    let address = advice::address(&tcp.host, tcp.port);
     let name = (tcp.host.clone(), tcp.port);
     let lookup = async move { tokio::net::lookup_host(name).await.map(Vec::from_iter) };
     let addresses = tcp.addresses.refresh(lookup).await;
@@ -86,15 +86,15 @@ pub(super) async fn connect(tcp: &TcpDial) -> io::Result<TcpStream> {
         addresses.map_err(|error| io::Error::other(advice::of_lookup(&error, &tcp.host)))?;
     let stream = TcpStream::connect(&addresses[..])
         .await
-        .map_err(|error| told(&error, advice::of_tcp(&error, &place)))?;
+        .map_err(|error| with_message(&error, advice::of_tcp(&error, &address)))?;
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
     Ok(stream)
 }
 
-/// The same error with a better message.
-fn told(error: &io::Error, words: String) -> io::Error {
-    io::Error::new(error.kind(), words)
+/// Returns the same error with a better message.
+fn with_message(error: &io::Error, message: String) -> io::Error {
+    io::Error::new(error.kind(), message)
 }
 
 /// Turns on TCP keep-alive, so that a vanished peer is noticed on idle connections.

@@ -16,7 +16,7 @@ use crate::ssh::process::Destination;
 
 /// The address that Debian and its derivatives give to the machine's own name in `/etc/hosts`.
 const OWN_NAME: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
-/// How long a dial waits for the name server if it has earlier addresses. It is well below the time limit of a probe.
+/// How long a dial waits for the name server if it has earlier addresses. It is well below the timeout of a probe.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The result of the last successful lookup of an engine's name. Clones share it.
@@ -51,7 +51,8 @@ impl LastAddresses {
     }
 }
 
-/// Returns the addresses of `name`, or none if the lookup fails. The host of an ssh endpoint may be an alias in `ssh_config`.
+/// Returns the addresses of `name`, or none if the lookup fails. The host of an ssh endpoint may be an alias in
+/// `ssh_config`.
 pub(super) async fn resolve(endpoint: Endpoint, name: String) -> Vec<IpAddr> {
     let configured = match &endpoint {
         Endpoint::Ssh { target, .. } if target.host == name => {

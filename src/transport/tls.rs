@@ -1,11 +1,10 @@
-//! TLS to an engine that runs with `--tlsverify`. A folder as the docker CLI has it (`DOCKER_CERT_PATH`) holds the
-//! engine's CA and the manager's own certificate.
+//! TLS to an engine that runs with `--tlsverify`. A directory laid out like `DOCKER_CERT_PATH` holds the engine's CA
+//! and the manager's client certificate.
 //!
-//! The files are checked for each connection, so renewed ones take effect with the next one. A machine without the folder uses
-//! the files that another manager has shared.
+//! Renewed files take effect with the next connection. A manager without the directory uses the files that a peer has
+//! shared.
 //!
-//! **Invariant**: only engines whose certificate the CA in `ca.pem` has signed are trusted, and only for the name that
-//! was dialled.
+//! **Invariant**: an engine's certificate must be signed by the CA in `ca.pem` and match the dialled name.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -21,21 +20,21 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::certificates::{
-    BadFile, FromFiles, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
+    BadFile, Reloading, TlsContent, TlsFiles, bad_key, certificates, private_key, roots,
 };
 use crate::plain::{TcpDial, connect};
-use crate::{Connection, Dial, Dialling, Knocking, advice, within};
+use crate::{Connection, Dial, Dialling, Knocking, advice, with_timeout};
 
-/// Checks that a folder has valid files for TLS to an engine.
+/// Checks that a directory has valid files for TLS to an engine.
 pub fn check_files(dir: &Path) -> Result<(), BadFile> {
     read_config(&TlsFiles::within(dir)).map(drop)
 }
 
-/// Connects by TLS.
+/// Connects over TLS.
 pub(super) struct TlsDial<S> {
     tcp: TcpDial,
     dir: PathBuf,
-    files: FromFiles<ClientConfig>,
+    files: Reloading<ClientConfig>,
     /// Finds shared files.
     shared: S,
 }
@@ -49,7 +48,7 @@ impl<S> fmt::Debug for TlsDial<S> {
 impl<S: Fn() -> Option<TlsContent>> TlsDial<S> {
     pub(super) fn new(host: String, port: u16, dir: PathBuf, shared: S) -> Self {
         // Sessions are resumed as long as the files do not change.
-        let files = FromFiles::new(TlsFiles::within(&dir), read_config);
+        let files = Reloading::new(TlsFiles::within(&dir), read_config);
         Self {
             tcp: TcpDial::new(host, port),
             dir,
@@ -80,21 +79,21 @@ impl<S: Fn() -> Option<TlsContent> + Send + Sync + 'static> Dial for TlsDial<S> 
                 let config = config.map_err(io::Error::other)?;
                 let name = ServerName::try_from(host.clone()).map_err(|_| {
                     io::Error::other(format!(
-                        "no certificate can be for `{host}`: give a host name or an IP address"
+                        "invalid TLS server name `{host}`: give a host name or an IP address"
                     ))
                 })?;
                 let stream = connect(&tcp).await?;
-                let words = Words {
+                let context = ErrorContext {
                     host: host.clone(),
                     dir,
                 };
                 let stream = TlsConnector::from(config)
                     .connect(name, stream)
                     .await
-                    .map_err(|error| words.of_handshake(error))?;
-                Ok(Box::new(TlsConnection { stream, words }) as Connection)
+                    .map_err(|error| context.of_handshake(error))?;
+                Ok(Box::new(TlsConnection { stream, context }) as Connection)
             };
-            within(&advice::place(&host, port), connecting).await
+            with_timeout(&advice::address(&host, port), connecting).await
         })
     }
 }
@@ -103,7 +102,7 @@ fn read_config(files: &TlsFiles) -> Result<ClientConfig, BadFile> {
     config(files, &files.read()?)
 }
 
-/// The settings from files with this content. Errors name the files.
+/// Builds the client configuration from `content`. `files` is for error messages.
 fn config(files: &TlsFiles, content: &TlsContent) -> Result<ClientConfig, BadFile> {
     let roots = roots(&files.ca, &content.ca)?;
     let certificates = certificates(&files.certificate, &content.cert)?;
@@ -117,20 +116,20 @@ fn config(files: &TlsFiles, content: &TlsContent) -> Result<ClientConfig, BadFil
         .map_err(|error| bad_key(files, &error))
 }
 
-/// The host and folder that error messages of one connection name.
-struct Words {
+/// The host and directory for a connection's error messages.
+struct ErrorContext {
     host: String,
     dir: PathBuf,
 }
 
-impl Words {
+impl ErrorContext {
     fn of_handshake(&self, error: io::Error) -> io::Error {
-        let told = self.of(error);
-        match told.kind() {
+        let explained = self.of(error);
+        match explained.kind() {
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-                io::Error::new(told.kind(), advice::of_broken_handshake(&told))
+                io::Error::new(explained.kind(), advice::of_broken_handshake(&explained))
             }
-            _ => told,
+            _ => explained,
         }
     }
 
@@ -150,7 +149,7 @@ impl Words {
 /// explained here as well.
 struct TlsConnection {
     stream: TlsStream<TcpStream>,
-    words: Words,
+    context: ErrorContext,
 }
 
 impl AsyncRead for TlsConnection {
@@ -163,7 +162,7 @@ impl AsyncRead for TlsConnection {
         Poll::Ready(match read {
             // A killed engine sends no TLS close. Over plain TCP that would be an ordinary end as well.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            Err(error) => Err(self.words.of(error)),
+            Err(error) => Err(self.context.of(error)),
             Ok(()) => Ok(()),
         })
     }
@@ -176,12 +175,12 @@ impl AsyncWrite for TlsConnection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
-        Poll::Ready(written.map_err(|error| self.words.of(error)))
+        Poll::Ready(written.map_err(|error| self.context.of(error)))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = std::task::ready!(Pin::new(&mut self.stream).poll_flush(cx));
-        Poll::Ready(flushed.map_err(|error| self.words.of(error)))
+        Poll::Ready(flushed.map_err(|error| self.context.of(error)))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -194,7 +193,7 @@ impl AsyncWrite for TlsConnection {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, slices));
-        Poll::Ready(written.map_err(|error| self.words.of(error)))
+        Poll::Ready(written.map_err(|error| self.context.of(error)))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -210,26 +209,27 @@ mod tests {
     const CERTIFICATE: &str = "cert.pem";
     const KEY: &str = "key.pem";
 
-    /// A folder with a CA and a certificate of its own.
-    fn folder() -> tempfile::TempDir {
-        let folder = tempfile::tempdir().expect("a folder");
-        let made = rcgen::generate_simple_self_signed(vec!["x".to_owned()]).expect("a certificate");
-        let pem = made.cert.pem();
+    /// A directory with a CA and a certificate of its own.
+    fn directory() -> tempfile::TempDir {
+        let directory = tempfile::tempdir().expect("a directory");
+        let generated =
+            rcgen::generate_simple_self_signed(vec!["x".to_owned()]).expect("a certificate");
+        let pem = generated.cert.pem();
         for (name, content) in [
             (CA, &pem),
             (CERTIFICATE, &pem),
-            (KEY, &made.signing_key.serialize_pem()),
+            (KEY, &generated.signing_key.serialize_pem()),
         ] {
-            std::fs::write(folder.path().join(name), content).expect("written");
+            std::fs::write(directory.path().join(name), content).expect("written");
         }
-        folder
+        directory
     }
 
     #[test]
-    fn a_file_that_cannot_be_used_is_named() {
-        let whole = folder();
+    fn errors_name_the_invalid_file() {
+        let whole = directory();
         check_files(whole.path()).expect("usable");
-        let other = folder();
+        let other = directory();
         let key = std::fs::read_to_string(other.path().join(KEY)).expect("read");
         let locked = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
         let broken = "-----BEGIN CERTIFICATE-----\n%\n-----END CERTIFICATE-----\n";
@@ -246,22 +246,22 @@ mod tests {
             (KEY, Some(&key), "it is not the key of cert.pem"),
             (KEY, None, "No such file"),
         ] {
-            let folder = folder();
-            let path = folder.path().join(name);
+            let directory = directory();
+            let path = directory.path().join(name);
             match content {
                 Some(content) => std::fs::write(&path, content).expect("written"),
                 None => std::fs::remove_file(&path).expect("removed"),
             }
-            let error = check_files(folder.path()).expect_err(why).to_string();
+            let error = check_files(directory.path()).expect_err(why).to_string();
             assert!(error.starts_with(&*path.to_string_lossy()), "{error}");
             assert!(error.contains(why), "{error}");
         }
     }
 
     #[test]
-    fn renewed_files_count_from_the_next_connection_on() {
-        let (before, after) = (folder(), folder());
-        let files = FromFiles::new(TlsFiles::within(before.path()), read_config);
+    fn renewed_files_are_reloaded() {
+        let (before, after) = (directory(), directory());
+        let files = Reloading::new(TlsFiles::within(before.path()), read_config);
         let first = files.current().expect("usable");
         assert!(Arc::ptr_eq(&first, &files.current().expect("usable")));
         for name in [CA, CERTIFICATE, KEY] {

@@ -1,9 +1,9 @@
-//! The CPU and memory that containers use: one reader of one-shot stats for all who want to know.
+//! CPU and memory usage of containers, sampled on demand from one-shot stats.
 //!
-//! A look-up answers from memory at once and registers interest for a short while. A node with such interest has a task that
-//! reads its engine. Look-ups do not lock the inventory, so they may be made within a view.
+//! A lookup returns cached values and registers interest for a short time. Each node with interest has a sampling task.
+//! Lookups do not lock the inventory, so they are safe while a view is held.
 //!
-//! **Invariant**: no engine is asked without interest, and more look-ups do not cause more requests.
+//! **Invariant**: no engine is polled without interest, and more lookups do not cause more requests.
 
 mod reading;
 mod samples;
@@ -26,50 +26,50 @@ use crate::{EngineCall, Fleet, Host};
 use reading::Reading;
 
 pub use samples::Used;
-use samples::{SOON, Samples};
+use samples::{SECOND_SAMPLE_DELAY, Samples};
 
-/// The time for which a look-up keeps its figures fresh.
-const INTEREST: Duration = Duration::from_secs(15);
-/// Nodes asked at once.
-const NODES: usize = 16;
-/// Containers of one node asked at once.
-const CONTAINERS: usize = 4;
-/// The mean pause between two requests, over all engines: 200 a second.
-const APART: Duration = Duration::from_millis(5);
-/// After a rest, the requests of this much time may leave without a pause.
+/// How long sampling continues after a lookup.
+const INTEREST_TTL: Duration = Duration::from_secs(15);
+/// Nodes sampled concurrently.
+const MAX_CONCURRENT_NODES: usize = 16;
+/// Containers of one node sampled concurrently.
+const MAX_CONCURRENT_CONTAINERS: usize = 4;
+/// The mean interval between requests across all engines: 200 a second.
+const REQUEST_SPACING: Duration = Duration::from_millis(5);
+/// The rate limiter's burst allowance, as time at the mean rate.
 const BURST: Duration = Duration::from_secs(10);
-/// Time limit for one reading.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The time after which a node lets others have their turn.
-const TURN: Duration = Duration::from_secs(10);
-/// The pause between two looks of a caller that waits for figures.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Timeout for one reading.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which a node yields its permit.
+const TIME_SLICE: Duration = Duration::from_secs(10);
+/// How often [`Fleet::measure`] checks for fresh samples.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Fleet {
-    /// The last figures of a container. `None` at the first look, if it does not run, and if its node is down.
+    /// Returns a container's latest usage. `None` on the first lookup, if it is not running, or if its node is down.
     pub fn used_by(&self, container: &Container) -> Option<Used> {
         let host = self
             .host(&container.host.id)
             .filter(|_| container.state.is_up())?;
         self.usage
-            .want(&host, Some(container.id), clock::deadline(INTEREST))
+            .subscribe(&host, Some(container.id), clock::deadline(INTEREST_TTL))
     }
 
-    /// The last figures of all containers of a node together. `None` until each was read, and if the node is down.
+    /// Returns the total usage of a node's containers. `None` until all are sampled, or if the node is down.
     pub fn used_on(&self, node: NodeId) -> Option<Used> {
         self.usage
-            .want(&self.host(&node)?, None, clock::deadline(INTEREST))
+            .subscribe(&self.host(&node)?, None, clock::deadline(INTEREST_TTL))
     }
 
-    /// Waits for fresh figures of all nodes, for a caller that looks only once. Nodes that take longer are missing.
-    pub fn measure(&self, patience: Duration) -> BoxFuture<'_, BTreeMap<NodeId, Used>> {
+    /// Waits for fresh usage of all nodes, for one-off callers. Omits nodes that exceed the timeout.
+    pub fn measure(&self, timeout: Duration) -> BoxFuture<'_, BTreeMap<NodeId, Used>> {
         Box::pin(async move {
-            let (began, until) = (clock::instant(), clock::deadline(patience));
+            let (started_at, until) = (clock::instant(), clock::deadline(timeout));
             let fresh = |host: &Arc<Host>| {
-                let used = self.usage.want(host, None, until)?;
-                (used.at >= began).then_some((host.info.id, used))
+                let used = self.usage.subscribe(host, None, until)?;
+                (used.at >= started_at).then_some((host.info.id, used))
             };
-            self.usage.hurry.notify_waiters();
+            self.usage.wake.notify_waiters();
             loop {
                 let hosts = self.hosts();
                 let known: BTreeMap<_, _> = hosts.values().filter_map(fresh).collect();
@@ -77,22 +77,22 @@ impl Fleet {
                 if known.len() >= readable.count() || clock::instant() >= until {
                     return known;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         })
     }
 }
 
-/// The shared reader.
+/// The shared sampler.
 #[derive(Debug)]
 pub(super) struct Usage {
-    /// Each entry has one task, which removes it in the end.
+    /// Each entry has one task, which removes it on exit.
     nodes: Mutex<BTreeMap<NodeId, Samples>>,
-    turns: Semaphore,
-    /// The time at which all requests so far would have left, were there no bursts.
-    booked: Mutex<Instant>,
-    /// Ends the pauses of the tasks.
-    hurry: Notify,
+    permits: Semaphore,
+    /// When all requests so far would have been sent at the mean rate.
+    reserved_until: Mutex<Instant>,
+    /// Wakes the sampling tasks early.
+    wake: Notify,
     tasks: Tasks,
 }
 
@@ -100,14 +100,14 @@ impl Usage {
     pub(super) fn new(tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
             nodes: Mutex::default(),
-            turns: Semaphore::new(NODES),
-            booked: Mutex::new(clock::instant()),
-            hurry: Notify::new(),
+            permits: Semaphore::new(MAX_CONCURRENT_NODES),
+            reserved_until: Mutex::new(clock::instant()),
+            wake: Notify::new(),
             tasks,
         })
     }
 
-    fn want(
+    fn subscribe(
         self: &Arc<Self>,
         host: &Arc<Host>,
         container: Option<ContainerId>,
@@ -125,17 +125,17 @@ impl Usage {
         nodes
             .entry(host.info.id)
             .or_default()
-            .want(container, until)
+            .subscribe(container, until)
     }
 
-    /// Reads a node's containers until nothing is wanted or known of it, or it is lost.
+    /// Samples a node until all interest and samples have expired, or it goes down.
     async fn follow(self: Arc<Self>, host: Arc<Host>) {
         let mut stopping = self.tasks.stopping();
         let rounds = async {
             while !self.with(&host, |samples| samples.is_empty()) {
-                let hurry = self.hurry.notified();
+                let wake = self.wake.notified();
                 self.round(&host).await;
-                let _ = tokio::time::timeout(SOON, hurry).await;
+                let _ = tokio::time::timeout(SECOND_SAMPLE_DELAY, wake).await;
             }
         };
         tokio::select! {
@@ -148,29 +148,31 @@ impl Usage {
     }
 
     async fn round(&self, host: &Host) {
-        let _turn = self.turns.acquire().await;
+        let _permit = self.permits.acquire().await;
         let (now, running) = (clock::instant(), running_on(host));
         self.with(host, |samples| samples.expire(&running, now));
         stream::iter(self.with(host, |samples| samples.due(&running, now)))
-            .take_until(tokio::time::sleep(TURN))
-            .for_each_concurrent(CONTAINERS, |container| self.sample(host, container))
+            .take_until(tokio::time::sleep(TIME_SLICE))
+            .for_each_concurrent(MAX_CONCURRENT_CONTAINERS, |container| {
+                self.sample(host, container)
+            })
             .await;
-        self.with(host, |samples| samples.add_up(&running, now));
+        self.with(host, |samples| samples.update_total(&running, now));
     }
 
     async fn sample(&self, host: &Host, container: ContainerId) {
-        tokio::time::sleep(self.book(clock::instant())).await;
+        tokio::time::sleep(self.reserve_request(clock::instant())).await;
         let reading = read(host, container).await;
         self.with(host, |samples| {
             samples.record(container, reading, clock::instant())
         });
     }
 
-    /// Books a request, and returns the time for which it has to wait.
-    fn book(&self, now: Instant) -> Duration {
-        let mut booked = self.booked.lock();
-        *booked = now.max(*booked) + APART;
-        booked.saturating_duration_since(now + BURST)
+    /// Reserves a request with the rate limiter, and returns how long it must wait.
+    fn reserve_request(&self, now: Instant) -> Duration {
+        let mut reserved_until = self.reserved_until.lock();
+        *reserved_until = now.max(*reserved_until) + REQUEST_SPACING;
+        reserved_until.saturating_duration_since(now + BURST)
     }
 
     fn with<T>(&self, host: &Host, work: impl FnOnce(&mut Samples) -> T) -> T {
@@ -194,7 +196,7 @@ async fn read(host: &Host, container: ContainerId) -> Option<Reading> {
     let call = EngineCall::get(format!(
         "/containers/{container}/stats?stream=false&one-shot=true"
     ));
-    let reply = tokio::time::timeout(PATIENCE, host.call(call))
+    let reply = tokio::time::timeout(READ_TIMEOUT, host.call(call))
         .await
         .ok()?
         .ok()?;
@@ -210,10 +212,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_burst_requests_keep_their_pace() {
+    fn requests_are_rate_limited_after_a_burst() {
         let (usage, now) = (Usage::new(Tasks::new()), clock::instant());
-        let waits: Vec<_> = (0..2200).map(|_| usage.book(now).as_millis()).collect();
+        let waits: Vec<_> = (0..2200)
+            .map(|_| usage.reserve_request(now).as_millis())
+            .collect();
         assert_eq!([waits[1999], waits[2000], waits[2199]], [0, 5, 1000]);
-        assert_eq!(usage.book(now + BURST), Duration::ZERO);
+        assert_eq!(usage.reserve_request(now + BURST), Duration::ZERO);
     }
 }

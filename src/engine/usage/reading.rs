@@ -1,6 +1,6 @@
-//! One answer of an engine about a container's CPU and memory.
+//! Parses a container's CPU and memory stats.
 //!
-//! **Invariant**: no figure that an engine reports makes a calculation overflow.
+//! **Invariant**: no reported value can cause an overflow.
 
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ pub(super) struct Reading {
     pub(super) at: Timestamp,
     /// The CPU time since the container's start.
     pub(super) cpu_time_nanos: u64,
-    /// The memory as `docker stats` counts it: without the file cache that the kernel can take back.
+    /// Memory as in `docker stats`: excluding the reclaimable file cache.
     pub(super) memory_bytes: u64,
 }
 
@@ -53,7 +53,7 @@ struct Cache {
 }
 
 impl Reading {
-    /// Reads the answer to `GET /containers/{id}/stats`.
+    /// Parses the response to `GET /containers/{id}/stats`.
     pub(super) fn parse(body: &[u8]) -> Option<Self> {
         let all: Stats = serde_json::from_slice(body).ok()?;
         let Memory { usage, stats } = all.memory_stats;
@@ -65,7 +65,7 @@ impl Reading {
         })
     }
 
-    /// The billionths of a CPU used since `before`. `None` if the container was restarted or the clock set back.
+    /// Returns the billionths of a CPU used since `before`. `None` if the container was restarted or the clock set back.
     pub(super) fn cpu_nanos_since(&self, before: &Self) -> Option<u64> {
         let used = self.cpu_time_nanos.checked_sub(before.cpu_time_nanos)?;
         let passed = u128::try_from(self.at.duration_since(before.at).as_nanos()).ok()?;
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_in_use_is_without_the_cache() {
+    fn memory_usage_excludes_the_file_cache() {
         let check = |memory, bytes| assert_eq!(reading(0, 0, memory).memory_bytes, bytes);
         check(r#"{"usage":100,"stats":{"inactive_file":30,"anon":7}}"#, 70);
         check(
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn cpu_in_use_is_a_difference() {
+    fn cpu_usage_is_a_rate_between_readings() {
         let rate =
             |second, cpu| reading(second, cpu, "{}").cpu_nanos_since(&reading(10, 500, "{}"));
         assert_eq!(rate(15, 1500), Some(200));

@@ -1,6 +1,6 @@
-//! The usage figures of one node: which are wanted, which are known, and which container is to be read next.
+//! The usage samples of one node, and the schedule for the next ones. Pure.
 //!
-//! **Invariant**: nothing here awaits or reads a clock. No container is due unless somebody wants its figures.
+//! **Invariant**: a container is sampled only while there is interest in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use flotilla_model::{ContainerId, Resources};
 
 use super::reading::Reading;
 
-/// The pause between two readings of a container.
-const EVERY: Duration = Duration::from_secs(5);
-/// The pause after the first reading, which says nothing about CPU.
-pub(super) const SOON: Duration = Duration::from_secs(1);
-/// The age at which a figure is forgotten. Prometheus looks once a minute by default.
-const KEPT: Duration = Duration::from_secs(120);
+/// The interval between samples of a container.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay after the first sample, which yields no CPU rate.
+pub(super) const SECOND_SAMPLE_DELAY: Duration = Duration::from_secs(1);
+/// How long samples are kept. Prometheus scrapes once a minute by default.
+const RETENTION: Duration = Duration::from_secs(120);
 
 /// The CPU and memory that a container uses, or all containers of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +34,10 @@ impl Used {
     }
 }
 
-/// The usage figures of one node.
+/// The usage samples of one node.
 #[derive(Debug, Default)]
 pub(super) struct Samples {
-    /// The end of the interest in each container. `None` stands for all of them.
+    /// When the interest in each container expires. `None` stands for all containers.
     wanted: BTreeMap<Option<ContainerId>, Instant>,
     samples: BTreeMap<ContainerId, Sample>,
     total: Option<Used>,
@@ -46,32 +46,36 @@ pub(super) struct Samples {
 #[derive(Debug)]
 struct Sample {
     due: Instant,
-    /// `None` if the engine did not answer.
+    /// `None` if the request failed.
     last: Option<(Reading, Used)>,
 }
 
 impl Samples {
-    /// Registers interest in a container, or in all, and returns the last figures.
-    pub(super) fn want(&mut self, container: Option<ContainerId>, until: Instant) -> Option<Used> {
+    /// Registers interest in one container or all, and returns the latest usage.
+    pub(super) fn subscribe(
+        &mut self,
+        container: Option<ContainerId>,
+        until: Instant,
+    ) -> Option<Used> {
         let end = self.wanted.entry(container).or_insert(until);
         *end = until.max(*end);
         container.map_or(self.total, |container| self.used_by(&container))
     }
 
-    /// Forgets interest that has ended, old figures, and containers that do not run.
+    /// Drops expired interest, old samples and stopped containers.
     pub(super) fn expire(&mut self, running: &BTreeSet<ContainerId>, now: Instant) {
         self.wanted.retain(|_, until| now < *until);
         self.samples
-            .retain(|id, sample| running.contains(id) && now < sample.due + KEPT);
-        self.total.take_if(|total| now >= total.at + KEPT);
+            .retain(|id, sample| running.contains(id) && now < sample.due + RETENTION);
+        self.total.take_if(|total| now >= total.at + RETENTION);
     }
 
-    /// Returns true if nothing is wanted or known.
+    /// Returns true if there is no interest and no sample.
     pub(super) fn is_empty(&self) -> bool {
         self.wanted.is_empty() && self.samples.is_empty() && self.total.is_none()
     }
 
-    /// The containers to read now. Those that have waited longest come first.
+    /// Returns the containers to sample now, most overdue first.
     pub(super) fn due(&self, running: &BTreeSet<ContainerId>, now: Instant) -> Vec<ContainerId> {
         let due_at = |id: &ContainerId| self.samples.get(id).map(|sample| sample.due);
         let is_wanted = |id| self.wanted.contains_key(&None) || self.wanted.contains_key(&Some(id));
@@ -81,10 +85,10 @@ impl Samples {
         due
     }
 
-    /// Records a reading, or that the engine gave none.
+    /// Records a reading, or a failed request.
     pub(super) fn record(&mut self, container: ContainerId, reading: Option<Reading>, at: Instant) {
         let before = self.samples.get(&container);
-        let due = at + before.map_or(SOON, |_| EVERY);
+        let due = at + before.map_or(SECOND_SAMPLE_DELAY, |_| SAMPLE_INTERVAL);
         let before = before.and_then(|sample| sample.last);
         let used = |reading: Reading| Used {
             cpu_nanos: before.and_then(|(before, _)| reading.cpu_nanos_since(&before)),
@@ -95,8 +99,8 @@ impl Samples {
         self.samples.insert(container, Sample { due, last });
     }
 
-    /// Adds up the node's figures, if they are wanted and none is missing.
-    pub(super) fn add_up(&mut self, running: &BTreeSet<ContainerId>, at: Instant) {
+    /// Updates the node's total, if there is interest in it and no sample is missing.
+    pub(super) fn update_total(&mut self, running: &BTreeSet<ContainerId>, at: Instant) {
         if self.wanted.contains_key(&None) {
             let all: Option<Vec<_>> = running.iter().map(|id| self.used_by(id)).collect();
             self.total = all.map(|all| sum(&all, at)).or(self.total);
@@ -108,7 +112,7 @@ impl Samples {
     }
 }
 
-/// Adds figures. A container that has just started does not make the CPU of its node unknown.
+/// Sums usage. A new container without a CPU rate does not make the node's rate unknown.
 fn sum(all: &[Used], at: Instant) -> Used {
     let cpu = all.iter().filter_map(|used| used.cpu_nanos);
     let memory = all.iter().map(|used| used.memory_bytes);
@@ -131,17 +135,17 @@ mod tests {
         ContainerId::from_bytes([number; 32])
     }
 
-    /// Runs containers 1 and 2 for some seconds, with interest for the first ten. Each uses 7 of CPU and 100 of memory, and
-    /// `silent` gives no answer. Returns the requests as `container@second`, and the last figures.
+    /// Simulates containers 1 and 2, with interest for the first ten seconds. Each uses 7 units of CPU and 100 of
+    /// memory; requests for `silent` fail. Returns the requests as `container@second`, and the final usage.
     fn run(wanted: Option<u8>, silent: u8, seconds: u8) -> (String, Option<(Option<u64>, u64)>) {
-        let (began, running) = (
+        let (started_at, running) = (
             flotilla_runtime::clock::instant(),
             BTreeSet::from([id(1), id(2)]),
         );
-        let (mut samples, mut asked) = (Samples::default(), Vec::new());
-        samples.want(wanted.map(id), began + Duration::from_secs(10));
+        let (mut samples, mut requests) = (Samples::default(), Vec::new());
+        samples.subscribe(wanted.map(id), started_at + Duration::from_secs(10));
         for second in 0..seconds {
-            let now = began + Duration::from_secs(second.into());
+            let now = started_at + Duration::from_secs(second.into());
             let reading = Reading {
                 at: Timestamp::from_second(second.into()).unwrap(),
                 cpu_time_nanos: 7 * u64::from(second),
@@ -149,21 +153,21 @@ mod tests {
             };
             samples.expire(&running, now);
             for due in samples.due(&running, now) {
-                asked.push(format!("{}@{second}", due.as_bytes()[0]));
+                requests.push(format!("{}@{second}", due.as_bytes()[0]));
                 samples.record(due, (due != id(silent)).then_some(reading), now);
             }
-            samples.add_up(&running, now);
+            samples.update_total(&running, now);
         }
         assert_eq!(samples.is_empty(), seconds > 140);
-        let used = samples.want(wanted.map(id), began);
+        let used = samples.subscribe(wanted.map(id), started_at);
         (
-            asked.join(" "),
+            requests.join(" "),
             used.map(|used| (used.cpu_nanos, used.memory_bytes)),
         )
     }
 
     #[test]
-    fn only_what_is_wanted_is_read_and_only_for_a_while() {
+    fn sampling_follows_interest_until_it_expires() {
         let all = "1@0 2@0 1@1 2@1 1@6 2@6";
         assert_eq!(
             run(Some(2), 0, 60),

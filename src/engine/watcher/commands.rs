@@ -1,6 +1,6 @@
-//! Handles the manager's own changes: holds re-reads until a change is done, then shows its result.
+//! Handles the manager's own changes: holds refreshes until a change completes, then reads its result.
 //!
-//! **Invariant**: every waiter is told, by a read that began after its change or by the next sync.
+//! **Invariant**: every waiter is woken, by a read that started after its change or by the next sync.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use super::{CreateHold, IMAGES, Object, Watcher};
 use crate::host::Command;
 
 impl Watcher {
-    pub(super) fn obey(&mut self, command: Command) {
+    pub(super) fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Hold(id) => self.rereads.hold(&Object::Container(id)),
-            Command::Settle {
+            Command::Hold(id) => self.refreshes.hold(&Object::Container(id)),
+            Command::Finish {
                 container,
                 last,
                 done,
@@ -21,50 +21,51 @@ impl Watcher {
                 let done = Arc::new(done);
                 // The event may be lost, and list items do not show resources.
                 if last == Some("update") {
-                    self.outdate(container);
+                    self.invalidate_details(container);
                 }
                 // The linked containers are found by the old name if the container was renamed.
-                let is_renamed = last == Some("rename") || self.parted.contains_key(&container);
+                let is_renamed =
+                    last == Some("rename") || self.pending_unlinks.contains_key(&container);
                 let linked = is_renamed.then(|| self.linked_by(container));
-                self.reread_linked(linked.unwrap_or_default(), Some(&done));
+                self.refresh_linked(linked.unwrap_or_default(), Some(&done));
                 let object = Object::Container(container);
                 let step = self
-                    .rereads
+                    .refreshes
                     .finish(&object, last, Some(done), clock::instant());
-                self.take(object, step);
+                self.run_step(object, step);
             }
             Command::Abandon(id) => {
-                let parted = self.parted.remove(&id).unwrap_or_default();
-                self.reread_linked(parted, None);
-                let step = self.rereads.abandon(&Object::Container(id));
-                self.take(Object::Container(id), step);
+                let pending_unlinks = self.pending_unlinks.remove(&id).unwrap_or_default();
+                self.refresh_linked(pending_unlinks, None);
+                let step = self.refreshes.abandon(&Object::Container(id));
+                self.run_step(Object::Container(id), step);
             }
             Command::HoldCreate(request) => {
                 self.creates.insert(request, CreateHold::default());
             }
-            Command::SettleCreate {
+            Command::FinishCreate {
                 request,
                 container,
                 details,
                 linked,
                 done,
             } => {
-                self.told.entry(container).or_default().details = Some(details);
+                self.event_facts.entry(container).or_default().details = Some(details);
                 let done = Arc::new(done);
-                let linked = self.named_here(&linked);
-                self.reread_linked(linked, Some(&done));
+                let linked = self.resolve_on_node(&linked);
+                self.refresh_linked(linked, Some(&done));
                 let object = Object::Container(container);
                 let held = self
                     .creates
                     .remove(&request)
                     .is_some_and(|hold| hold.container.is_some());
                 if !held {
-                    self.rereads.hold(&object);
+                    self.refreshes.hold(&object);
                 }
                 let step =
-                    self.rereads
+                    self.refreshes
                         .finish(&object, Some("create"), Some(done), clock::instant());
-                self.take(object, step);
+                self.run_step(object, step);
             }
             Command::AbandonCreate(request) => {
                 if let Some(id) = self
@@ -72,65 +73,64 @@ impl Watcher {
                     .remove(&request)
                     .and_then(|hold| hold.container)
                 {
-                    let step = self.rereads.abandon(&Object::Container(id));
-                    self.take(Object::Container(id), step);
+                    let step = self.refreshes.abandon(&Object::Container(id));
+                    self.run_step(Object::Container(id), step);
                 }
             }
             Command::Removed { container, done } => {
                 let linked = self.linked_by(container);
                 self.forget(container);
-                self.reread_linked(linked, Some(&Arc::new(done)));
+                self.refresh_linked(linked, Some(&Arc::new(done)));
             }
-            Command::HoldImages => self.rereads.hold(&IMAGES),
-            Command::SettleImages {
+            Command::HoldImages => self.refreshes.hold(&IMAGES),
+            Command::FinishImages {
                 touched,
                 last,
                 done,
             } => {
-                self.images_due.changed(touched);
+                self.stale_images.changed(touched);
                 let done = Some(Arc::new(done));
                 let step = self
-                    .rereads
+                    .refreshes
                     .finish(&IMAGES, Some(last), done, clock::instant());
-                self.take(IMAGES, step);
+                self.run_step(IMAGES, step);
             }
             Command::AbandonImages => {
-                let step = self.rereads.abandon(&IMAGES);
-                self.take(IMAGES, step);
+                let step = self.refreshes.abandon(&IMAGES);
+                self.run_step(IMAGES, step);
             }
-            Command::Reread { kind, done } => {
+            Command::Refresh { kind, done } => {
                 let object = Object::List(kind);
                 if object == IMAGES {
-                    self.images_due.catch_up();
+                    self.stale_images.catch_up();
                 }
-                self.rereads.hold(&object);
+                self.refreshes.hold(&object);
                 let done = Some(Arc::new(done));
-                let step = self.rereads.finish(&object, None, done, clock::instant());
-                self.take(object, step);
+                let step = self.refreshes.finish(&object, None, done, clock::instant());
+                self.run_step(object, step);
             }
         }
     }
 
-    /// Handles a command while there is no event stream. Nothing can be read then, and the sync at the next start shows
-    /// everything.
-    pub(super) fn obey_blind(&mut self, command: Command) {
+    /// Handles a command while the event stream is down. Reads are left to the sync of the next session.
+    pub(super) fn handle_command_offline(&mut self, command: Command) {
         match command {
             Command::Removed { container, .. } => {
                 self.inventory.remove(&container);
             }
-            Command::SettleCreate {
+            Command::FinishCreate {
                 container,
                 details,
                 done,
                 ..
             } => {
-                self.told.entry(container).or_default().details = Some(details);
-                self.blind.push(Arc::new(done));
+                self.event_facts.entry(container).or_default().details = Some(details);
+                self.sync_waiters.push(Arc::new(done));
             }
-            Command::Settle { done, .. }
-            | Command::SettleImages { done, .. }
-            | Command::Reread { done, .. } => {
-                self.blind.push(Arc::new(done));
+            Command::Finish { done, .. }
+            | Command::FinishImages { done, .. }
+            | Command::Refresh { done, .. } => {
+                self.sync_waiters.push(Arc::new(done));
             }
             Command::Hold(_)
             | Command::HoldImages

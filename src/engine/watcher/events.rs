@@ -1,4 +1,4 @@
-//! Handles an engine's events: which objects to read again, and facts that the event itself holds.
+//! Handles an engine's events: publishes them, records their timestamps and schedules refreshes.
 //!
 //! **Invariant**: an event is handled once, even if a resumed stream repeats it.
 
@@ -14,7 +14,7 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, RequestId};
 use flotilla_runtime::clock;
 
-use super::subject::{Subject, changes_list_item, is_told_early, subject};
+use super::subject::{Subject, changes_list_item, is_emitted_early, subject};
 use super::{IMAGES, Object, Watcher};
 use crate::error::Error;
 use crate::refresh_queue::Step;
@@ -22,11 +22,11 @@ use crate::stale_images::key;
 
 /// Longest line of an event stream.
 const EVENT_MAX_BYTES: usize = 4 << 20;
-/// Time by which the lists show a change whose event came early.
-const TOLD_EARLY: Duration = Duration::from_millis(250);
+/// Delay of the second refresh after an event that the engine emits before it updates its lists.
+const EARLY_EVENT_DELAY: Duration = Duration::from_millis(250);
 
 impl Watcher {
-    pub(super) fn take_lines(
+    pub(super) fn handle_lines(
         &mut self,
         lines: &mut BytesMut,
         history: (i64, Instant),
@@ -38,29 +38,29 @@ impl Watcher {
                 continue;
             }
             match Event::parse(&line) {
-                Ok(event) => self.take_event(&event, history),
-                Err(error) => tracing::warn!(%error, "an event of this engine cannot be read"),
+                Ok(event) => self.handle_event(&event, history),
+                Err(error) => tracing::warn!(%error, "cannot parse an engine event"),
             }
         }
         if lines.is_empty() {
-            // The first events come all at once. Their memory is not needed again.
+            // Free the buffer, which the initial replay may have grown.
             *lines = BytesMut::new();
         }
         if lines.len() > EVENT_MAX_BYTES {
             return Err(self
                 .host
                 .client
-                .invalid_response("an event that does not end"));
+                .invalid_response("event exceeds the size limit"));
         }
         Ok(())
     }
 
-    fn take_event(&mut self, event: &Event<'_>, history: (i64, Instant)) {
+    fn handle_event(&mut self, event: &Event<'_>, history: (i64, Instant)) {
         let at = event.time_nanos;
         if !self.recent.note(event) || self.is_of_helper(event) {
             return;
         }
-        self.tell_clients(event);
+        self.publish_event(event);
         if at <= history.0 && clock::instant() < history.1 {
             return;
         }
@@ -72,14 +72,15 @@ impl Watcher {
         }
     }
 
-    /// Returns true for the events of a helper. A container in the inventory is none, whatever its labels.
+    /// Returns true for events of a helper container. A container in the inventory is never a helper, whatever its
+    /// labels.
     fn is_of_helper(&self, event: &Event<'_>) -> bool {
         let is_known = |id: ContainerId| self.inventory.get(&id).is_some();
         may_be_helper_event(event) && !event.actor.parse().is_ok_and(is_known)
     }
 
-    /// Passes an event on to clients, unless it is about a switch, or the volume with a task's secrets.
-    fn tell_clients(&mut self, event: &Event<'_>) {
+    /// Publishes an event to clients, unless it concerns a switch or a task's secrets volume.
+    fn publish_event(&mut self, event: &Event<'_>) {
         let is_of_files = event.kind == "volume" && task_files::task_of(&event.actor).is_some();
         if is_of_files || self.is_of_switch(event) {
             return;
@@ -95,31 +96,31 @@ impl Watcher {
             Ok(line) => self
                 .ring
                 .push(at.saturating_sub(self.clock_ahead_nanos), tag, line.into()),
-            Err(error) => tracing::warn!(%error, "an event of this engine cannot be shown"),
+            Err(error) => tracing::warn!(%error, "cannot render an engine event"),
         }
     }
 
-    /// The event of a network as clients know it. `None` if it only says that this node's part of a network that crosses hosts
-    /// came or went.
+    /// Renders a network event for clients. Returns `None` for the creation or removal of this node's part of an
+    /// overlay network.
     fn network_line(&self, event: &Event<'_>) -> Option<Result<Vec<u8>, Malformed>> {
         let node = &self.host.info;
         let name = event.attribute("name").unwrap_or_default();
-        let ours = node.networks.told(&event.action, &event.actor, name);
-        // A part is known by its name until the engine has listed it.
-        let crosses =
-            self.ring.is_overlay(name) || ours.is_some_and(|id| node.networks.has_crossed(id));
-        if crosses && matches!(event.action.as_ref(), "create" | "destroy") {
+        let managed_id = node.networks.told(&event.action, &event.actor, name);
+        // Until the engine has listed a part, only its name identifies it.
+        let is_overlay = self.ring.is_overlay(name)
+            || managed_id.is_some_and(|id| node.networks.has_crossed(id));
+        if is_overlay && matches!(event.action.as_ref(), "create" | "destroy") {
             return None;
         }
-        let id = ours.map(|id| id.to_string());
+        let id = managed_id.map(|id| id.to_string());
         let line = event.render(&node.origin(), id.as_deref());
-        Some(match crosses && ours.is_some() {
+        Some(match is_overlay && managed_id.is_some() {
             true => line.and_then(|line| as_overlay(&line)),
             false => line,
         })
     }
 
-    /// Returns true for events of a switch, of its place in a network, and of its image.
+    /// Returns true for events of a switch, its network attachments or its image.
     fn is_of_switch(&mut self, event: &Event<'_>) -> bool {
         let name = event.attribute("name").unwrap_or_default();
         match event.kind.as_ref() {
@@ -147,7 +148,7 @@ impl Watcher {
     }
 
     fn image_event(&mut self, event: &Event<'_>) {
-        if self.images_due.told(key(event), event) {
+        if self.stale_images.add_event(key(event), event) {
             self.changed(IMAGES, &event.action);
         }
     }
@@ -159,7 +160,7 @@ impl Watcher {
         let (action, at) = (event.action.as_ref(), event.time_nanos);
         match action {
             "create" => {
-                self.told.entry(id).or_default().created = Some(at);
+                self.event_facts.entry(id).or_default().created = Some(at);
                 let request = event
                     .request()
                     .and_then(|request| request.parse::<RequestId>().ok());
@@ -167,14 +168,14 @@ impl Watcher {
                     && hold.container.is_none()
                 {
                     hold.container = Some(id);
-                    self.rereads.hold(&Object::Container(id));
+                    self.refreshes.hold(&Object::Container(id));
                 }
             }
-            "start" => self.told.entry(id).or_default().since.started = Some(at),
-            "die" => self.told.entry(id).or_default().since.finished = Some(at),
+            "start" => self.event_facts.entry(id).or_default().since.started = Some(at),
+            "die" => self.event_facts.entry(id).or_default().since.finished = Some(at),
             // Engines send the pause event before their lists show it. An inspect waits until they do.
             "pause" | "unpause" => self.inspects.push_back(id),
-            "update" => self.outdate(id),
+            "update" => self.invalidate_details(id),
             "destroy" => return self.gone(id),
             "commit" => self.changed(IMAGES, action),
             _ => {}
@@ -185,7 +186,7 @@ impl Watcher {
     }
 
     /// Marks the known resources of a container as outdated, and inspects it again.
-    pub(super) fn outdate(&mut self, id: ContainerId) {
+    pub(super) fn invalidate_details(&mut self, id: ContainerId) {
         self.inspects.push_back(id);
         let known = self.inventory.get(&id);
         if let Some(known) = known.filter(|known| known.details.is_some()) {
@@ -198,16 +199,16 @@ impl Watcher {
     }
 
     pub(super) fn changed(&mut self, object: Object, action: &str) {
-        let step = self.rereads.event(&object, action);
-        if step != Step::Wait && is_told_early(action) {
-            let later = clock::deadline(TOLD_EARLY);
-            self.rereads.again_at(&object, later);
+        let step = self.refreshes.event(&object, action);
+        if step != Step::Wait && is_emitted_early(action) {
+            let later = clock::deadline(EARLY_EVENT_DELAY);
+            self.refreshes.retry_at(&object, later);
         }
-        self.take(object, step);
+        self.run_step(object, step);
     }
 }
 
-/// A network's event with the driver that its client asked for.
+/// Rewrites the driver in a network event to `overlay`.
 fn as_overlay(line: &[u8]) -> Result<Vec<u8>, Malformed> {
     let mut edit = Edit::new(line.trim_ascii_end())?;
     edit.set(&["Actor", "Attributes", "type"], r#""overlay""#);

@@ -1,7 +1,7 @@
-//! Names from links. They appear in the list item of the linked container, but come and go with the linking one. Engines
-//! send events only for the latter.
+//! Keeps legacy link aliases current. An alias appears in the list item of the link's target, but changes with its
+//! source, and engines emit events only for the source.
 //!
-//! **Invariant**: containers without links cost no reads here.
+//! **Invariant**: containers without links cause no extra reads.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use flotilla_runtime::clock;
 use super::{Object, Waiter, Watcher};
 
 impl Watcher {
-    /// The containers whose list items show this container's name for them, or did until it was removed.
+    /// Returns the targets of a container's links, even if it has just been removed.
     pub(super) fn linked_by(&mut self, id: ContainerId) -> Vec<ContainerId> {
-        if let Some(parted) = self.parted.remove(&id) {
-            return parted;
+        if let Some(pending_unlinks) = self.pending_unlinks.remove(&id) {
+            return pending_unlinks;
         }
         let linking = self.inventory.get(&id);
         let name = linking.as_ref().and_then(|linking| linking.names.first());
@@ -25,8 +25,8 @@ impl Watcher {
         })
     }
 
-    /// The containers of this node that a create links.
-    pub(super) fn named_here(&self, references: &[String]) -> Vec<ContainerId> {
+    /// Resolves the link targets of a create among this node's containers.
+    pub(super) fn resolve_on_node(&self, references: &[String]) -> Vec<ContainerId> {
         let node = &self.host.info;
         let find = |reference: &String| {
             let there = self.inventory.find(&format!("{}/{reference}", node.name));
@@ -39,10 +39,10 @@ impl Watcher {
         references.iter().filter_map(find).collect()
     }
 
-    /// The linked containers whose list items lack a name that an inspect shows.
-    pub(super) fn unaware_of(&self, links: &[Link]) -> Vec<ContainerId> {
+    /// Returns the link targets whose list items lack their alias.
+    pub(super) fn missing_link_names(&self, links: &[Link]) -> Vec<ContainerId> {
         let linked = |link: &Link| {
-            let found = self.named_here(std::slice::from_ref(&link.container));
+            let found = self.resolve_on_node(std::slice::from_ref(&link.container));
             let unaware = |id: &ContainerId| {
                 let linked = self.inventory.get(id);
                 linked.is_some_and(|linked| !linked.is_linked_as(&link.name))
@@ -52,14 +52,16 @@ impl Watcher {
         links.iter().filter_map(linked).collect()
     }
 
-    /// Reads these containers again. `waiter` wakes when all of them are shown, and whatever else it waits for.
-    pub(super) fn reread_linked(&mut self, linked: Vec<ContainerId>, waiter: Option<&Waiter>) {
+    /// Refreshes link targets. `waiter` is not woken before all are done.
+    pub(super) fn refresh_linked(&mut self, linked: Vec<ContainerId>, waiter: Option<&Waiter>) {
         for id in linked {
             let object = Object::Container(id);
-            self.rereads.hold(&object);
+            self.refreshes.hold(&object);
             let waiter = waiter.map(Arc::clone);
-            let step = self.rereads.finish(&object, None, waiter, clock::instant());
-            self.take(object, step);
+            let step = self
+                .refreshes
+                .finish(&object, None, waiter, clock::instant());
+            self.run_step(object, step);
         }
     }
 }

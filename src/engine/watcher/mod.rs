@@ -1,9 +1,9 @@
-//! Keeps the inventory in step with one engine: follows its events, re-reads the objects they touch, and starts over when
+//! Keeps the inventory in sync with one engine: follows its events, refreshes the affected objects, and reconnects when
 //! the stream breaks.
 //!
-//! One task owns the whole state. Everything that happens is one arm of one `select!`.
+//! One task owns all state and handles all inputs in a single `select!`.
 //!
-//! **Invariant**: no waiter hangs. A permanent read error, the sync after a broken stream, and the loss of the node all
+//! **Invariant**: no waiter hangs. A permanent read error, the sync after a reconnect, and the loss of the node all
 //! wake it.
 
 mod commands;
@@ -36,18 +36,18 @@ use crate::error::Error;
 use crate::event_log::Ring;
 use crate::host::{Command, Host, ListKind};
 use crate::reads::Inspected;
-use crate::refresh_queue::{Read, Rereads};
+use crate::refresh_queue::{Read, RefreshQueue};
 use crate::shared_inventory::SharedInventory;
-use crate::stale_images::{Due, Key};
-use crate::throttle::Turns;
+use crate::stale_images::{EventKey, StaleImages};
+use crate::throttle::Throttle;
 use crate::watcher::recent_events::RecentEvents;
 
 /// Time within which an engine replays past events after a stream is opened.
-const HISTORY_COMES_FIRST: Duration = Duration::from_secs(5);
-/// Pause between two attempts to follow an engine that answers probes but gives no stream.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+const REPLAY_WINDOW: Duration = Duration::from_secs(5);
+/// Delay before reconnecting to the event stream.
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
-/// An object that is read again.
+/// The unit of a refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Object {
     Container(ContainerId),
@@ -58,12 +58,12 @@ enum Object {
 const IMAGES: Object = Object::List(ListKind::Images);
 
 /// The result of a read.
-enum Landed {
+enum ReadResult {
     Container(ContainerId, Read, Result<Option<Box<Container>>, Error>),
     List(ListKind, Read, Result<(), Error>),
-    /// With the events that this read covered before the stream delivered them.
-    Images(Read, Result<Vec<Key>, Error>),
-    /// With its turn, which the engine's next inspect takes over.
+    /// Includes the events that this read covered before the stream delivered them.
+    Images(Read, Result<Vec<EventKey>, Error>),
+    /// Includes the permit, which the engine's next inspect reuses.
     Inspected(
         ContainerId,
         Result<Inspected, Error>,
@@ -76,9 +76,9 @@ enum Landed {
 /// A waiter for one or more reads. It wakes when the last of them drops it.
 type Waiter = Arc<oneshot::Sender<()>>;
 
-type Flight = Pin<Box<dyn Future<Output = Landed> + Send>>;
+type PendingRead = Pin<Box<dyn Future<Output = ReadResult> + Send>>;
 
-/// A create by the manager that is under way.
+/// A create by the manager in progress.
 #[derive(Debug, Default)]
 struct CreateHold {
     container: Option<ContainerId>,
@@ -86,7 +86,7 @@ struct CreateHold {
 
 /// Facts from a container's events, kept until its list item is read.
 #[derive(Debug, Default, Clone)]
-struct Told {
+struct EventFacts {
     created: Option<i64>,
     since: Since,
     details: Option<Details>,
@@ -99,24 +99,24 @@ pub(super) struct Watcher {
     ring: Arc<Ring>,
     commands: mpsc::Receiver<Command>,
     stopping: Stopping,
-    rereads: Rereads<Object, Waiter>,
-    flights: FuturesUnordered<Flight>,
+    refreshes: RefreshQueue<Object, Waiter>,
+    pending_reads: FuturesUnordered<PendingRead>,
     creates: HashMap<RequestId, CreateHold>,
-    told: BTreeMap<ContainerId, Told>,
-    /// The linked containers of a container that is being removed. They are read again when the removal is done.
-    parted: BTreeMap<ContainerId, Vec<ContainerId>>,
-    /// Waiters for changes that were made without an event stream. The next sync shows these changes.
-    blind: Vec<Waiter>,
+    event_facts: BTreeMap<ContainerId, EventFacts>,
+    /// The link targets of containers being removed. They are refreshed once the removal completes.
+    pending_unlinks: BTreeMap<ContainerId, Vec<ContainerId>>,
+    /// Waiters for changes made while the event stream was down. The next sync wakes them.
+    sync_waiters: Vec<Waiter>,
     inspects: VecDeque<ContainerId>,
     inspecting: usize,
-    /// The turns for opening a session, shared by all watchers.
-    session_turns: Arc<Turns>,
+    /// Throttles session starts across all watchers.
+    session_throttle: Arc<Throttle>,
     /// Permits shared by all watchers.
-    inspect_turns: Arc<Semaphore>,
-    /// The events of the last seconds. They prevent repeats after resuming.
+    inspect_permits: Arc<Semaphore>,
+    /// Deduplicates events after the stream is resumed.
     recent: RecentEvents,
-    images_due: Due,
-    /// The switches that events have told of. Clients hear nothing of them.
+    stale_images: StaleImages,
+    /// The switches seen in events. Their events are hidden from clients.
     switches: BTreeSet<ContainerId>,
     /// The engine's clock minus the manager's.
     clock_ahead_nanos: i64,
@@ -128,8 +128,8 @@ impl Watcher {
         inventory: Arc<SharedInventory>,
         ring: Arc<Ring>,
         commands: mpsc::Receiver<Command>,
-        session_turns: Arc<Turns>,
-        inspect_turns: Arc<Semaphore>,
+        session_throttle: Arc<Throttle>,
+        inspect_permits: Arc<Semaphore>,
         stopping: Stopping,
     ) -> Self {
         Self {
@@ -138,29 +138,29 @@ impl Watcher {
             ring,
             commands,
             stopping,
-            rereads: Rereads::default(),
-            flights: FuturesUnordered::new(),
+            refreshes: RefreshQueue::default(),
+            pending_reads: FuturesUnordered::new(),
             creates: HashMap::new(),
-            told: BTreeMap::new(),
-            parted: BTreeMap::new(),
-            blind: Vec::new(),
+            event_facts: BTreeMap::new(),
+            pending_unlinks: BTreeMap::new(),
+            sync_waiters: Vec::new(),
             inspects: VecDeque::new(),
             inspecting: 0,
-            session_turns,
-            inspect_turns,
+            session_throttle,
+            inspect_permits,
             recent: RecentEvents::default(),
-            images_due: Due::default(),
+            stale_images: StaleImages::default(),
             switches: BTreeSet::new(),
             clock_ahead_nanos: 0,
         }
     }
 
-    /// Watches until the manager stops. `promised` containers are shown until the engine has listed its own.
-    pub(super) async fn run(mut self, promised: Vec<Unlisted>) {
+    /// Watches until shutdown. The `committed` containers are listed as placeholders until the first sync.
+    pub(super) async fn run(mut self, committed: Vec<Unlisted>) {
         let mut stopping = self.stopping.clone();
         let mut health = self.host.watch_health();
         let host = Arc::clone(&self.host);
-        self.show_promised(&promised).await;
+        self.insert_placeholders(&committed).await;
         loop {
             tokio::select! {
                 biased;
@@ -173,7 +173,7 @@ impl Watcher {
                 }
             }
             self.reset();
-            self.host.hint.notify_one();
+            self.host.probe_now.notify_one();
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
@@ -183,16 +183,15 @@ impl Watcher {
         }
     }
 
-    /// Shows the containers that the state has for this node. A few at a time, since a starting manager has other work
-    /// too.
-    async fn show_promised(&mut self, promised: &[Unlisted]) {
-        const AT_ONCE: usize = 64;
-        for some in promised.chunks(AT_ONCE) {
+    /// Lists this node's committed containers. Yields between batches, since a starting manager has other work.
+    async fn insert_placeholders(&mut self, committed: &[Unlisted]) {
+        const BATCH_SIZE: usize = 64;
+        for some in committed.chunks(BATCH_SIZE) {
             for unlisted in some {
                 match Container::unlisted(unlisted, &self.host.info) {
                     Ok(container) => self.inventory.put(container),
                     Err(error) => {
-                        tracing::warn!(%error, container = %unlisted.id, "a promise cannot be shown");
+                        tracing::warn!(%error, container = %unlisted.id, "cannot create a placeholder for a committed container");
                     }
                 }
             }
@@ -206,11 +205,11 @@ impl Watcher {
         self.inventory.replace_node(node, Vec::new());
     }
 
-    /// Waits between two sessions. While the node is down, nobody waits for it.
+    /// Waits between sessions. Releases waiters while the node is down.
     async fn idle(&mut self) {
         let mut health = self.host.watch_health();
         let up = async {
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
             let _ = health
                 .wait_for(|health| health.liveness != Liveness::Down)
                 .await;
@@ -218,13 +217,13 @@ impl Watcher {
         tokio::pin!(up);
         loop {
             if !self.host.is_up() {
-                self.blind.clear();
+                self.sync_waiters.clear();
             }
             tokio::select! {
                 biased;
                 () = &mut up => return,
-                Some(command) = self.commands.recv() => self.obey_blind(command),
-                () = tokio::time::sleep(RECONNECT_PAUSE), if !self.blind.is_empty() => {}
+                Some(command) = self.commands.recv() => self.handle_command_offline(command),
+                () = tokio::time::sleep(RECONNECT_DELAY), if !self.sync_waiters.is_empty() => {}
             }
         }
     }
@@ -233,39 +232,39 @@ impl Watcher {
     async fn session(&mut self) -> Result<(), Error> {
         // Commands wait until the lists have been read, since these may not show a change that is finished meanwhile.
         let opening = session::open(Arc::clone(&self.host), self.recent.newest());
-        let opened = self.session_turns.take(Box::pin(opening)).await?;
+        let opened = self.session_throttle.take(Box::pin(opening)).await?;
         self.clock_ahead_nanos = opened.clock_ahead_nanos;
         // Events from before this moment are history, and the lists that were just read include them. Only events that
         // arrive now can be history. Later events may have older times too, if the engine's clock is set back.
-        let history = (opened.engine_nanos, clock::deadline(HISTORY_COMES_FIRST));
+        let history = (opened.engine_nanos, clock::deadline(REPLAY_WINDOW));
         let mut stream = opened.events;
         let mut lines = BytesMut::new();
         self.sync(opened.containers)?;
-        let mut next_look = clock::deadline(crate::watcher::resync::first_pause(
+        let mut next_resync = clock::deadline(crate::watcher::resync::initial_delay(
             self.host.info.id,
             self.nodes(),
         ));
         loop {
             self.launch_inspects();
             let overdue = self
-                .rereads
+                .refreshes
                 .next_deadline()
                 .map(tokio::time::Instant::from_std);
-            // The rarest come first: deadlines, then commands, each of which waits for an engine's answer, then finished
-            // reads. Events come last, because there can be floods of them.
+            // Ordered from rarest to most frequent, so that a flood of events cannot starve timers, commands and
+            // finished reads.
             tokio::select! {
                 biased;
                 () = sleep_until(overdue) => {
-                    for (object, read) in self.rereads.overdue(clock::instant()) {
+                    for (object, read) in self.refreshes.overdue(clock::instant()) {
                         self.launch(object, read);
                     }
                 }
-                () = sleep_until(Some(next_look.into())) => {
-                    next_look = clock::deadline(crate::watcher::resync::pause(self.nodes()));
-                    self.look_for_missed();
+                () = sleep_until(Some(next_resync.into())) => {
+                    next_resync = clock::deadline(crate::watcher::resync::interval(self.nodes()));
+                    self.resync();
                 }
-                Some(command) = self.commands.recv() => self.obey(command),
-                Some(landed) = self.flights.next(), if !self.flights.is_empty() => self.land(landed),
+                Some(command) = self.commands.recv() => self.handle_command(command),
+                Some(completed) = self.pending_reads.next(), if !self.pending_reads.is_empty() => self.handle_read(completed),
                 frame = stream.frame() => {
                     let frame = match frame {
                         None => return Ok(()),
@@ -274,7 +273,7 @@ impl Watcher {
                     };
                     if let Ok(data) = frame.into_data() {
                         lines.extend_from_slice(&data);
-                        self.take_lines(&mut lines, history)?;
+                        self.handle_lines(&mut lines, history)?;
                     }
                 }
             }
@@ -298,31 +297,31 @@ impl Watcher {
                     };
                     second = container.created_nanos;
                     container.created_nanos += 999_999_999 - rank;
-                    self.remember(&mut container, false);
+                    self.merge_known_facts(&mut container, false);
                     self.inspects.push_back(container.id);
                     listed.push(container);
                 }
-                Err(error) => tracing::warn!(%error, "a container of this engine cannot be read"),
+                Err(error) => tracing::warn!(%error, "cannot parse a container"),
             }
         }
         self.inventory.replace_node(self.host.info.id, listed);
-        self.host.show_listed();
-        self.blind.clear();
+        self.host.mark_listed();
+        self.sync_waiters.clear();
         self.note_usage_known();
         Ok(())
     }
 
-    /// Forgets the unfinished work of a broken stream. Its waiters are served by the next sync.
+    /// Discards the pending work of a broken stream. The next sync wakes its waiters.
     fn reset(&mut self) {
-        self.host.show_unlisted();
-        self.blind.extend(self.rereads.clear());
-        self.flights = FuturesUnordered::new();
+        self.host.mark_unlisted();
+        self.sync_waiters.extend(self.refreshes.clear());
+        self.pending_reads = FuturesUnordered::new();
         self.creates.clear();
-        self.told.clear();
-        self.parted.clear();
+        self.event_facts.clear();
+        self.pending_unlinks.clear();
         self.inspects.clear();
         self.inspecting = 0;
-        self.images_due = Due::default();
+        self.stale_images = StaleImages::default();
     }
 }
 

@@ -1,37 +1,37 @@
-//! Recognises events that an engine sends again. A resumed stream starts a second early.
+//! Deduplicates events. A resumed stream overlaps the previous one by a second.
 //!
-//! **Invariant**: events are the same only if time and content are.
+//! **Invariant**: two events are duplicates only if both time and content match.
 
 use std::collections::VecDeque;
 
 use api_compat::event::Event;
 
-use crate::stale_images::{Key, key};
+use crate::stale_images::{EventKey, key};
 
 /// Nanoseconds for which an event is remembered.
-const REMEMBERED: i64 = 2_000_000_000;
-/// Limit for the events that are remembered.
-const AT_MOST: usize = 4096;
+const RETENTION_NANOS: i64 = 2_000_000_000;
+/// Maximum number of events kept.
+const MAX_EVENTS: usize = 4096;
 
 /// The events of the last seconds.
 #[derive(Debug, Default)]
 pub(super) struct RecentEvents {
     newest: Option<i64>,
-    events: VecDeque<Key>,
+    events: VecDeque<EventKey>,
 }
 
 impl RecentEvents {
-    /// The engine's time of the newest event, from which a new stream resumes.
+    /// Returns the engine's time of the newest event, from which a new stream resumes.
     pub(super) fn newest(&self) -> Option<i64> {
         self.newest
     }
 
-    /// The events, in the order in which they came.
-    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Key> {
+    /// Returns the events in order of arrival.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &EventKey> {
         self.events.iter()
     }
 
-    /// Notes an event. Returns false if it was noted before.
+    /// Records an event. Returns false for a duplicate.
     pub(super) fn note(&mut self, event: &Event<'_>) -> bool {
         let key = key(event);
         if self.iter().rev().any(|known| *known == key) {
@@ -40,8 +40,8 @@ impl RecentEvents {
         let newest = self.newest.unwrap_or(key.0).max(key.0);
         self.newest = Some(newest);
         self.events.push_back(key);
-        let is_old = |first: &Key| first.0 < newest.saturating_sub(REMEMBERED);
-        while self.events.len() > AT_MOST || self.events.front().is_some_and(is_old) {
+        let is_old = |first: &EventKey| first.0 < newest.saturating_sub(RETENTION_NANOS);
+        while self.events.len() > MAX_EVENTS || self.events.front().is_some_and(is_old) {
             self.events.pop_front();
         }
         true
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_counts_once() {
+    fn duplicate_events_are_ignored() {
         let mut recent = RecentEvents::default();
         let mut check = |action: &str, millis: i64, expected: bool| {
             let line = format!(

@@ -1,6 +1,8 @@
-//! Finds changes of which no event has told. An engine drops events if a listener is slow, and its stream goes on.
+//! Periodic resync, which catches missed events: an engine drops events for a slow subscriber without closing the
+//! stream.
 //!
-//! **Invariant**: what differs is read again before it is shown, because an event may have overtaken the list.
+//! **Invariant**: a container that differs is refreshed instead of taken from the list, which a newer event may have
+//! overtaken.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,48 +12,48 @@ use flotilla_model::inventory::Container;
 use flotilla_model::{ContainerId, NodeId};
 use serde_json::value::RawValue;
 
-use super::{IMAGES, Landed, Object, Watcher};
+use super::{IMAGES, Object, ReadResult, Watcher};
 use crate::call::EngineCall;
 use crate::host::ListKind;
-use crate::reads::in_time;
+use crate::reads::with_timeout;
 
-/// The pause between two looks at an engine's lists.
-const PAUSE: Duration = Duration::from_secs(120);
-/// Number of nodes beyond which the pause grows, so that looking costs no more.
-const NODES_IN_A_PAUSE: u32 = 200;
-/// Stands for the event that did not come.
+/// The interval between resyncs of an engine.
+const INTERVAL: Duration = Duration::from_secs(120);
+/// The number of nodes beyond which the interval grows, to keep the total cost constant.
+const NODES_PER_INTERVAL: u32 = 200;
+/// The placeholder action of a missed event.
 const MISSED: &str = "missed";
 
-/// The pause between two looks in a cluster of this size.
-pub(super) fn pause(nodes: usize) -> Duration {
+/// Returns the resync interval for a cluster of this size.
+pub(super) fn interval(nodes: usize) -> Duration {
     let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    PAUSE.max(PAUSE * nodes / NODES_IN_A_PAUSE)
+    INTERVAL.max(INTERVAL * nodes / NODES_PER_INTERVAL)
 }
 
-/// The pause before the first look. It differs from node to node, since a manager that starts follows all of them at once.
-pub(super) fn first_pause(node: NodeId, nodes: usize) -> Duration {
+/// Returns the delay of the first resync. It is staggered by node, since all watchers start together.
+pub(super) fn initial_delay(node: NodeId, nodes: usize) -> Duration {
     let part = u32::from(node.as_bytes()[0]);
-    PAUSE / 2 + (pause(nodes) - PAUSE / 2) * part / 256
+    INTERVAL / 2 + (interval(nodes) - INTERVAL / 2) * part / 256
 }
 
 impl Watcher {
-    /// The number of nodes in the cluster.
+    /// Returns the number of nodes in the cluster.
     pub(super) fn nodes(&self) -> usize {
         self.inventory.read().nodes().count()
     }
 
     /// Reads all lists. Containers are compared first, because most of them have not changed.
-    pub(super) fn look_for_missed(&mut self) {
+    pub(super) fn resync(&mut self) {
         let host = Arc::clone(&self.host);
-        let host_tells = host.facts().tells_of_each_image();
-        self.flights.push(Box::pin(async move {
+        let has_image_events = host.facts().tells_of_each_image();
+        self.pending_reads.push(Box::pin(async move {
             let all = EngineCall::get("/containers/json?all=1");
-            let listed = in_time(&host, host.client.ask(all)).await;
-            Landed::All(listed.map(|listed| listed.body))
+            let listed = with_timeout(&host, host.client.ask(all)).await;
+            ReadResult::All(listed.map(|listed| listed.body))
         }));
-        // Some engines need long to list images.
-        if !host_tells {
-            self.images_due.lose_track();
+        // Engines with complete image events are slow to list images.
+        if !has_image_events {
+            self.stale_images.invalidate_all();
             self.changed(IMAGES, MISSED);
         }
         for kind in [ListKind::Networks, ListKind::Volumes] {
@@ -59,13 +61,13 @@ impl Watcher {
         }
     }
 
-    /// Reads the containers again that an engine lists in another way than they are known.
+    /// Refreshes the containers whose list items differ from the inventory.
     pub(super) fn compare(&mut self, listed: &[u8]) {
         let items: Vec<&RawValue> = match serde_json::from_slice(listed) {
             Ok(items) => items,
             Err(error) => {
                 let error = self.host.client.invalid_response(error);
-                tracing::warn!(%error, "the containers of this engine cannot be read");
+                tracing::warn!(%error, "cannot parse the container list");
                 return;
             }
         };
@@ -79,7 +81,7 @@ impl Watcher {
                 changed.push(container.id);
             }
         }
-        // A list item does not say when a container was started.
+        // List items lack the start time.
         self.inspects.extend(&changed);
         for id in changed.into_iter().chain(unlisted) {
             self.changed(Object::Container(id), MISSED);
@@ -94,7 +96,7 @@ impl Watcher {
         known.map(|container| container.id).collect()
     }
 
-    /// Returns true if a container is known as it was listed. Those that are never shown need no further look.
+    /// Returns true if a list item matches the inventory, or belongs to a helper, which is never listed.
     fn is_known(&self, listed: &Container) -> bool {
         let inventory = self.inventory.read();
         let known = match listed.switch_of {
@@ -110,11 +112,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_clusters_look_less_often_and_not_all_at_once() {
+    fn resyncs_are_staggered_and_scale_with_cluster_size() {
         let check = |nodes, expected| {
-            let first = |byte| first_pause(NodeId::from_bytes([byte; 16]), nodes);
-            let pauses = [first(0), first(128), pause(nodes)];
-            assert_eq!(pauses.map(|pause| pause.as_secs()), expected, "{nodes}");
+            let first = |byte| initial_delay(NodeId::from_bytes([byte; 16]), nodes);
+            let delays = [first(0), first(128), interval(nodes)];
+            assert_eq!(
+                delays.map(|interval| interval.as_secs()),
+                expected,
+                "{nodes}"
+            );
         };
         check(2, [60, 90, 120]);
         check(200, [60, 90, 120]);

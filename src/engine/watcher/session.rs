@@ -11,9 +11,9 @@ use hyper::body::Incoming;
 use crate::call::EngineCall;
 use crate::error::Error;
 use crate::host::{Host, ListKind};
-use crate::reads::{in_time, read_facts, read_list};
+use crate::reads::{read_facts, read_list, with_timeout};
 
-/// The beginning of a session: the clocks, the events from now on, and all containers.
+/// A new session: the clock skew, the event stream and the container list.
 pub(super) struct Opened {
     /// The engine's time when it reported its facts.
     pub(super) engine_nanos: i64,
@@ -27,16 +27,16 @@ pub(super) struct Opened {
 /// Opens a session. The event stream comes first, so that no change before the lists is missed.
 pub(super) async fn open(host: Arc<Host>, last_event: Option<i64>) -> Result<Opened, Error> {
     let before = clock::now();
-    let facts = in_time(&host, read_facts(&host.client)).await?;
+    let facts = with_timeout(&host, read_facts(&host.client)).await?;
     let middle = before
         .as_nanosecond()
         .midpoint(clock::now().as_nanosecond());
     let engine_nanos = facts.system_time.as_nanosecond();
-    host.recognise(facts)?;
-    let events = in_time(&host, follow(&host, last_event)).await?;
-    // One after the other over one connection, because after a start the whole cluster is read at once.
+    host.verify_identity(facts)?;
+    let events = with_timeout(&host, follow(&host, last_event)).await?;
+    // Read sequentially over one connection, because at startup all nodes sync at once.
     let all = EngineCall::get("/containers/json?all=1");
-    let containers = in_time(&host, host.client.ask(all)).await?;
+    let containers = with_timeout(&host, host.client.ask(all)).await?;
     for kind in [ListKind::Images, ListKind::Networks, ListKind::Volumes] {
         read_list(&host, kind).await?;
     }
@@ -60,5 +60,5 @@ async fn follow(host: &Host, last_event: Option<i64>) -> Result<Incoming, Error>
     }
     Err(host
         .client
-        .invalid_response(format_args!("/events answered {}", response.status())))
+        .invalid_response(format_args!("/events returned {}", response.status())))
 }

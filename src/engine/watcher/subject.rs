@@ -1,6 +1,6 @@
-//! Says which of an engine's objects an event is about, and whether lists change with it.
+//! Maps an event to the object that it affects.
 //!
-//! **Invariant**: an event that changes nothing in any list has nothing read again.
+//! **Invariant**: an event that changes no list causes no refresh.
 
 use api_compat::event::Event;
 
@@ -10,17 +10,17 @@ use crate::host::ListKind;
 /// The object that an event is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Subject {
-    /// None that lists show.
+    /// No listed object.
     Nothing,
-    /// A container, of which the event itself says something.
+    /// A container. The event itself may carry data to record.
     Container,
     /// An image.
     Image,
-    /// An object that is read again.
+    /// An object that only needs a refresh.
     Listed(Object),
 }
 
-/// Finds the object.
+/// Returns the object that an event affects.
 pub(super) fn subject(event: &Event<'_>) -> Subject {
     let action = event.action.as_ref();
     match event.kind.as_ref() {
@@ -42,7 +42,7 @@ pub(super) fn subject(event: &Event<'_>) -> Subject {
 
 /// Returns true if an engine sends the event before its lists show the change, because it saves its state later (moby
 /// `daemon/pause.go`, `unpause.go`, `container_operations.go`).
-pub(super) fn is_told_early(action: &str) -> bool {
+pub(super) fn is_emitted_early(action: &str) -> bool {
     matches!(action, "pause" | "unpause" | "connect" | "disconnect")
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use flotilla_model::ContainerId;
 
     #[test]
-    fn what_changes_no_list_has_nothing_read() {
+    fn events_map_to_the_objects_they_change() {
         let id = ContainerId::from_bytes([5; 32]);
         let check = |kind: &str, action: &str, member: &str, expected: Subject| {
             let line = serde_json::json!({

@@ -1,5 +1,5 @@
-//! UDP: sends each client's datagrams to one container, and the replies back. Such a flow ends when both sides are silent
-//! for a while, and moves to another container when its own has stopped.
+//! UDP: sends each client's datagrams to one container, and the replies back. Such a flow ends when both sides are
+//! silent for a while, and moves to another container when its own has stopped.
 //!
 //! **Invariant**: the number of flows is limited, and a new client is always served: older flows are dropped for it.
 
@@ -22,11 +22,11 @@ use self::eviction::Usage;
 use self::socket::Peer;
 use crate::backends::{Backends, Target};
 use crate::lock;
-use crate::port_table::EntryPort;
+use crate::port_table::IngressPort;
 
 pub(super) use self::socket::PortSocket;
 
-/// Most flows of all ports together. Each takes one of the machine's roughly 28,000 ephemeral ports.
+/// Maximum number of flows of all ports together. Each takes one of the machine's roughly 28,000 ephemeral ports.
 pub(super) const MAX_FLOWS: usize = 16_384;
 /// Flows that a port may have even if other ports have used up the shared limit.
 const GUARANTEED_FLOWS: usize = 256;
@@ -37,7 +37,7 @@ const ADDRESS_TTL: Duration = Duration::from_secs(10);
 /// Largest possible datagram.
 const DATAGRAM_BYTES: usize = 65_535;
 
-/// What the flows of a port share.
+/// The state shared by a port's flows.
 #[derive(Debug)]
 struct Port {
     socket: PortSocket,
@@ -72,9 +72,9 @@ struct Forwarder {
     addresses: BTreeMap<Arc<str>, (SocketAddr, Instant)>,
 }
 
-/// Forwards datagrams until it is told to close.
+/// Forwards datagrams until `closing` is set.
 pub(super) async fn serve(
-    port: EntryPort,
+    port: IngressPort,
     socket: PortSocket,
     backends: Arc<Backends>,
     capacity: Arc<Semaphore>,
@@ -130,7 +130,7 @@ impl Forwarder {
         if known.as_ref().is_some_and(|flow| flow.target.host.is_up()) {
             return known;
         }
-        let next = backends.turn().into_iter().next();
+        let next = backends.candidates().into_iter().next();
         // If no node is up, the container may well be running while its engine restarts.
         let Some(target) = next.filter(|next| known.is_none() || next.host.is_up()) else {
             return known;
@@ -190,7 +190,7 @@ impl Forwarder {
         flows.remove(&peer);
         let entry = Entry {
             flow: Arc::clone(&flow),
-            _permit: self.make_room(&mut flows),
+            _permit: self.evict_for_permit(&mut flows),
             _stop: stop,
         };
         flows.insert(peer, entry);
@@ -203,7 +203,7 @@ impl Forwarder {
     }
 
     /// Drops flows if the shared limit is reached. Returns the permit for a new flow, if there is one.
-    fn make_room(&self, flows: &mut BTreeMap<Peer, Entry>) -> Option<OwnedSemaphorePermit> {
+    fn evict_for_permit(&self, flows: &mut BTreeMap<Peer, Entry>) -> Option<OwnedSemaphorePermit> {
         let acquire = || Arc::clone(&self.capacity).try_acquire_owned().ok();
         let permit = acquire();
         if permit.is_some() || flows.len() < GUARANTEED_FLOWS {
@@ -285,7 +285,7 @@ impl Flow {
             let Some(port) = port.upgrade() else {
                 return Ok(());
             };
-            port.backends.answers(self.target.backend);
+            port.backends.mark_reachable(self.target.backend);
             // A client that does not accept replies is not the manager's concern.
             let _ = port.socket.send(&datagram, self.peer).await;
         }

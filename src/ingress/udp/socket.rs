@@ -1,7 +1,7 @@
 //! The socket of a published UDP port.
 //!
-//! **Invariant**: a reply leaves from the address to which the client sent its datagram. The kernel would choose one by its
-//! routes, and clients drop replies from an unexpected address.
+//! **Invariant**: a reply leaves from the address to which the client sent its datagram. The kernel would choose one by
+//! its routes, and clients drop replies from an unexpected address.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -94,7 +94,8 @@ fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4.or_else(|| address.as_sockaddr_in6().map(|it| SocketAddr::from(*it)))
 }
 
-/// The source address for replies. For an IPv4 broadcast, `ipi_spec_dst` is the address of the receiving interface.
+/// Returns the source address for replies. For an IPv4 broadcast, `ipi_spec_dst` is the address of the receiving
+/// interface.
 fn reply_address(message: ControlMessageOwned) -> Option<IpAddr> {
     match message {
         ControlMessageOwned::Ipv4PacketInfo(info) => {

@@ -1,6 +1,6 @@
-//! The bodies that pass the entry point.
+//! HTTP bodies of the ingress.
 //!
-//! **Invariant**: no body is collected. A frame is read when the other side can take it.
+//! **Invariant**: bodies are streamed with backpressure, never buffered.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,19 +14,19 @@ use super::upstream::Lease;
 /// The body of a request or a response.
 #[derive(Debug)]
 pub(super) enum Body {
-    /// Our own words, or nothing.
-    Own(Option<Bytes>),
-    /// The body of a client, or that of a task with its connection, which is free again at the end.
-    Passed(Incoming, Option<Lease>),
+    /// A locally generated or empty body.
+    Local(Option<Bytes>),
+    /// A proxied body. A task's response holds its connection, and releases it at the end.
+    Proxied(Incoming, Option<Lease>),
 }
 
 impl Body {
     pub(super) fn of_task(body: Incoming, lease: Lease) -> Self {
         if http_body::Body::is_end_stream(&body) {
-            lease.give_back();
-            return Self::Own(None);
+            lease.release();
+            return Self::Local(None);
         }
-        Self::Passed(body, Some(lease))
+        Self::Proxied(body, Some(lease))
     }
 }
 
@@ -39,8 +39,8 @@ impl http_body::Body for Body {
         context: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         match self.get_mut() {
-            Self::Own(bytes) => Poll::Ready(bytes.take().map(Frame::data).map(Ok)),
-            Self::Passed(body, lease) => {
+            Self::Local(bytes) => Poll::Ready(bytes.take().map(Frame::data).map(Ok)),
+            Self::Proxied(body, lease) => {
                 let frame = ready!(Pin::new(&mut *body).poll_frame(context));
                 let is_last = match &frame {
                     Some(Ok(frame)) => frame.is_trailers() || body.is_end_stream(),
@@ -48,7 +48,7 @@ impl http_body::Body for Body {
                     None => true,
                 };
                 if let Some(lease) = lease.take_if(|_| is_last) {
-                    lease.give_back();
+                    lease.release();
                 }
                 Poll::Ready(frame)
             }
@@ -57,15 +57,15 @@ impl http_body::Body for Body {
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Own(bytes) => bytes.is_none(),
-            Self::Passed(body, _) => body.is_end_stream(),
+            Self::Local(bytes) => bytes.is_none(),
+            Self::Proxied(body, _) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Own(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
-            Self::Passed(body, _) => body.size_hint(),
+            Self::Local(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Proxied(body, _) => body.size_hint(),
         }
     }
 }

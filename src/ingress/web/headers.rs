@@ -1,7 +1,7 @@
-//! Rewrites the headers of requests and responses for the next hop.
+//! Rewrites request and response headers for the next hop.
 //!
-//! **Invariant**: a task sees the host by which the request was routed, and no client address but the one that we saw and
-//! those that a trusted proxy reports.
+//! **Invariant**: a task sees the host that the request was routed by. Client addresses come only from the socket or a
+//! trusted proxy.
 
 use std::borrow::Cow;
 
@@ -36,7 +36,7 @@ impl Origin<'_> {
     }
 }
 
-/// The host that a request names, with its port. `None` if it names two, or a user.
+/// Returns a request's host and port. `None` if it has several hosts, or user information.
 pub(super) fn authority<B>(request: &Request<B>) -> Option<HeaderValue> {
     let mut given = request.headers().get_all(HOST).iter();
     let host = match (request.uri().authority(), given.next(), given.next()) {
@@ -49,7 +49,7 @@ pub(super) fn authority<B>(request: &Request<B>) -> Option<HeaderValue> {
     host.as_bytes().iter().all(is_allowed).then_some(host)
 }
 
-/// A host as routes have it: in lower case, without port and final dot.
+/// Normalises a host for routing: lower case, without port and trailing dot.
 pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
     let split = authority
         .rsplit_once(':')
@@ -82,9 +82,9 @@ pub(super) fn for_task<B: http_body::Body>(
         .filter(|to| version == Version::HTTP_11 && may_upgrade(to))
         .cloned();
     // A proxy sets the names with hyphens, and may let a client's `X_Forwarded_For` through.
-    let is_believed = |name: &str| origin.is_trusted && !name.contains('_');
+    let is_trusted_header = |name: &str| origin.is_trusted && !name.contains('_');
     remove(headers, |name| {
-        is_of_one_hop(name) || is_of_proxies(name) && !is_believed(name)
+        is_hop_by_hop(name) || is_proxy_header(name) && !is_trusted_header(name)
     });
     if version == Version::HTTP_2 {
         join(headers, &COOKIE, "; ");
@@ -134,29 +134,29 @@ pub(super) fn to_http2<B>(request: &mut Request<B>) -> Option<()> {
     Some(())
 }
 
-/// Makes a task's response one for a client.
+/// Rewrites a task's response for the client.
 pub(super) fn for_client<B>(response: &mut Response<B>) {
     *response.version_mut() = Version::HTTP_11;
     remove(response.headers_mut(), |name| {
-        is_of_one_hop(name) || name == "transfer-encoding"
+        is_hop_by_hop(name) || name == "transfer-encoding"
     });
 }
 
-/// After an upgrade to HTTP/2, a client could send the task requests that nobody has routed or rewritten.
+/// Returns false for `h2c`, which would let a client bypass routing and header rewriting.
 fn may_upgrade(to: &HeaderValue) -> bool {
     to.to_str()
         .is_ok_and(|to| !to.to_ascii_lowercase().contains("h2c"))
 }
 
-fn is_of_one_hop(name: &str) -> bool {
+fn is_hop_by_hop(name: &str) -> bool {
     matches!(
         name,
         "connection" | "keep-alive" | "proxy-connection" | "te" | "upgrade"
     )
 }
 
-/// Returns true for headers that programs believe because proxies set them. CGI takes `_` for `-`.
-fn is_of_proxies(name: &str) -> bool {
+/// Returns true for forwarding headers, which applications trust. CGI treats `_` like `-`.
+fn is_proxy_header(name: &str) -> bool {
     let is_forwarded = name.starts_with("x-forwarded") || name.starts_with("x_forwarded");
     is_forwarded
         || matches!(
@@ -171,7 +171,7 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
         headers.remove(CONTENT_LENGTH);
     }
     let named = items(headers, &CONNECTION)
-        .filter(|name| !is_of_one_hop(name))
+        .filter(|name| !is_hop_by_hop(name))
         .filter_map(|name| name.parse::<HeaderName>().ok());
     let unwanted = headers.keys().filter(|name| is_unwanted(name.as_str()));
     let all: Vec<_> = unwanted.cloned().chain(named).collect();
@@ -180,7 +180,7 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     }
 }
 
-/// The items of a header that is a comma-separated list.
+/// Returns the items of a header that is a comma-separated list.
 fn items<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
     let lists = headers.get_all(name).into_iter();
     let lists = lists.filter_map(|list| list.to_str().ok());
@@ -220,7 +220,7 @@ mod tests {
     fn check_from(is_trusted: bool, target: &str, headers: &str, expected: Option<&str>) {
         let mut request = request(target, headers);
         let address = &HeaderValue::from_static("us");
-        let said = authority(&request).map(|host| {
+        let actual = authority(&request).map(|host| {
             for_task(
                 &mut request,
                 host,
@@ -240,11 +240,11 @@ mod tests {
             all.sort_unstable();
             format!("{} {}", request.uri(), all.join(" "))
         });
-        assert_eq!(said.as_deref(), expected, "{target} {headers}");
+        assert_eq!(actual.as_deref(), expected, "{target} {headers}");
     }
 
     #[test]
-    fn a_client_cannot_mislead_a_task() {
+    fn spoofed_and_hop_by_hop_headers_are_removed() {
         check("http://a/x?y", "host=b", Some("/x?y a us"));
         check("/", "host=a host=b", None);
         check("/", "host=a:1@b", None);
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_has_one_spelling() {
+    fn host_names_are_normalised() {
         for (given, name) in [
             ("A.org.:80", "a.org"),
             ("[::1]", "[::1]"),

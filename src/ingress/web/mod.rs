@@ -1,14 +1,14 @@
-//! HTTP mode: the manager reads the requests of a client, and gives each to the task whose turn it is.
+//! HTTP mode: a reverse proxy that balances individual requests across tasks.
 //!
-//! | module | content |
+//! | module | purpose |
 //! | --- | --- |
-//! | `routes`, `heads` | which service a request is for, and what its task sees; pure |
+//! | `routes`, `headers` | route matching and header rewriting; pure |
 //! | `sites` | the services behind a port |
 //! | `upstream`, `body` | connections to tasks |
 //! | `socket` | the TCP connections below hyper |
 //! | `tls`, `acme` | certificates |
 //!
-//! **Invariant**: a client's connection is tied to no task between two requests.
+//! **Invariant**: between requests, a client connection is not tied to any task.
 
 mod acme;
 mod body;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use api_compat::swarm::entry_spec::Tls;
 use flotilla_control::Manager;
-use flotilla_runtime::spawn::{Connections, Lanes, spawn_stream};
+use flotilla_runtime::spawn::{Connections, PinnedPool, spawn_stream};
 use http::header::{CONNECTION, CONTENT_TYPE, LOCATION, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -48,24 +48,24 @@ use self::body::Body;
 use self::socket::{Peer, Socket, Transport};
 use self::upstream::Lease;
 use crate::web::headers::Origin;
-use crate::{Behind, linger};
+use crate::{Upstream, linger};
 
 pub use self::acme::certificate_failures;
-pub(super) use self::acme::keep_certificates;
+pub(super) use self::acme::manage_certificates;
 pub(super) use self::sites::{Site, Sites};
 pub(super) use self::tls::certificate_warning;
-pub(super) use self::upstream::Idle;
+pub(super) use self::upstream::IdlePool;
 
-/// Time limit for a client's TLS handshake, and for the headers of its next request.
+/// Timeout for a client's TLS handshake, and for the headers of its next request.
 const TIMEOUT: Duration = Duration::from_secs(75);
 /// The first byte of a TLS handshake. No request begins with it.
 const HANDSHAKE: u8 = 0x16;
 /// The start of HTTP/2's connection preface. No HTTP/1 request begins with it.
 const PREFACE: &[u8] = b"PRI ";
-/// Pause while a client's first bytes do not yet tell its protocol.
+/// The polling interval while a client's first bytes are ambiguous.
 const PEEK_INTERVAL: Duration = Duration::from_millis(50);
 /// Limit for the size of a request's headers.
-const HEAD_BYTES: u32 = 64 << 10;
+const MAX_HEADER_BYTES: u32 = 64 << 10;
 /// Limit for the number of headers in a request or a response.
 const MAX_HEADERS: usize = 1024;
 /// Unread bytes that an HTTP/2 client may send on one stream.
@@ -73,17 +73,17 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// The same for all its streams. It is larger, so that one task that does not read blocks no other request.
 const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 
-/// What all ports in HTTP mode share.
+/// The state shared by all HTTP ports.
 #[derive(Debug)]
 pub(super) struct Web {
     pub(super) manager: Arc<Manager>,
     /// Limits the connections to tasks. One client of HTTP/2 may need many.
-    pub(super) room: Arc<Semaphore>,
-    /// The threads that serve clients. A request passes both its connections on one of them.
-    pub(super) lanes: Lanes,
+    pub(super) capacity: Arc<Semaphore>,
+    /// The threads that serve clients. Both connections of a request run on the same thread.
+    pub(super) workers: PinnedPool,
 }
 
-/// The reason why the manager answers a request itself.
+/// An error response that the ingress generates.
 #[derive(Debug, Clone, Copy)]
 enum Failure {
     BadHost,
@@ -92,12 +92,12 @@ enum Failure {
     Closed,
     NoTask,
     Busy,
-    NoAnswer,
+    NoResponse,
 }
 
-/// What a client speaks, according to its first bytes.
+/// A client's protocol, detected from its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Opening {
+enum ClientProtocol {
     Tls,
     Http1,
     Http2,
@@ -105,7 +105,7 @@ enum Opening {
 
 /// The connection of a client.
 struct Client {
-    behind: Arc<Behind>,
+    upstream: Arc<Upstream>,
     socket: Arc<Socket>,
     ip: IpAddr,
     /// `ip` as text.
@@ -113,49 +113,51 @@ struct Client {
     is_tls: bool,
 }
 
-/// Answers the requests of a client until it leaves.
+/// Serves a client's requests until it disconnects.
 pub(super) async fn serve(
     stream: TcpStream,
-    behind: Arc<Behind>,
+    upstream: Arc<Upstream>,
     _permit: OwnedSemaphorePermit,
 ) -> io::Result<()> {
     let ip = stream.peer_addr()?.ip().to_canonical();
     let opening = timeout(TIMEOUT, opening(&stream)).await??;
     let (socket, transport, released) = Socket::share(stream, Peer::Client);
     let client = Arc::new(Client {
-        behind,
+        upstream,
         socket: Arc::clone(&socket),
         ip,
         address: HeaderValue::try_from(ip.to_string()).map_err(io::Error::other)?,
-        is_tls: opening == Opening::Tls,
+        is_tls: opening == ClientProtocol::Tls,
     });
     let served = match opening {
-        Opening::Tls => Box::pin(client.serve_tls(transport)).await,
-        Opening::Http2 => Box::pin(client.serve_http2(transport)).await,
-        Opening::Http1 => client.serve_http1(transport).await,
+        ClientProtocol::Tls => Box::pin(client.serve_tls(transport)).await,
+        ClientProtocol::Http2 => Box::pin(client.serve_http2(transport)).await,
+        ClientProtocol::Http1 => client.serve_http1(transport).await,
     };
     let _ = released.await;
     linger::close(&socket.stream).await;
     served
 }
 
-async fn opening(stream: &TcpStream) -> io::Result<Opening> {
+async fn opening(stream: &TcpStream) -> io::Result<ClientProtocol> {
     let mut buffer = [0; PREFACE.len()];
     loop {
         let length = stream.peek(&mut buffer).await?;
         match &buffer[..length] {
-            [HANDSHAKE, ..] => return Ok(Opening::Tls),
-            PREFACE => return Ok(Opening::Http2),
-            start if start.is_empty() || !PREFACE.starts_with(start) => return Ok(Opening::Http1),
+            [HANDSHAKE, ..] => return Ok(ClientProtocol::Tls),
+            PREFACE => return Ok(ClientProtocol::Http2),
+            start if start.is_empty() || !PREFACE.starts_with(start) => {
+                return Ok(ClientProtocol::Http1);
+            }
             _ => tokio::time::sleep(PEEK_INTERVAL).await,
         }
     }
 }
 
-/// The connection.
+/// Connection handling.
 impl Client {
     async fn serve_tls(self: Arc<Self>, stream: Transport) -> io::Result<()> {
-        let stream = timeout(TIMEOUT, self.shake_hands(stream)).await??;
+        let stream = timeout(TIMEOUT, self.handshake(stream)).await??;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]);
         match is_http2 {
             true => self.serve_http2(stream).await,
@@ -163,7 +165,7 @@ impl Client {
         }
     }
 
-    async fn shake_hands(&self, stream: Transport) -> io::Result<TlsStream<Transport>> {
+    async fn handshake(&self, stream: Transport) -> io::Result<TlsStream<Transport>> {
         let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let host =
             crate::web::headers::host_name(begun.client_hello().server_name().unwrap_or_default())
@@ -175,10 +177,10 @@ impl Client {
     }
 
     async fn config_for(&self, host: &str) -> Option<Arc<ServerConfig>> {
-        let site = self.behind.sites.load_full()?.certifying(host)?;
+        let site = self.upstream.sites.load_full()?.tls_site(host)?;
         let source = site.spec.tls.as_ref()?;
         site.certificates
-            .config(&self.behind.web.manager, source, host)
+            .config(&self.upstream.web.manager, source, host)
             .await
     }
 
@@ -187,11 +189,11 @@ impl Client {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
         let socket = Arc::clone(&self.socket);
-        let service = service_fn(move |request| Arc::clone(&self).answer(request));
+        let service = service_fn(move |request| Arc::clone(&self).respond(request));
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(TIMEOUT)
-            .max_buf_size(HEAD_BYTES as usize)
+            .max_buf_size(MAX_HEADER_BYTES as usize)
             .max_headers(MAX_HEADERS)
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
@@ -207,9 +209,9 @@ impl Client {
         self: Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<()> {
-        let service = service_fn(move |request| Arc::clone(&self).answer(request));
+        let service = service_fn(move |request| Arc::clone(&self).respond(request));
         let connection = http2::Builder::new(Connections)
-            .max_header_list_size(HEAD_BYTES)
+            .max_header_list_size(MAX_HEADER_BYTES)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .serve_connection(TokioIo::new(stream), service);
@@ -217,9 +219,9 @@ impl Client {
     }
 }
 
-/// One request.
+/// Request handling.
 impl Client {
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
@@ -236,8 +238,8 @@ impl Client {
         let authority = crate::web::headers::authority(&request).ok_or(Failure::BadHost)?;
         let with_port = authority.to_str().map_err(|_| Failure::BadHost)?;
         let host = crate::web::headers::host_name(with_port);
-        if let Some(proof) = self.proof(&host, request.uri().path()) {
-            return Ok(text(StatusCode::OK, proof));
+        if let Some(acme_response) = self.acme_response(&host, request.uri().path()) {
+            return Ok(text(StatusCode::OK, acme_response));
         }
         let site = self.site(&host, request.uri().path())?;
         let origin = Origin {
@@ -263,10 +265,10 @@ impl Client {
         if crate::web::headers::needs_http2(request.headers(), site.spec.backend_protocol) {
             crate::web::headers::to_http2(&mut request).ok_or(Failure::BadHost)?;
         }
-        self.pass_on(&site, request).await
+        self.forward(&site, request).await
     }
 
-    /// The address to which the client connected. It stands in for the host that an HTTP/1.0 client may omit, since
+    /// Returns the address to which the client connected. It stands in for the host that an HTTP/1.0 client may omit, since
     /// servers reject an empty one.
     fn local_authority(&self) -> Option<HeaderValue> {
         let local = self.socket.stream.local_addr().ok()?;
@@ -275,43 +277,43 @@ impl Client {
     }
 
     fn site(&self, host: &str, path: &str) -> Result<Arc<Site>, Failure> {
-        let sites = self.behind.sites.load();
+        let sites = self.upstream.sites.load();
         let found = sites.as_deref().ok_or(Failure::Closed)?.find(host, path);
         found.ok_or(Failure::NoRoute)
     }
 
-    /// The answer for an authority that checks a host.
-    fn proof(&self, host: &str, path: &str) -> Option<String> {
+    /// Returns the response if the request is an ACME challenge.
+    fn acme_response(&self, host: &str, path: &str) -> Option<String> {
         let token = path.strip_prefix(acme::CHALLENGES)?;
-        let site = self.behind.sites.load_full()?.certifying(host)?;
+        let site = self.upstream.sites.load_full()?.tls_site(host)?;
         match site.spec.tls.as_ref()? {
             Tls::Acme(directory) => {
-                acme::answer(&self.behind.web.manager.cluster(), directory, token)
+                acme::respond(&self.upstream.web.manager.cluster(), directory, token)
             }
             Tls::Secret(_) => None,
         }
     }
 
-    async fn pass_on(
+    async fn forward(
         self: Arc<Self>,
         site: &Site,
         mut request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
-        let asked = request
+        let client_upgrade = request
             .headers()
             .contains_key(UPGRADE)
             .then(|| upgrade::on(&mut request));
-        let request = request.map(|body| Body::Passed(body, None));
+        let request = request.map(|body| Body::Proxied(body, None));
         let (mut response, lease) =
-            upstream::send(&site.backends, &self.behind.web.room, request).await?;
+            upstream::send(&site.backends, &self.upstream.web.capacity, request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let tunnel = self.tunnel(
-                asked.ok_or(Failure::NoAnswer)?,
+                client_upgrade.ok_or(Failure::NoResponse)?,
                 upgrade::on(&mut response),
                 lease,
             );
             spawn_stream(tracing::Span::current(), tunnel);
-            return Ok(response.map(|_| Body::Own(None)));
+            return Ok(response.map(|_| Body::Local(None)));
         }
         crate::web::headers::for_client(&mut response);
         Ok(response.map(|body| Body::of_task(body, lease)))
@@ -329,7 +331,7 @@ impl Failure {
     fn response(self) -> Response<Body> {
         let (status, why) = match self {
             Self::BadHost => (StatusCode::BAD_REQUEST, "the request must name one host"),
-            Self::Connect => (StatusCode::NOT_IMPLEMENTED, "CONNECT is not passed on"),
+            Self::Connect => (StatusCode::NOT_IMPLEMENTED, "CONNECT is not supported"),
             Self::NoRoute => (
                 StatusCode::NOT_FOUND,
                 "no service has a route for this host and path",
@@ -340,13 +342,13 @@ impl Failure {
             ),
             Self::NoTask => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "no task of the service takes requests",
+                "the service has no available task",
             ),
             Self::Busy => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "too many requests are under way",
+                "too many concurrent requests",
             ),
-            Self::NoAnswer => (StatusCode::BAD_GATEWAY, "the task gave no HTTP response"),
+            Self::NoResponse => (StatusCode::BAD_GATEWAY, "the task gave no HTTP response"),
         };
         let mut response = text(status, format!("{why}\n"));
         if matches!(self, Self::Closed) {
@@ -368,7 +370,7 @@ fn to_https(authority: &str, uri: &Uri) -> Result<Response<Body>, Failure> {
 }
 
 fn text(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::Own(Some(text.into())));
+    let mut response = Response::new(Body::Local(Some(text.into())));
     *response.status_mut() = status;
     response
         .headers_mut()

@@ -1,6 +1,6 @@
-//! Decides which service a request is for: by the most exact host that has a route for it, then by the longest path.
+//! Route matching: the most specific host wins, then the longest path.
 //!
-//! **Invariant**: a path matches in whole segments. `/api` does not take `/apiary`.
+//! **Invariant**: paths match whole segments. `/api` does not match `/apiary`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ impl<T> Routes<T> {
         Self(BTreeMap::new())
     }
 
-    /// Adds a route. Of equal ones the first counts.
+    /// Adds a route. Among duplicates, the first wins.
     pub(super) fn add(&mut self, route: &Route, to: T) {
         let host = route.host.trim_start_matches('*').to_owned();
         let paths = self.0.entry(host).or_default();
@@ -24,7 +24,7 @@ impl<T> Routes<T> {
         paths.sort_by_key(|(path, _)| Reverse(path.len()));
     }
 
-    /// The place to which a request leads. `host` is in lower case and has no port.
+    /// Returns the target of a request. `host` must be in lower case and have no port.
     pub(super) fn find(&self, host: &str, path: &str) -> Option<&T> {
         self.first(host, |prefix, _| {
             let rest = strip_prefix(path, prefix);
@@ -32,7 +32,7 @@ impl<T> Routes<T> {
         })
     }
 
-    /// The best route of a host that fits, given its path and its place.
+    /// Returns the target of the host's best route for which `fits(path, target)` holds.
     pub(super) fn first(&self, host: &str, fits: impl Fn(&str, &T) -> bool) -> Option<&T> {
         let parent = host.find('.').and_then(|dot| host.get(dot..));
         let hosts = [Some(host), parent, Some("")].into_iter().flatten();
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_counts_first_and_then_the_longest_path() {
+    fn matches_by_host_then_longest_path() {
         let mut routes = Routes::new();
         for text in [
             "A.org",

@@ -1,6 +1,9 @@
 //! The services behind one port in HTTP mode.
 //!
-//! **Invariant**: a request sees one version of all routes. A change replaces them as a whole.
+//! The state machine knows only that a port is routed; it is the leader that rejects duplicate routes. If a rollback
+//! reintroduces a duplicate, the older service wins.
+//!
+//! **Invariant**: routes are replaced atomically, so a request sees one version of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +25,7 @@ pub(crate) struct Site {
     pub(crate) backends: Arc<Backends>,
     pub(super) spec: EntrySpec,
     pub(super) certificates: Arc<Certificates>,
-    /// True if the service publishes the usual port of HTTPS.
+    /// True if the service serves HTTP on port 443.
     pub(super) has_https_port: bool,
 }
 
@@ -34,7 +37,7 @@ pub(crate) struct Sites {
 }
 
 impl Site {
-    /// Creates a site, which goes on with what its service had among the sites of `before`.
+    /// Creates a site, reusing the service's backends and certificates from `before`.
     pub(crate) fn new(publisher: Publisher, before: Option<&Sites>) -> Self {
         let Publisher { service, spec } = publisher;
         let before = before.and_then(|sites| sites.all.get(&service.id));
@@ -66,20 +69,20 @@ impl Sites {
         Self { all, routes }
     }
 
-    /// Closes the connections to tasks that were idle for long.
+    /// Closes expired idle connections to tasks.
     pub(crate) fn close_idle(&self) {
         self.all
             .values()
             .for_each(|site| site.backends.close_idle());
     }
 
-    /// The site that a request is for.
+    /// Returns the site that a request is for.
     pub(super) fn find(&self, host: &str, path: &str) -> Option<Arc<Site>> {
         self.routes.find(host, path).cloned()
     }
 
-    /// The site that has the certificate for a host.
-    pub(super) fn certifying(&self, host: &str) -> Option<Arc<Site>> {
+    /// Returns the site that has the certificate for a host.
+    pub(super) fn tls_site(&self, host: &str) -> Option<Arc<Site>> {
         self.routes
             .first(host, |_, site| site.spec.tls.is_some())
             .cloned()

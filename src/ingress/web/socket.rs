@@ -21,11 +21,11 @@ use tokio::time::timeout;
 
 use crate::{keepalive, linger, lock};
 
-/// Time limit for a peer that accepts no more data. A slow reader with a large buffer can be silent for minutes.
+/// Timeout for a peer that accepts no more data. A slow reader with a large buffer can be silent for minutes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// A client that closes its sending side within this time of its request is taken to wait for the response.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_secs(1);
-/// Time limit for the next bytes of a response to a client that waits with its sending side closed.
+/// Timeout for the next bytes of a response to a client that waits with its sending side closed.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for a client that has probably left.
 const ABANDONED_TIMEOUT: Duration = Duration::from_secs(5);

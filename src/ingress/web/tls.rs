@@ -1,6 +1,6 @@
-//! The certificates of a service. Each is a secret, which a manager reads when a client first needs that version.
+//! A service's certificates. Each version is loaded from its secret on first use.
 //!
-//! **Invariant**: a certificate that works is replaced only by another one that works.
+//! **Invariant**: an invalid certificate never replaces a valid one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(super) struct Certificates(Mutex<BTreeMap<String, Loaded>>);
 
 #[derive(Debug, Default)]
 struct Loaded {
-    /// The data that was read last, good or bad.
+    /// The blob that was last loaded, valid or not.
     read: Option<BlobId>,
     config: Option<Arc<ServerConfig>>,
 }
 
 impl Certificates {
-    /// The TLS settings for a host of the service's routes.
+    /// Returns the TLS configuration for a host of the service's routes.
     pub(super) async fn config(
         &self,
         manager: &Manager,
@@ -80,12 +80,12 @@ fn config(pem: &[u8]) -> Result<ServerConfig, String> {
     Ok(config)
 }
 
-/// The warning for a service that asks for HTTPS and will have no certificate.
+/// Returns a warning if a service enables HTTPS but will have no certificate.
 pub(crate) async fn certificate_warning(manager: &Manager, service: &Service) -> Option<String> {
     let Tls::Secret(name) = service.spec.entry().tls? else {
         let is_closed = service.spec.ingress(Protocol::Tcp, 80).is_none();
         return is_closed.then(|| {
-            format!("{TLS}: the authority checks each host on port 80: publish that port too")
+            format!("{TLS}: the CA validates each host on port 80: publish that port too")
         });
     };
     let secret = manager.cluster().file_named(Kind::Secret, &name).cloned();

@@ -1,10 +1,10 @@
-//! Sends a request to the task whose turn it is, on an idle connection if there is one.
+//! Sends a request to the next task, reusing an idle connection if possible.
 //!
-//! An HTTP/2 connection also carries one request at a time, as in nginx. So a slow client blocks no other, and a task's
-//! limit on concurrent streams never applies.
+//! As in nginx, even an HTTP/2 connection carries one request at a time, so a slow client blocks no other and a task's
+//! stream limit never applies.
 //!
-//! **Invariant**: a request that a task may have seen is sent again only if it is idempotent and has no body. An idle connection
-//! keeps no task from stopping.
+//! **Invariant**: a request that a task may have seen is retried only if it is idempotent and has no body. Idle
+//! connections never delay stopping a task.
 
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
@@ -25,19 +25,19 @@ use super::body::Body;
 use super::socket::{Peer, Socket, Transport};
 use super::{Failure, MAX_HEADERS};
 use crate::backends::{Backends, Target};
-use crate::traffic::Counted;
+use crate::traffic::ActiveRequest;
 use crate::{keepalive, lock, tcp};
 
-/// Most times that one request is sent.
-const TRIES: usize = 3;
-/// Most idle connections to one task.
-const IDLE: usize = 256;
+/// Maximum number of attempts per request.
+const MAX_ATTEMPTS: usize = 3;
+/// Maximum number of idle connections to one task.
+const MAX_IDLE_CONNECTIONS: usize = 256;
 /// The time for which an idle connection is kept.
-const KEPT: Duration = Duration::from_secs(30);
-/// A server may be closing a connection that was idle for longer. Only requests that can be repeated take that risk.
-const FRESH: Duration = Duration::from_millis(900);
-/// Pause between two looks at the node of a task that has not answered.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A connection that was idle for longer may race with the server closing it, so only retryable requests use it.
+const SAFE_REUSE_AGE: Duration = Duration::from_millis(900);
+/// How often a pending request checks whether its node is down.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Limit for the size of an HTTP/2 response's headers.
 const RESPONSE_HEADER_BYTES: u32 = 256 << 10;
 
@@ -81,7 +81,7 @@ impl Sender {
         }
     }
 
-    /// The error has the request if none of it was sent.
+    /// Sends a request. On failure, returns it if none of it was written.
     async fn send(
         &mut self,
         request: Request<Body>,
@@ -96,26 +96,26 @@ impl Sender {
 
 /// The idle connections to one task. The latest is last.
 #[derive(Debug, Default)]
-pub(crate) struct Idle(Mutex<Vec<Unused>>);
+pub(crate) struct IdlePool(Mutex<Vec<IdleConnection>>);
 
 #[derive(Debug)]
-struct Unused {
+struct IdleConnection {
     sender: Sender,
     since: Instant,
     /// The thread that runs the connection. Any other one would have to wake it for each request.
     thread: ThreadId,
 }
 
-impl Idle {
-    /// Closes those that were idle for long.
+impl IdlePool {
+    /// Closes expired connections.
     pub(crate) fn close_old(&self) {
         let now = clock::instant();
-        lock(&self.0).retain(|one| !one.sender.is_closed() && now < one.since + KEPT);
+        lock(&self.0).retain(|one| !one.sender.is_closed() && now < one.since + IDLE_TIMEOUT);
     }
 
     fn take(&self, now: Instant, age: Duration, version: Version) -> Option<Sender> {
         let (thread, mut all) = (thread::current().id(), lock(&self.0));
-        let fits = |one: &Unused| {
+        let fits = |one: &IdleConnection| {
             one.thread == thread && one.sender.is_ready_for(version) && now < one.since + age
         };
         let at = all.iter().rposition(fits)?;
@@ -123,45 +123,49 @@ impl Idle {
     }
 
     fn put(&self, sender: Sender) {
-        let unused = Unused {
+        let unused = IdleConnection {
             sender,
             since: clock::instant(),
             thread: thread::current().id(),
         };
         let mut all = lock(&self.0);
-        if all.len() == IDLE {
+        if all.len() == MAX_IDLE_CONNECTIONS {
             all.remove(0);
         }
         all.push(unused);
     }
 }
 
-/// A connection to a task that one request uses. It is closed unless it is given back.
+/// A connection checked out for one request. It is closed unless released.
 #[derive(Debug)]
 pub(super) struct Lease {
     target: Target,
     sender: Sender,
-    _counted: Counted,
+    _active: ActiveRequest,
 }
 
 impl Lease {
-    pub(super) fn give_back(self) {
+    pub(super) fn release(self) {
         if !self.sender.is_closed() {
             self.target.idle.put(self.sender);
         }
     }
 }
 
-/// Returns the response of a task, using the request's version of HTTP. `room` limits the connections to all tasks.
+/// Sends a request to a task, using the request's HTTP version. `capacity` limits the connections to all tasks.
 pub(super) async fn send(
     backends: &Backends,
-    room: &Arc<Semaphore>,
+    capacity: &Arc<Semaphore>,
     mut request: Request<Body>,
 ) -> Result<(Response<Incoming>, Lease), Failure> {
-    let (counted, version) = (backends.count(), request.version());
-    for tried in 0..TRIES {
+    let (active, version) = (backends.count(), request.version());
+    for tried in 0..MAX_ATTEMPTS {
         let (now, copy) = (clock::instant(), repeatable(&request));
-        let age = if copy.is_some() { KEPT } else { FRESH };
+        let age = if copy.is_some() {
+            IDLE_TIMEOUT
+        } else {
+            SAFE_REUSE_AGE
+        };
         let first = backends.first(now);
         let idle = first
             .as_ref()
@@ -170,29 +174,29 @@ pub(super) async fn send(
         let is_new = idle.is_none();
         let (target, mut sender) = match (first, idle) {
             (Some(target), Some(sender)) => (target, sender),
-            (first, _) => Box::pin(open(backends, room, first, version)).await?,
+            (first, _) => Box::pin(open(backends, capacity, first, version)).await?,
         };
         let unsent = tokio::select! {
             biased;
             sent = sender.send(request) => match sent {
-                Ok(response) => return Ok((response, Lease { target, sender, _counted: counted })),
+                Ok(response) => return Ok((response, Lease { target, sender, _active: active })),
                 Err(unsent) => unsent.map(|request| *request),
             },
             () = until_lost(&target), if copy.is_some() && target.host.is_up() => None,
         };
-        tracing::debug!(container = %target.backend.container, "a task did not answer a request");
-        request = unsent.or(copy).ok_or(Failure::NoAnswer)?;
+        tracing::debug!(container = %target.backend.container, "upstream request failed");
+        request = unsent.or(copy).ok_or(Failure::NoResponse)?;
         if is_new {
             backends.eject(target.backend);
         }
     }
-    Err(Failure::NoAnswer)
+    Err(Failure::NoResponse)
 }
 
-/// A copy of a request that does no harm if it arrives twice.
+/// Clones a request if it is safe to retry.
 fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
     (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
-        let mut copy = Request::new(Body::Own(None));
+        let mut copy = Request::new(Body::Local(None));
         *copy.method_mut() = request.method().clone();
         *copy.uri_mut() = request.uri().clone();
         *copy.version_mut() = request.version();
@@ -203,17 +207,17 @@ fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
 
 async fn until_lost(target: &Target) {
     while target.host.is_up() {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn open(
     backends: &Backends,
-    room: &Arc<Semaphore>,
+    capacity: &Arc<Semaphore>,
     first: Option<Target>,
     version: Version,
 ) -> Result<(Target, Sender), Failure> {
-    let permit = Arc::clone(room)
+    let permit = Arc::clone(capacity)
         .try_acquire_owned()
         .map_err(|_| Failure::Busy)?;
     let (target, stream) = connect(backends, first).await.ok_or(Failure::NoTask)?;
@@ -227,13 +231,13 @@ async fn open(
         }
     });
     let sender = Sender::start(transport, version).await;
-    Ok((target, sender.map_err(|_| Failure::NoAnswer)?))
+    Ok((target, sender.map_err(|_| Failure::NoResponse)?))
 }
 
 /// Connects to `first`, or else to any task. Waits for one that may soon accept.
 async fn connect(backends: &Backends, first: Option<Target>) -> Option<(Target, TcpStream)> {
     if let Some(target) = first {
-        match tcp::attempt(&target, tcp::ATTEMPT).await {
+        match tcp::attempt(&target, tcp::CONNECT_TIMEOUT).await {
             Ok(stream) => return Some((target, stream)),
             Err(_) => backends.eject(target.backend),
         }
@@ -241,7 +245,7 @@ async fn connect(backends: &Backends, first: Option<Target>) -> Option<(Target, 
     let mut waiting = None;
     loop {
         let connected = tcp::connect_now(backends).await;
-        if connected.is_some() || !backends.will_answer(&mut waiting).await {
+        if connected.is_some() || !backends.wait_for_retry(&mut waiting).await {
             return connected;
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 use tracing::instrument::{Instrument as _, Instrumented};
 
-pub use crate::spawn::pinned_pool::Lanes;
+pub use crate::spawn::pinned_pool::PinnedPool;
 
 type BoxedTask = BoxFuture<'static, ()>;
 
@@ -57,7 +57,7 @@ impl Tasks {
         let task = task.instrument(span);
         match Process::current() {
             None => drop(running.spawn(task)),
-            Some(process) => process.note(running.spawn(process.clone().hold(task))),
+            Some(process) => process.track(running.spawn(process.clone().supervise(task))),
         }
     }
 
@@ -76,14 +76,14 @@ impl Tasks {
     pub async fn stop_and_wait(
         &self,
         others: impl Future<Output = ()>,
-        patience: Duration,
+        timeout: Duration,
     ) -> usize {
         self.stop();
         let mut running =
             std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
         let tasks = async { while running.join_next().await.is_some() {} };
         let all = async { tokio::join!(others, tasks) };
-        if tokio::time::timeout(patience, all).await.is_ok() {
+        if tokio::time::timeout(timeout, all).await.is_ok() {
             return 0;
         }
         let left = running.len();
@@ -140,8 +140,8 @@ fn spawn(span: tracing::Span, task: BoxedTask) -> JoinHandle<()> {
     let Some(process) = Process::current() else {
         return tokio::spawn(task);
     };
-    let handle = tokio::spawn(process.clone().hold(task));
-    process.note(handle.abort_handle());
+    let handle = tokio::spawn(process.clone().supervise(task));
+    process.track(handle.abort_handle());
     handle
 }
 
@@ -199,7 +199,7 @@ impl Process {
         PROCESS.try_with(Self::clone).ok()
     }
 
-    fn note(&self, task: AbortHandle) {
+    fn track(&self, task: AbortHandle) {
         let mut members = self.lock();
         // A destructor that runs during the kill may still start a task.
         if members.killed {
@@ -213,7 +213,7 @@ impl Process {
     }
 
     /// Runs `task` in this process, and records its panic message if it panics.
-    async fn hold(self, task: Instrumented<BoxedTask>) {
+    async fn supervise(self, task: Instrumented<BoxedTask>) {
         let members = self.clone();
         let ended = AssertUnwindSafe(PROCESS.scope(self, task))
             .catch_unwind()
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_ends_with_all_that_it_has_spawned() {
+    async fn kill_aborts_all_descendant_tasks() {
         let (alive, mut left) = tokio::sync::mpsc::channel::<()>(1);
         let process = Process::new();
         let (inner, tasks) = (alive.clone(), Tasks::new());
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_in_a_process_is_told() {
+    async fn process_records_panics() {
         let process = Process::new();
         let ended = process
             .enter(to_its_end(async { panic!("of {}", "mine") }))

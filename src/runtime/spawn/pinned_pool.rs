@@ -1,9 +1,9 @@
-//! Threads that each run their own tasks and watch their own sockets.
+//! A thread-per-core pool of single-threaded runtimes.
 //!
-//! The main runtime moves tasks between threads, and one thread at a time watches all sockets. For tasks that wake each other several
-//! times in a request and do little in between, those hand-overs cost more than the work.
+//! The main runtime moves tasks between threads and has one I/O driver. For tasks that wake each other several times
+//! per request and do little in between, those handoffs cost more than the work.
 //!
-//! **Invariant**: a task stays on its thread, and so does all that it spawns.
+//! **Invariant**: a task and everything that it spawns stay on one thread.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,32 +13,32 @@ use tokio::sync::mpsc;
 
 use super::BoxedTask;
 
-/// Most tasks that wait for one thread to take them.
-const WAITING: usize = 256;
+/// Capacity of each thread's queue of new tasks.
+const QUEUE_CAPACITY: usize = 256;
 
-/// A thread for each core. They begin with the first task, and end when this is dropped.
+/// One thread per core. The threads start with the first task and exit when the pool is dropped.
 #[derive(Debug, Default)]
-pub struct Lanes {
+pub struct PinnedPool {
     all: OnceLock<Vec<mpsc::Sender<BoxedTask>>>,
     next: AtomicUsize,
 }
 
-impl Lanes {
-    /// Starts a task on the thread whose turn it is. If that thread could not start, runs the task here.
+impl PinnedPool {
+    /// Spawns a task on the next thread in round-robin order. Runs it inline if that thread failed to start.
     pub async fn start(&self, task: impl Future<Output = ()> + Send + 'static) {
         let cores = || thread::available_parallelism().map_or(1, usize::from);
         let all = self
             .all
-            .get_or_init(|| (0..cores()).map(|_| lane()).collect());
-        let turn = self.next.fetch_add(1, Ordering::Relaxed) % all.len();
-        if let Err(refused) = all[turn].send(Box::pin(task)).await {
+            .get_or_init(|| (0..cores()).map(|_| spawn_worker()).collect());
+        let index = self.next.fetch_add(1, Ordering::Relaxed) % all.len();
+        if let Err(refused) = all[index].send(Box::pin(task)).await {
             refused.0.await;
         }
     }
 }
 
-fn lane() -> mpsc::Sender<BoxedTask> {
-    let (sender, tasks) = mpsc::channel(WAITING);
+fn spawn_worker() -> mpsc::Sender<BoxedTask> {
+    let (sender, tasks) = mpsc::channel(QUEUE_CAPACITY);
     let builder = thread::Builder::new().name("lane".to_owned());
     if let Err(error) = builder.spawn(|| run(tasks)) {
         tracing::warn!(%error, "a thread did not start");
@@ -67,18 +67,18 @@ mod tests {
     use crate::spawn::to_its_end;
 
     #[tokio::test]
-    async fn tasks_take_turns_and_keep_what_they_spawn() {
+    async fn tasks_are_distributed_and_children_stay_on_their_thread() {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (lanes, (tell, mut told)) = (Lanes::default(), mpsc::channel(1));
+        let (workers, (sender, mut receiver)) = (PinnedPool::default(), mpsc::channel(1));
         let mut threads = HashSet::from([thread::current().id()]);
         for _ in 0..2 * cores {
-            let tell = tell.clone();
+            let sender = sender.clone();
             let task = async move {
                 let child = to_its_end(async { thread::current().id() }).await;
-                let _ = tell.send((thread::current().id(), child)).await;
+                let _ = sender.send((thread::current().id(), child)).await;
             };
-            lanes.start(task).await;
-            let (own, child) = told.recv().await.expect("it has run");
+            workers.start(task).await;
+            let (own, child) = receiver.recv().await.expect("it has run");
             assert_eq!(child, Some(own));
             threads.insert(own);
         }

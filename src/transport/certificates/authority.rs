@@ -1,8 +1,8 @@
-//! The cluster's certificate authority.
+//! The cluster's certificate authority (CA).
 //!
-//! Keys are ECDSA P-256, which every TLS client knows. Times and serial numbers are arguments.
+//! Keys are ECDSA P-256, which every TLS client supports. The caller supplies times and serial numbers.
 //!
-//! **Invariant**: a certificate for a client is none for a server, and the other way round.
+//! **Invariant**: a client certificate is never valid for a server, or vice versa.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-/// Every certificate is valid from this long before it is signed, since clocks differ.
+/// Certificates are backdated by this much to allow for clock skew.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The validity of a manager's certificate. Each connection gets a new one.
 const SERVER_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// The reason why a certificate cannot be signed.
+/// A failure to issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The client's request cannot be used.
@@ -30,22 +30,22 @@ pub enum Error {
         "the certificate request cannot be used: {0} (it must be PEM, as `openssl req -new` writes it)"
     )]
     Request(rcgen::Error),
-    /// The authority's key cannot be decrypted.
+    /// The CA's key cannot be decrypted.
     #[error("the key of the cluster's certificate authority cannot be used: {0}")]
     Sealed(Unsealable),
-    /// The authority's own key or certificate does not work.
+    /// The CA's own key or certificate does not work.
     #[error("the cluster's certificate authority cannot sign: {0}")]
     Authority(#[from] rcgen::Error),
 }
 
-/// Signs certificates in the name of the cluster.
+/// Issues the cluster's certificates.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: String,
 }
 
-/// The parts of a new authority that must be kept.
+/// The parts of a new CA to persist.
 pub struct NewAuthority {
     /// Its certificate, as PEM.
     pub certificate: String,
@@ -54,7 +54,7 @@ pub struct NewAuthority {
 }
 
 impl Authority {
-    /// Creates the authority of a cluster. Its certificate does not expire.
+    /// Creates the CA of a cluster. Its certificate does not expire.
     pub fn create(
         cluster: ClusterId,
         serial: Serial,
@@ -62,7 +62,7 @@ impl Authority {
     ) -> Result<NewAuthority, Error> {
         let key = KeyPair::generate()?;
         let mut params = params(&format!("Flotilla cluster {cluster}"), serial, now);
-        // RFC 5280 has this date for certificates without an end.
+        // RFC 5280 uses this date for certificates that never expire.
         params.not_after = date_time_ymd(9999, 12, 31) + (DAY - Duration::from_secs(1));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -73,7 +73,7 @@ impl Authority {
         })
     }
 
-    /// Opens an authority that [`Authority::create`] made.
+    /// Loads a CA from the output of [`Authority::create`].
     pub fn open(certificate: String, key: &[u8]) -> Result<Self, Error> {
         let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::try_from(key)?)?;
         Ok(Self {
@@ -82,7 +82,7 @@ impl Authority {
         })
     }
 
-    /// The authority's certificate, as PEM. Clients check a manager's certificate with it.
+    /// Returns the CA's certificate, as PEM. Clients check a manager's certificate with it.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
@@ -147,7 +147,7 @@ impl Authority {
     }
 }
 
-/// The parameters that all certificates share.
+/// Returns the parameters that all certificates share.
 fn params(name: &str, serial: Serial, now: Timestamp) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -155,7 +155,7 @@ fn params(name: &str, serial: Serial, now: Timestamp) -> CertificateParams {
     params.serial_number = Some(serial.as_bytes().to_vec().into());
     params.not_before = date_time_ymd(1970, 1, 1) + since_epoch(now) - DAY;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // Strict clients want it, such as Python 3.13.
+    // Required by strict clients such as Python 3.13.
     params.use_authority_key_identifier_extension = true;
     params
 }

@@ -1,6 +1,6 @@
-//! The TLS settings with which a manager meets browsers, or the proxy in front of them.
+//! The dashboard's TLS configuration, for browsers or a reverse proxy.
 //!
-//! **Invariant**: no browser is asked for a certificate. With a proxy, nobody else comes in.
+//! **Invariant**: browsers are never prompted for a certificate. If a proxy is configured, only it can connect.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -17,7 +17,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, DistinguishedName, ServerConfig};
 
 use super::authority::{self, Authority};
-use super::files::{BadFile, FromFiles, TlsFiles, bad_key, certificates, private_key, read};
+use super::files::{BadFile, Reloading, TlsFiles, bad_key, certificates, private_key, read};
 use super::names::{HostNames, server_names};
 use super::server::{Error, provider, settings};
 use crate::verify_signatures;
@@ -32,11 +32,11 @@ pub struct BrowserServer {
 #[derive(Debug)]
 enum Source {
     Signed(Arc<CertifiedKey>),
-    Files(Box<FromFiles<CertifiedKey>>),
+    Files(Box<Reloading<CertifiedKey>>),
 }
 
 impl BrowserServer {
-    /// Has the cluster's authority sign one certificate for all connections: a browser asks again about each new one.
+    /// Issues one certificate from the cluster CA for all connections, since browsers warn again about each new one.
     pub fn of_cluster(
         authority: &Authority,
         names: &[String],
@@ -54,9 +54,9 @@ impl BrowserServer {
         Ok(Self::new(Source::Signed(Arc::new(certified))))
     }
 
-    /// Uses the `cert.pem` and `key.pem` in a folder, as they are at each connection.
+    /// Uses `cert.pem` and `key.pem` in `dir`, and reloads them when they change.
     pub fn of_files(dir: &Path) -> Result<Self, Error> {
-        let files = FromFiles::new(TlsFiles::within(dir), from_files);
+        let files = Reloading::new(TlsFiles::within(dir), from_files);
         files.current()?;
         Ok(Self::new(Source::Files(Box::new(files))))
     }
@@ -77,7 +77,7 @@ impl BrowserServer {
         Ok(Self { verifier, ..self })
     }
 
-    /// The settings for a connection.
+    /// Returns the configuration for a new connection.
     pub fn config(&self) -> Result<Arc<ServerConfig>, Error> {
         let certified = match &self.certificate {
             Source::Signed(certified) => Arc::clone(certified),
@@ -98,7 +98,7 @@ fn from_files(files: &TlsFiles) -> Result<CertifiedKey, BadFile> {
     CertifiedKey::from_der(chain, key, &provider()).map_err(|error| bad_key(files, &error))
 }
 
-/// Accepts exactly the known certificates, whoever signed them.
+/// Accepts only the pinned certificates, regardless of issuer.
 #[derive(Debug)]
 struct Pinned {
     known: Vec<CertificateDer<'static>>,

@@ -1,6 +1,6 @@
-//! The content of the three TLS files, so that a machine without the files can use them.
+//! The contents of an engine's TLS files, for sharing with managers that lack them.
 //!
-//! **Invariant**: the private key is never shown, and leaves this process only encrypted.
+//! **Invariant**: the private key is never logged, and leaves this process only encrypted.
 
 use std::fmt;
 
@@ -16,11 +16,11 @@ use x509_parser::parse_x509_certificate;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct TlsContent {
-    /// The authorities that the other side's certificate must be from.
+    /// The CAs trusted for the peer's certificate.
     pub ca: String,
-    /// The own certificate.
+    /// The local certificate.
     pub cert: String,
-    /// The own private key.
+    /// The local private key.
     pub key: String,
 }
 
@@ -43,13 +43,13 @@ impl TlsContent {
         serde_json::from_slice(&plain).ok()
     }
 
-    /// Returns true if these files should take the place of `former` ones. An old folder on another machine must not bring
-    /// back a certificate that was renewed.
+    /// Returns true if these files should replace `former`. A stale directory on another manager must not undo a
+    /// renewal.
     pub fn replace(&self, former: Option<&Self>) -> bool {
         former.is_none_or(|former| self != former && self.valid_from() >= former.valid_from())
     }
 
-    /// The beginning of the certificate's validity.
+    /// Returns the beginning of the certificate's validity.
     fn valid_from(&self) -> Option<Timestamp> {
         let certificate = CertificateDer::from_pem_slice(self.cert.as_bytes()).ok()?;
         let (_, certificate) = parse_x509_certificate(&certificate).ok()?;
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_their_own_node_opens_them() {
+    fn encrypted_files_are_bound_to_their_node() {
         let seal = Seal::new(&[7; KEY_BYTES]);
         let (node, other) = (NodeId::from_bytes([1; 16]), NodeId::from_bytes([2; 16]));
         let files = files(2027);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_folder_brings_nothing_back() {
+    fn stale_files_do_not_replace_renewed_ones() {
         let (old, new, also_new) = (files(2026), files(2027), files(2027));
         for (found, former, expected) in [
             (&old, None, true),

@@ -1,6 +1,6 @@
-//! PEM files of certificates and keys, and values made from them.
+//! Loads certificates and keys from PEM files.
 //!
-//! **Invariant**: a file that has changed is read again before its content is used.
+//! **Invariant**: a changed file is reloaded before its next use.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub struct BadFile {
 }
 
 impl BadFile {
-    /// Says what is wrong with a file.
+    /// Creates an error for `path`.
     pub fn new(path: &Path, why: impl fmt::Display) -> Self {
         Self {
             path: path.to_owned(),
@@ -35,16 +35,16 @@ impl BadFile {
 /// The three files of one side of a TLS connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities that the other side's certificate must be from.
+    /// The CAs trusted for the peer's certificate.
     pub ca: PathBuf,
-    /// The own certificate.
+    /// The local certificate.
     pub certificate: PathBuf,
-    /// The own private key.
+    /// The local private key.
     pub key: PathBuf,
 }
 
 impl TlsFiles {
-    /// The files in a folder, named as docker names them.
+    /// Returns the paths in `dir`, using Docker's file names.
     pub fn within(dir: &Path) -> Self {
         Self {
             ca: dir.join("ca.pem"),
@@ -53,7 +53,7 @@ impl TlsFiles {
         }
     }
 
-    /// Reads the files. Says nothing about whether they can be used.
+    /// Reads the files without validating them.
     pub fn read(&self) -> Result<TlsContent, BadFile> {
         Ok(TlsContent {
             ca: read(&self.ca)?,
@@ -73,37 +73,37 @@ impl TlsFiles {
 
 pub(super) fn read(path: &Path) -> Result<String, BadFile> {
     let bytes = std::fs::read(path).map_err(|error| BadFile::new(path, error))?;
-    // What is between PEM blocks does not matter.
+    // Text between PEM blocks is ignored, so it need not be UTF-8.
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// The files' modification times, lengths and inode numbers. A rewritten file changes at least one of them.
 type Stamp = [Option<(SystemTime, u64, u64)>; 3];
 
-/// A value made from files, and made again once they have changed.
-pub struct FromFiles<T> {
+/// A value loaded from files, and reloaded when they change.
+pub struct Reloading<T> {
     files: TlsFiles,
-    make: fn(&TlsFiles) -> Result<T, BadFile>,
+    load: fn(&TlsFiles) -> Result<T, BadFile>,
     last: Mutex<Option<(Stamp, Arc<T>)>>,
 }
 
-impl<T> fmt::Debug for FromFiles<T> {
+impl<T> fmt::Debug for Reloading<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("FromFiles").field(&self.files).finish()
     }
 }
 
-impl<T> FromFiles<T> {
-    /// Reads nothing yet.
-    pub fn new(files: TlsFiles, make: fn(&TlsFiles) -> Result<T, BadFile>) -> Self {
+impl<T> Reloading<T> {
+    /// Creates a value that is loaded on first use.
+    pub fn new(files: TlsFiles, load: fn(&TlsFiles) -> Result<T, BadFile>) -> Self {
         Self {
             files,
-            make,
+            load,
             last: Mutex::default(),
         }
     }
 
-    /// The value from the files as they are now.
+    /// Returns the value, reloading it if the files have changed.
     pub fn current(&self) -> Result<Arc<T>, BadFile> {
         // The stamp is taken before the files are read. A file that changes in between is read again next time.
         let stamp = self.files.stamp();
@@ -113,30 +113,30 @@ impl<T> FromFiles<T> {
         {
             return Ok(Arc::clone(value));
         }
-        let value = Arc::new((self.make)(&self.files)?);
+        let value = Arc::new((self.load)(&self.files)?);
         *last = Some((stamp, Arc::clone(&value)));
         Ok(value)
     }
 
-    /// The value from the files as they are now, or as they were when they could last be used.
+    /// Like [`Self::current`], but falls back to the last valid value.
     pub fn current_or_last(&self) -> Result<Arc<T>, BadFile> {
         self.current().or_else(|error| match self.last() {
             Some(last) => {
-                tracing::warn!(%error, "changed TLS files cannot be used: the former ones still count");
+                tracing::warn!(%error, "changed TLS files cannot be used: keeping the previous ones");
                 Ok(last)
             }
             None => Err(error),
         })
     }
 
-    /// The last value that could be made, even if the files have changed since.
+    /// Returns the last valid value without checking the files.
     pub fn last(&self) -> Option<Arc<T>> {
         let last = self.last.lock();
         last.as_ref().map(|(_, value)| Arc::clone(value))
     }
 }
 
-/// Reads the authorities in a file with this content.
+/// Parses CA certificates. `path` is for error messages.
 pub(crate) fn roots(path: &Path, pem: &str) -> Result<RootCertStore, BadFile> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path, pem)? {
@@ -148,7 +148,7 @@ pub(crate) fn roots(path: &Path, pem: &str) -> Result<RootCertStore, BadFile> {
     Ok(roots)
 }
 
-/// Reads the certificates in a file with this content: at least one.
+/// Parses one or more certificates. `path` is for error messages.
 pub(crate) fn certificates(
     path: &Path,
     pem: &str,
@@ -165,7 +165,7 @@ pub(crate) fn certificates(
     }
 }
 
-/// Reads the private key in a file with this content.
+/// Parses a private key. `path` is for error messages.
 pub(crate) fn private_key(path: &Path, pem: &str) -> Result<PrivateKeyDer<'static>, BadFile> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| {
         let why = "it has no private key in PEM form (one with a pass phrase cannot be used)";

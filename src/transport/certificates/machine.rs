@@ -1,4 +1,4 @@
-//! Reads what this machine is called.
+//! Discovers this machine's host names and address.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
@@ -16,9 +16,9 @@ impl HostNames {
     }
 }
 
-/// The address from which this machine reaches others: towards other networks or, without a way there, in its own one.
+/// Returns the source address of the default route or, without one, of the local network.
 pub fn outward_address() -> Option<Ipv4Addr> {
-    // An address for documentation, which nobody has.
+    // TEST-NET-1 is unassigned, so it selects the default route.
     let elsewhere = Ipv4Addr::new(192, 0, 2, 1);
     address_towards(elsewhere).or_else(|| {
         let routes = std::fs::read_to_string("/proc/net/route").ok()?;
@@ -26,7 +26,7 @@ pub fn outward_address() -> Option<Ipv4Addr> {
     })
 }
 
-/// The address that a packet to `target` would come from. Sends none.
+/// Returns the address that a packet to `target` would come from. Sends none.
 fn address_towards(target: Ipv4Addr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((target, 9)).ok()?;
@@ -36,14 +36,14 @@ fn address_towards(target: Ipv4Addr) -> Option<Ipv4Addr> {
     }
 }
 
-/// The first address of each network in `/proc/net/route`, but for the networks of containers and virtual machines.
+/// Returns the first address of each network in `/proc/net/route`, except container and VM networks.
 fn neighbours(routes: &str) -> impl Iterator<Item = Ipv4Addr> {
     const INTERNAL: [&str; 4] = ["docker", "br-", "veth", "virbr"];
     routes.lines().skip(1).filter_map(|route| {
         let mut fields = route.split_whitespace();
         let (interface, network) = (fields.next()?, fields.next()?);
         let is_internal = INTERNAL.iter().any(|prefix| interface.starts_with(prefix));
-        // The kernel prints the bytes of the address as one number of this machine.
+        // The kernel prints the address as a native-endian integer.
         let network = u32::from_str_radix(network, 16).ok()?.to_ne_bytes();
         let first = u32::from_be_bytes(network).checked_add(1)?;
         (!is_internal).then(|| Ipv4Addr::from(first))

@@ -1,19 +1,19 @@
-//! Certificates: the cluster's own authority signs them, and an operator's own files may take their place.
+//! TLS certificates, issued by the cluster CA or supplied by the operator.
 //!
-//! | file | what |
+//! | module | purpose |
 //! | --- | --- |
-//! | `authority.rs` | signs the certificates of clients and managers |
-//! | `machine.rs` | reads what this machine is called |
-//! | `names.rs` | the names for which a manager needs a certificate, and the address that clients are told |
-//! | `server.rs` | the TLS settings with which a manager meets its clients |
-//! | `browsers.rs` | those with which it meets browsers, or their proxy |
-//! | `signatures.rs` | the part of a verifier that is the same for clients and servers |
-//! | `request.rs` | a client's key and its request for a certificate |
-//! | `subject.rs` | reads serial number and name from a certificate |
-//! | `files.rs` | PEM files, read again when they change |
-//! | `content.rs` | their content, encrypted for machines without the files |
+//! | `authority` | issues client and server certificates |
+//! | `machine` | discovers the local host names |
+//! | `names` | subject alternative names and the advertised address |
+//! | `server` | the API's TLS configuration |
+//! | `browsers` | the dashboard's TLS configuration |
+//! | `signatures` | signature checks shared by custom verifiers |
+//! | `request` | certificate signing requests |
+//! | `subject` | parses a certificate's serial number and name |
+//! | `files` | loads and reloads PEM files |
+//! | `content` | encrypts TLS files for other managers |
 //!
-//! **Invariant**: no private key is ever shown or logged.
+//! **Invariant**: private keys are never displayed or logged.
 
 mod authority;
 mod browsers;
@@ -30,7 +30,7 @@ pub use authority::{Authority, Error as AuthorityError, NewAuthority};
 pub use browsers::BrowserServer;
 pub use content::TlsContent;
 pub use files::{BadFile, TlsFiles};
-pub(crate) use files::{FromFiles, bad_key, certificates, private_key, roots};
+pub(crate) use files::{Reloading, bad_key, certificates, private_key, roots};
 pub use machine::outward_address;
 pub use names::is_name;
 pub use names::{HostNames, advertised};

@@ -1,12 +1,12 @@
 //! The names by which clients reach a manager.
 //!
-//! A certificate names only what is the machine's own or was given by an operator, never what a client asks for: else a
-//! web page could have its own name lead here.
+//! A certificate contains only the machine's names and those that the operator configured. Including the name that a
+//! client requests would allow DNS rebinding.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// What a machine is called.
+/// A machine's names and address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostNames {
     /// Its host name.
@@ -18,7 +18,7 @@ pub struct HostNames {
 }
 
 impl HostNames {
-    /// The host name, and its aliases in `/etc/hosts`.
+    /// Returns the host name, and its aliases in `/etc/hosts`.
     fn all(&self) -> impl Iterator<Item = &str> {
         let lines = self.hosts_file.lines();
         let lines = lines.map(|line| line.split('#').next().unwrap_or_default());
@@ -28,9 +28,9 @@ impl HostNames {
     }
 }
 
-/// The names and addresses that a manager's certificate needs for a client that came in by the address `local`.
+/// Returns the subject alternative names for a connection accepted on `local`.
 pub(super) fn server_names(host: &HostNames, given: &[String], local: IpAddr) -> BTreeSet<String> {
-    // Tunnels end at this machine, and their other ends are called so.
+    // Clients that use a tunnel connect to a loopback name.
     let everywhere = [
         "localhost".to_owned(),
         Ipv4Addr::LOCALHOST.to_string(),
@@ -51,10 +51,10 @@ pub fn is_name(text: &str) -> bool {
     rustls::pki_types::ServerName::try_from(name).is_ok()
 }
 
-/// The `HOST:PORT` that clients elsewhere are told, for a manager that listens for TLS on these addresses.
+/// Returns the `HOST:PORT` to advertise to remote clients, given the TLS listeners.
 pub fn advertised(listeners: &[SocketAddr], given: &[String], host: &HostNames) -> Option<String> {
-    let is_far = |listener: &&SocketAddr| !listener.ip().to_canonical().is_loopback();
-    let listener = listeners.iter().find(is_far).or(listeners.first())?;
+    let is_remote = |listener: &&SocketAddr| !listener.ip().to_canonical().is_loopback();
+    let listener = listeners.iter().find(is_remote).or(listeners.first())?;
     let name = match given.iter().find(|name| !name.starts_with("*.")) {
         Some(given) => given.clone(),
         None if !listener.ip().is_unspecified() => listener.ip().to_string(),
@@ -113,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_told_an_address_that_others_can_reach() {
+    fn advertises_a_remotely_reachable_address() {
         let check = |listeners: &[&str], given: &[&str], host: &HostNames, expected: &str| {
             let listeners: Vec<_> = listeners.iter().map(|at| at.parse().expect(at)).collect();
             let given: Vec<_> = given.iter().map(|&name| name.to_owned()).collect();
-            let told = advertised(&listeners, &given, host);
-            assert_eq!(told.unwrap_or_default(), expected);
+            let actual = advertised(&listeners, &given, host);
+            assert_eq!(actual.unwrap_or_default(), expected);
         };
         check(&[], &[], &host(), "");
         check(&["0.0.0.0:2376"], &[], &host(), "10.0.0.1:2376");

@@ -1,10 +1,10 @@
-//! The TLS settings with which a manager meets its clients.
+//! The TLS configuration of the API listener.
 //!
-//! With the cluster's own authority, each connection gets a certificate that is signed for it. So none is ever out of
-//! date or lacks an address that the machine has by now. Its key lives as long as the process and is on no disk.
+//! With the cluster CA, a certificate is issued for each connection, so it is never expired or missing a new address.
+//! Its key exists only in memory.
 //!
-//! **Invariant**: no client comes in without a certificate, and none by the session of an earlier connection, which
-//! would skip the checks.
+//! **Invariant**: every client must present a certificate. Session resumption is disabled, since it would skip
+//! verification.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -21,21 +21,21 @@ use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{CertificateError, DistinguishedName, RootCertStore, ServerConfig};
 
 use super::authority::Authority;
-use super::files::{BadFile, FromFiles, TlsFiles, bad_key, certificates, private_key, roots};
+use super::files::{BadFile, Reloading, TlsFiles, bad_key, certificates, private_key, roots};
 use super::names::{HostNames, server_names};
 use super::subject::Subject;
 use crate::verify_signatures;
 
-/// Returns true if the client with this certificate may come in.
+/// Returns true if the certificate with this serial number is authorised.
 pub type Admits = Arc<dyn Fn(Serial) -> bool + Send + Sync>;
 
-/// The reason why there are no TLS settings.
+/// A failure to build the TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster's authority cannot sign.
+    /// The cluster's CA cannot sign.
     #[error(transparent)]
     Authority(#[from] super::authority::Error),
-    /// TLS refuses the certificates.
+    /// rustls rejected the certificates.
     #[error("the manager's certificate cannot be used: {0}")]
     Tls(#[from] rustls::Error),
     /// An operator's file cannot be used.
@@ -46,16 +46,16 @@ pub enum Error {
 /// The server's side of TLS connections.
 #[derive(Debug)]
 pub enum Server {
-    /// With certificates of the cluster's own authority.
+    /// Uses the cluster CA.
     Cluster(Box<ClusterServer>),
-    /// With an operator's own files.
-    Files(FromFiles<ServerConfig>),
+    /// Uses the operator's files.
+    Files(Reloading<ServerConfig>),
 }
 
 /// Signs a certificate for each connection.
 pub struct ClusterServer {
     authority: Authority,
-    /// Names that an operator has given.
+    /// Additional names from the operator.
     names: Vec<String>,
     key: KeyPair,
     signing_key: Arc<dyn SigningKey>,
@@ -70,7 +70,7 @@ impl fmt::Debug for ClusterServer {
 }
 
 impl Server {
-    /// Uses the cluster's authority. `names` are names of this manager that the machine does not know.
+    /// Uses the cluster CA. `names` are added to the machine's own.
     pub fn of_cluster(
         authority: Authority,
         names: Vec<String>,
@@ -82,7 +82,7 @@ impl Server {
         let signing_key = provider.key_provider.load_private_key(signing_key)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.certificate_der()?)?;
-        let verifier = Arc::new(Recorded {
+        let verifier = Arc::new(RevocationVerifier {
             signed: verifier(roots, &provider)?,
             admits,
             provider: Arc::clone(&provider),
@@ -97,9 +97,9 @@ impl Server {
         })))
     }
 
-    /// Uses an operator's own files, as they are at each connection.
+    /// Uses the operator's files, and reloads them when they change.
     pub fn of_files(files: TlsFiles) -> Self {
-        Self::Files(FromFiles::new(files, from_files))
+        Self::Files(Reloading::new(files, from_files))
     }
 
     /// Returns true if clients need certificates of the cluster.
@@ -107,7 +107,7 @@ impl Server {
         matches!(self, Self::Cluster(_))
     }
 
-    /// The settings for a connection that came in by the address `local` at the time `now`.
+    /// Returns the configuration for a connection accepted on `local`.
     pub fn config(
         &self,
         host: &HostNames,
@@ -161,7 +161,7 @@ fn verifier(
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, rustls::Error> {
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
-        // With hints, a client with a certificate of another authority would send none, and be told that it has none.
+        // With hints, a client whose certificate is from another CA would send none and get a misleading error.
         .clear_root_hint_subjects()
         .build()
         .map_err(|error| rustls::Error::General(error.to_string()))
@@ -182,19 +182,19 @@ pub(super) fn settings(
 }
 
 /// Accepts only certificates that the cluster has on record.
-struct Recorded {
+struct RevocationVerifier {
     signed: Arc<dyn ClientCertVerifier>,
     admits: Admits,
     provider: Arc<CryptoProvider>,
 }
 
-impl fmt::Debug for Recorded {
+impl fmt::Debug for RevocationVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Recorded")
     }
 }
 
-impl ClientCertVerifier for Recorded {
+impl ClientCertVerifier for RevocationVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.signed.root_hint_subjects()
     }

@@ -1,7 +1,6 @@
-//! The part of a certificate verifier that is the same for clients and for servers: the other side has the key of its certificate.
+//! Handshake signature checks, shared by the custom certificate verifiers.
 
-/// Writes the methods of a `ClientCertVerifier` or `ServerCertVerifier` that check signatures. The type needs a field
-/// `provider`.
+/// Implements the signature methods of `ClientCertVerifier` or `ServerCertVerifier`. The type needs a `provider` field.
 #[macro_export]
 macro_rules! verify_signatures {
     () => {

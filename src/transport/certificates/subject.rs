@@ -1,4 +1,4 @@
-//! Reads from a certificate whose it is.
+//! Parses the subject of a certificate.
 
 use flotilla_model::Serial;
 use x509_parser::parse_x509_certificate;
@@ -6,7 +6,7 @@ use x509_parser::parse_x509_certificate;
 /// The owner of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
-    /// The serial number, if it is one that a cluster gives.
+    /// The serial number, if it has the format that the cluster CA issues.
     pub serial: Option<Serial>,
     /// The common name; empty if there is none.
     pub name: String,

@@ -1,7 +1,7 @@
 //! Finds out whether the host of an ssh endpoint is running, without its engine.
 //!
-//! A TCP connection to sshd is enough, and does not stall with the shared login when packets are lost. Behind a jump host or a
-//! proxy command only `ssh` itself reaches the host, so a command is run there.
+//! A TCP connection to sshd is enough, and does not stall with the shared login when packets are lost. Behind a jump
+//! host or a proxy command only `ssh` itself reaches the host, so a command is run there.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use flotilla_runtime::clock;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::plain::TcpDial;
-use crate::ssh::master::{CONNECTIONS, Link};
+use crate::ssh::master::{CONNECTIONS, Master};
 use crate::ssh::process::{Destination, Process, Purpose};
 use crate::{Dial as _, Knock};
 
@@ -19,7 +19,7 @@ const ROUTE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The host of an ssh endpoint.
 #[derive(Debug)]
-pub(crate) struct SshHost {
+pub(super) struct SshHost {
     target: SshTarget,
     /// The direct route to its sshd, or `None` if there is none, with the time at which that expires.
     route: Mutex<Option<(Option<TcpDial>, Instant)>>,
@@ -28,7 +28,7 @@ pub(crate) struct SshHost {
 }
 
 impl SshHost {
-    pub(crate) fn new(target: SshTarget) -> Self {
+    pub(super) fn new(target: SshTarget) -> Self {
         Self {
             target,
             route: Mutex::default(),
@@ -37,7 +37,7 @@ impl SshHost {
     }
 
     /// Connects to the host, and closes the connection.
-    pub(crate) async fn knock(&self) -> Knock {
+    pub(super) async fn knock(&self) -> Knock {
         match self.direct_route().await {
             Some(tcp) => tcp.knock().await,
             None if self.runs_a_command().await.is_some() => Knock::Accepted,
@@ -62,12 +62,16 @@ impl SshHost {
 
     async fn runs_a_command(&self) -> Option<()> {
         let _permit = self.process.acquire().await.ok()?;
-        let link = Link::to(&self.target, CONNECTIONS);
-        let login = link.socket().await.ok()?;
+        let master = Master::to(&self.target, CONNECTIONS);
+        let login = master.socket().await.ok()?;
         let purpose = Purpose::Check(login.as_deref());
         let (mut process, stdin, _stdout) = Process::start(&self.target, &purpose).ok()?;
         drop(stdin);
-        // A host that forces another command has answered too.
-        process.end().await.had_logged_in().then(|| link.heard())
+        // The host is up even if it forces another command.
+        process
+            .end()
+            .await
+            .had_logged_in()
+            .then(|| master.received())
     }
 }

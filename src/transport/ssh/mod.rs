@@ -1,10 +1,11 @@
-//! Connections by `ssh` to a host with an engine. Each runs one `ssh` process with `docker system dial-stdio` at the
-//! other end, as the docker CLI does. Several of them share a login, see [`crate::ssh::master`].
+//! The SSH transport. As in the docker CLI, each connection is an `ssh` process that runs `docker system dial-stdio`
+//! remotely. Connections are multiplexed over a shared login; see [`master`].
 //!
-//! **Invariant**: an `ssh` process ends with its connection. If it fails, its message is the connection's error.
+//! **Invariant**: an `ssh` process exits with its connection. If it fails, its standard error becomes the connection's
+//! error.
 
-pub(crate) mod host_check;
-pub(crate) mod master;
+mod host_check;
+mod master;
 pub(crate) mod process;
 
 use std::io;
@@ -18,14 +19,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::{ChildStdin, ChildStdout};
 
 use crate::ssh::host_check::SshHost;
-use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Link};
+use crate::ssh::master::{CONNECTIONS, CONNECTIONS_WITH_PROBE, Master};
 use crate::ssh::process::{Ended, Process, Purpose};
 use crate::{Connection, Dial, Dialling, Knocking};
 
-/// Time for a process to end after its output has ended.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+/// How long to wait for a process to exit after EOF.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects by ssh.
+/// Connects over SSH.
 #[derive(Debug, Clone)]
 pub(super) struct SshDial {
     target: SshTarget,
@@ -61,22 +62,22 @@ impl Dial for SshDial {
     }
 
     fn dial(&self) -> Dialling {
-        // The login starts now, not when the future is awaited: it goes on even if nobody waits for it.
-        let link = Link::to(&self.target, self.connections_per_login);
+        // Start the login eagerly. It continues even if the future is dropped.
+        let master = Master::to(&self.target, self.connections_per_login);
         let engine = self.engine.clone();
         Box::pin(async move {
-            let login = link.socket().await?;
-            let purpose = Purpose::Reach {
+            let login = master.socket().await?;
+            let purpose = Purpose::Connect {
                 login: login.as_deref(),
                 engine: engine.as_deref(),
             };
-            let (process, stdin, stdout) = Process::start(link.target(), &purpose)?;
+            let (process, stdin, stdout) = Process::start(master.target(), &purpose)?;
             Ok(Box::new(SshConnection {
                 stdin: Some(stdin),
                 stdout,
-                life: Life::Running(Box::new(process)),
-                heard: false,
-                link,
+                state: ProcessState::Running(Box::new(process)),
+                received: false,
+                master,
             }) as Connection)
         })
     }
@@ -86,40 +87,41 @@ impl Dial for SshDial {
 struct SshConnection {
     stdin: Option<ChildStdin>,
     stdout: ChildStdout,
-    life: Life,
+    state: ProcessState,
     /// True once any data has arrived.
-    heard: bool,
-    link: Arc<Link>,
+    received: bool,
+    master: Arc<Master>,
 }
 
 /// The state of the process.
-enum Life {
+enum ProcessState {
     Running(Box<Process>),
-    /// Its output has ended. The future gives `None` if the process does not end by itself.
+    /// Its output has reached EOF. The future yields `None` if the process does not exit in time.
     Ending(Pin<Box<dyn Future<Output = Option<Ended>> + Send>>),
-    /// The process has ended, and the reader knows.
-    Over,
+    /// The exit has been reported to the reader.
+    Exited,
 }
 
 impl SshConnection {
-    /// Tells the reader why the output has ended.
+    /// Waits for the process to exit, and reports a failure to the reader.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Life::Running(_) = self.life
-            && let Life::Running(mut process) = std::mem::replace(&mut self.life, Life::Over)
+        if let ProcessState::Running(_) = self.state
+            && let ProcessState::Running(mut process) =
+                std::mem::replace(&mut self.state, ProcessState::Exited)
         {
-            self.life = Life::Ending(Box::pin(async move {
-                tokio::time::timeout(LAST_WORDS, process.end()).await.ok()
+            self.state = ProcessState::Ending(Box::pin(async move {
+                tokio::time::timeout(EXIT_TIMEOUT, process.end()).await.ok()
             }));
         }
-        let Life::Ending(ending) = &mut self.life else {
+        let ProcessState::Ending(ending) = &mut self.state else {
             return Poll::Ready(Ok(()));
         };
         let ended = ready!(ending.as_mut().poll(cx));
-        self.life = Life::Over;
-        // The host itself reported that there is no engine, so the way to the host works.
-        self.heard |= ended.as_ref().is_some_and(Ended::had_logged_in);
+        self.state = ProcessState::Exited;
+        // A failure of the remote command proves that the login works.
+        self.received |= ended.as_ref().is_some_and(Ended::had_logged_in);
         Poll::Ready(match ended {
-            Some(ended) if !ended.is_success() => Err(ended.error(self.link.target())),
+            Some(ended) if !ended.is_success() => Err(ended.error(self.master.target())),
             Some(_) | None => Ok(()),
         })
     }
@@ -132,18 +134,18 @@ impl AsyncRead for SshConnection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let Life::Running(process) = &mut this.life else {
+        let ProcessState::Running(process) = &mut this.state else {
             return this.poll_end(cx);
         };
-        // The process may still write messages. They matter only once its output has ended.
-        let _ = process.poll_words(cx);
+        // Keep draining standard error. Its content matters only after EOF.
+        let _ = process.poll_stderr(cx);
         let before = buf.filled().len();
         ready!(Pin::new(&mut this.stdout).poll_read(cx, buf))?;
         if buf.filled().len() == before && buf.remaining() > 0 {
             return this.poll_end(cx);
         }
-        this.heard = true;
-        this.link.heard();
+        this.received = true;
+        this.master.received();
         Poll::Ready(Ok(()))
     }
 }
@@ -158,10 +160,9 @@ impl AsyncWrite for SshConnection {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
         let written = ready!(Pin::new(stdin).poll_write(cx, bytes));
-        Poll::Ready(match (written, &self.life) {
-            // The other end reads no more. The write counts as done, because its error would hide the reason from the
-            // reader.
-            (Err(error), Life::Running(_) | Life::Ending(_))
+        Poll::Ready(match (written, &self.state) {
+            // Report success on a broken pipe, so that the reader gets the actual cause.
+            (Err(error), ProcessState::Running(_) | ProcessState::Ending(_))
                 if error.kind() == io::ErrorKind::BrokenPipe =>
             {
                 Ok(bytes.len())
@@ -178,7 +179,7 @@ impl AsyncWrite for SshConnection {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Closing the pipe only ends the input at the other end.
+        // Closing the pipe is a half-close: the remote command sees EOF.
         self.stdin = None;
         Poll::Ready(Ok(()))
     }
@@ -186,8 +187,8 @@ impl AsyncWrite for SshConnection {
 
 impl Drop for SshConnection {
     fn drop(&mut self) {
-        if !self.heard {
-            self.link.unheard();
+        if !self.received {
+            self.master.closed_without_data();
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The `ssh` program: its command line, and its messages when it ends.
+//! Runs `ssh` and collects its exit status and standard error.
 //!
-//! **Invariant**: a dropped process is killed and reaped. Only a limited part of its messages is kept.
+//! **Invariant**: a dropped process is killed and reaped. The captured standard error is bounded.
 
 use std::io;
 use std::path::Path;
@@ -14,19 +14,19 @@ use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 
 use crate::advice;
 
-/// Size of the kept end of a process's messages, which tells why it ended.
-const WORDS_MAX_BYTES: usize = 4 << 10;
+/// How much of the end of standard error is kept.
+const MAX_STDERR_BYTES: usize = 4 << 10;
 /// Exit code with which `ssh` reports its own failure, rather than that of the remote command.
 const SSH_FAILED: i32 = 255;
 
 /// The purpose of an `ssh` process.
 pub(crate) enum Purpose<'a> {
-    /// Logs in, and lets others use this login by a socket at this path.
+    /// Runs a control master with its socket at this path.
     LogIn(&'a Path),
     /// Runs a command that does nothing, through the login with this socket if there is one.
     Check(Option<&'a Path>),
-    /// Reaches the engine.
-    Reach {
+    /// Connects to the engine.
+    Connect {
         /// The socket of the login to use. Without it, or if that login is gone, the process logs in by itself.
         login: Option<&'a Path>,
         /// The engine's socket. `None` is the one that the docker CLI there uses without a context.
@@ -38,7 +38,7 @@ impl Purpose<'_> {
     fn options(&self) -> Vec<String> {
         let (master, path) = match self {
             Self::LogIn(path) => ("yes", Some(path)),
-            Self::Check(login) | Self::Reach { login, .. } => ("no", login.as_ref()),
+            Self::Check(login) | Self::Connect { login, .. } => ("no", login.as_ref()),
         };
         let path = path.map_or_else(|| "none".to_owned(), |path| path.display().to_string());
         vec![
@@ -47,17 +47,17 @@ impl Purpose<'_> {
         ]
     }
 
-    /// The command to run at the other end.
+    /// Returns the remote command.
     fn remote(&self) -> String {
         match self {
-            // `cat` does nothing, and ends when this process does, however that ends.
+            // `cat` idles until its input closes, however the manager exits.
             Self::LogIn(_) => "cat".to_owned(),
             Self::Check(_) => "true".to_owned(),
-            // The user's docker context may lead anywhere, even to this cluster, and change at any time.
-            Self::Reach { engine: None, .. } => {
+            // The user's docker context may point anywhere, even at this cluster, and may change at any time.
+            Self::Connect { engine: None, .. } => {
                 "/usr/bin/env DOCKER_CONTEXT=default docker system dial-stdio".to_owned()
             }
-            Self::Reach {
+            Self::Connect {
                 engine: Some(socket),
                 ..
             } => format!("docker --host=unix://{socket} system dial-stdio"),
@@ -66,7 +66,7 @@ impl Purpose<'_> {
 }
 
 /// Builds the `ssh` command for `target`. It uses the user's settings, keys and known hosts, but switches off whatever
-/// would prompt, wait for ever, or do more than log in.
+/// would prompt, wait forever, or do more than log in.
 fn command(target: &SshTarget, purpose: &Purpose<'_>) -> Command {
     let mut command = Command::new("ssh");
     command.args([
@@ -117,7 +117,7 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// Asks `ssh`, which opens no connection for this.
+    /// Runs `ssh -G`, which opens no connection.
     pub(crate) async fn of(target: &SshTarget) -> Option<Self> {
         let mut command = Command::new("ssh");
         add_destination(command.arg("-G"), target);
@@ -141,11 +141,11 @@ impl Destination {
     }
 }
 
-/// A running `ssh`, and its messages so far.
+/// A running `ssh` and its captured standard error.
 pub(crate) struct Process {
     child: Child,
     stderr: Option<ChildStderr>,
-    words: Vec<u8>,
+    message: Vec<u8>,
 }
 
 impl Process {
@@ -163,21 +163,21 @@ impl Process {
         let process = Self {
             stderr: child.stderr.take(),
             child,
-            words: Vec::new(),
+            message: Vec::new(),
         };
         Ok((process, stdin, stdout))
     }
 
-    /// Reads the process's messages, so that it never blocks on them. Ready when there are no more.
-    pub(crate) fn poll_words(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Drains standard error, so that the process never blocks on it. Ready at EOF.
+    pub(crate) fn poll_stderr(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(stderr) = &mut self.stderr {
             let mut bytes = [0; 1024];
             let mut buf = ReadBuf::new(&mut bytes);
             match ready!(Pin::new(stderr).poll_read(cx, &mut buf)) {
                 Ok(()) if !buf.filled().is_empty() => {
-                    self.words.extend_from_slice(buf.filled());
-                    let surplus = self.words.len().saturating_sub(WORDS_MAX_BYTES);
-                    self.words.drain(..surplus);
+                    self.message.extend_from_slice(buf.filled());
+                    let surplus = self.message.len().saturating_sub(MAX_STDERR_BYTES);
+                    self.message.drain(..surplus);
                 }
                 Ok(()) | Err(_) => self.stderr = None,
             }
@@ -185,13 +185,13 @@ impl Process {
         Poll::Ready(())
     }
 
-    /// Waits until the process has ended. Nothing is lost if this future is dropped and the function called again.
+    /// Waits for the process to exit. Cancel safe.
     pub(crate) async fn end(&mut self) -> Ended {
-        std::future::poll_fn(|cx| self.poll_words(cx)).await;
+        std::future::poll_fn(|cx| self.poll_stderr(cx)).await;
         let status = self.child.wait().await.ok();
         Ended {
             status,
-            said: String::from_utf8_lossy(&self.words).into_owned(),
+            stderr: String::from_utf8_lossy(&self.message).into_owned(),
         }
     }
 }
@@ -199,7 +199,7 @@ impl Process {
 /// The result of an `ssh` process.
 pub(crate) struct Ended {
     status: Option<ExitStatus>,
-    said: String,
+    stderr: String,
 }
 
 impl Ended {
@@ -208,7 +208,7 @@ impl Ended {
         self.status.is_some_and(|status| status.success())
     }
 
-    /// Returns true if the login worked, so the failure is at the other end.
+    /// Returns true if the login succeeded, so that any failure is the remote command's.
     pub(crate) fn had_logged_in(&self) -> bool {
         self.code().is_some_and(|code| code != SSH_FAILED)
     }
@@ -217,10 +217,10 @@ impl Ended {
         self.status.and_then(|status| status.code())
     }
 
-    /// The error that the result means.
+    /// Converts the result into an error with advice.
     pub(crate) fn error(&self, target: &SshTarget) -> io::Error {
-        let (kind, words) = advice::of_ssh(&self.said, self.code(), target);
-        io::Error::new(kind, words)
+        let (kind, message) = advice::of_ssh(&self.stderr, self.code(), target);
+        io::Error::new(kind, message)
     }
 }
 
@@ -234,11 +234,11 @@ mod tests {
             panic!("not ssh")
         };
         let command = command(&target, purpose);
-        let words = command
+        let message = command
             .as_std()
             .get_args()
             .map(|word| word.to_string_lossy());
-        words.collect::<Vec<_>>().join(" ")
+        message.collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -268,8 +268,8 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_wrote_stands_after_the_options() {
-        let through = |login, engine| Purpose::Reach { login, engine };
+    fn destination_follows_the_options() {
+        let through = |login, engine| Purpose::Connect { login, engine };
         let reach = line("ssh://ci@h:2222", &through(Some(Path::new("/t/s")), None));
         let end = "-oControlMaster=no -oControlPath=/t/s -l ci -p 2222 -- h /usr/bin/env DOCKER_CONTEXT=default docker system \
                    dial-stdio";

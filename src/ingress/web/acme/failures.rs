@@ -15,7 +15,7 @@ use flotilla_model::{Caller, ServiceFile};
 use flotilla_state::Cluster;
 use jiff::Timestamp;
 
-use super::{Wanted, create_file, prefix};
+use super::{AcmeHost, create_file, prefix};
 
 const HOST: &str = "com.flotilla.acme.host";
 const ERROR: &str = "com.flotilla.acme.error";
@@ -40,19 +40,19 @@ pub(super) struct Failure {
     inputs: String,
 }
 
-/// The delay after this number of consecutive attempts.
+/// Returns the delay after this number of consecutive attempts.
 pub(super) fn backoff(attempts: usize) -> Duration {
     Duration::from_secs(BACKOFF[attempts.clamp(1, BACKOFF.len()) - 1])
 }
 
 impl Failure {
-    /// The recorded failure of a host, unless its services have changed since.
-    pub(super) fn recorded(cluster: &Cluster, wanted: &Wanted, inputs: &str) -> Option<Self> {
+    /// Returns the recorded failure of a host, unless its services have changed since.
+    pub(super) fn recorded(cluster: &Cluster, wanted: &AcmeHost, inputs: &str) -> Option<Self> {
         let config = cluster.file_named(Kind::Config, &name(wanted))?;
         Self::of_config(config).filter(|failure| failure.inputs == inputs)
     }
 
-    /// The failure that follows `previous`.
+    /// Returns the failure that follows `previous`.
     pub(super) fn after(
         previous: Option<&Self>,
         host: &str,
@@ -77,7 +77,7 @@ impl Failure {
     }
 
     /// Commits the failure in place of the previous one.
-    pub(super) async fn store(&self, manager: &Manager, wanted: &Wanted) -> Result<()> {
+    pub(super) async fn store(&self, manager: &Manager, wanted: &AcmeHost) -> Result<()> {
         let name = name(wanted);
         let known = manager.cluster().file_named(Kind::Config, &name).cloned();
         let Some(config) = known else {
@@ -115,7 +115,7 @@ impl Failure {
     }
 }
 
-/// The warnings in `docker info`: one for each host whose latest order failed.
+/// Returns the warnings in `docker info`: one for each host whose latest order failed.
 pub fn certificate_failures(cluster: &Cluster) -> Vec<String> {
     let configs = cluster.files_beginning(Kind::Config, "acme-");
     let warning = |config: &ServiceFile| {
@@ -139,7 +139,7 @@ pub fn certificate_failures(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Removes the records of all hosts but those that are due.
-pub(super) async fn remove_stale(manager: &Manager, due: &BTreeMap<Wanted, String>) {
+pub(super) async fn remove_stale(manager: &Manager, due: &BTreeMap<AcmeHost, String>) {
     let current: BTreeSet<_> = due.keys().map(name).collect();
     let configs = manager.cluster().files_beginning(Kind::Config, "acme-");
     for config in configs {
@@ -152,7 +152,7 @@ pub(super) async fn remove_stale(manager: &Manager, due: &BTreeMap<Wanted, Strin
     }
 }
 
-fn name(wanted: &Wanted) -> String {
+fn name(wanted: &AcmeHost) -> String {
     format!("{}{SUFFIX}", prefix(&wanted.directory, &wanted.host))
 }
 

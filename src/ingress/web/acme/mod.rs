@@ -1,8 +1,9 @@
-//! Orders certificates from a CA by ACME (RFC 8555). `renewal` decides when to renew them, and `failures` when to retry.
+//! Obtains certificates through ACME (RFC 8555). `renewal` decides when to renew, and `failures` when to retry.
 //!
-//! The leader orders. The account and the certificates are secrets, so all managers and backups have them.
+//! Only the leader places orders. The account and certificates are stored as secrets, so all managers and backups have
+//! them.
 //!
-//! **Invariant**: the answer to a challenge follows from its token and the account, so any manager can give it.
+//! **Invariant**: a challenge response depends only on its token and the account, so any manager can serve it.
 
 mod failures;
 mod renewal;
@@ -32,9 +33,9 @@ use self::failures::{Failure, backoff};
 
 pub use self::failures::certificate_failures;
 
-/// The path below which an authority asks for the answer to a challenge.
+/// The path prefix of HTTP-01 challenges.
 pub(super) const CHALLENGES: &str = "/.well-known/acme-challenge/";
-/// Stands for the account in the names of secrets. No host has such a name.
+/// Identifies the account in secret names. It is not a valid host name.
 const ACCOUNT: &str = "account_key";
 /// The label of an account's secret with the digest of its public key.
 const THUMBPRINT: &str = "com.flotilla.acme.thumbprint";
@@ -42,16 +43,16 @@ const THUMBPRINT: &str = "com.flotilla.acme.thumbprint";
 const RENEW: &str = "com.flotilla.acme.renew";
 /// The interval at which the leader checks for hosts that need a certificate.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The time that other managers get to learn of a new route or account.
-const SPREAD: Duration = Duration::from_secs(1);
-/// Time limit for one certificate.
+/// Time for a new route or account to replicate to the other managers.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+/// Timeout for one certificate.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time limit for one request for renewal information.
+/// Timeout for one request for renewal information.
 const RENEWAL_INFO_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A host that needs a certificate from the authority with this directory.
+/// A host that needs a certificate, and the directory URL of its CA.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Wanted {
+struct AcmeHost {
     directory: String,
     host: String,
 }
@@ -61,13 +62,13 @@ struct Wanted {
 struct Timers {
     /// The number of consecutive orders that left no failure record, and the end of the backoff after them. This limits
     /// orders if each new certificate is due at once, or if a failure cannot be committed.
-    orders: BTreeMap<Wanted, (usize, Instant)>,
+    orders: BTreeMap<AcmeHost, (usize, Instant)>,
     /// The time of the next request for a certificate's renewal information.
     renewal_info: BTreeMap<FileId, Instant>,
 }
 
-/// Orders the certificates that are missing or old, whenever this manager leads. Never returns.
-pub(crate) async fn keep_certificates(manager: &Manager) {
+/// Orders missing and due certificates while this manager is the leader. Never returns.
+pub(crate) async fn manage_certificates(manager: &Manager) {
     let mut timers = Timers::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -84,7 +85,7 @@ pub(crate) async fn keep_certificates(manager: &Manager) {
 
 impl Timers {
     /// Requests the renewal information of one certificate at most, so that a slow CA does not hold up orders.
-    async fn poll_renewal_info(&mut self, manager: &Manager, hosts: &BTreeMap<Wanted, String>) {
+    async fn poll_renewal_info(&mut self, manager: &Manager, hosts: &BTreeMap<AcmeHost, String>) {
         let now = clock::instant();
         self.renewal_info.retain(|_, next| now < *next);
         let next = hosts.keys().find_map(|wanted| {
@@ -102,7 +103,7 @@ impl Timers {
         self.renewal_info.insert(secret.id, clock::deadline(delay));
     }
 
-    async fn order_all(&mut self, manager: &Manager, due: &BTreeMap<Wanted, String>) {
+    async fn order_all(&mut self, manager: &Manager, due: &BTreeMap<AcmeHost, String>) {
         let is_running = |until: Instant| clock::instant() < until;
         self.orders
             .retain(|wanted, (_, until)| is_running(*until) || due.contains_key(wanted));
@@ -115,11 +116,11 @@ impl Timers {
             {
                 continue;
             }
-            let Wanted { directory, host } = wanted;
+            let AcmeHost { directory, host } = wanted;
             match guarded(ORDER_TIMEOUT, Box::pin(renew(manager, wanted))).await {
                 Ok(()) => tracing::info!(%host, "got a certificate"),
                 Err(why) => {
-                    tracing::warn!(%host, %directory, %why, "got no certificate: the host's name must lead to port 80 of a manager");
+                    tracing::warn!(%host, %directory, %why, "certificate order failed: the host name must point to port 80 of a manager");
                     let failure =
                         Failure::after(previous.as_ref(), host, inputs, &why, clock::now());
                     match failure.store(manager, wanted).await {
@@ -137,15 +138,15 @@ impl Timers {
     }
 }
 
-/// The secrets for a host or the account at one authority. The newest is last.
+/// Returns the secrets of a host or the account at one CA, oldest first.
 pub(super) fn secrets(cluster: &Cluster, directory: &str, subject: &str) -> Vec<Arc<ServiceFile>> {
     let mut all = cluster.files_beginning(Kind::Secret, &prefix(directory, subject));
     all.sort_by_key(|secret| secret.created_at);
     all
 }
 
-/// The answer to an authority's challenge.
-pub(super) fn answer(cluster: &Cluster, directory: &str, token: &str) -> Option<String> {
+/// Returns the key authorization for a challenge token.
+pub(super) fn respond(cluster: &Cluster, directory: &str, token: &str) -> Option<String> {
     let is_token = token
         .bytes()
         .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
@@ -156,7 +157,7 @@ pub(super) fn answer(cluster: &Cluster, directory: &str, token: &str) -> Option<
     Some(format!("{token}.{thumbprint}"))
 }
 
-/// The beginning of the names of secrets. A name has 64 letters at most.
+/// Returns the prefix of secret names, which are limited to 64 characters.
 fn prefix(directory: &str, subject: &str) -> String {
     let short = short_digest(&format!("{directory} {subject}"));
     format!("acme-{subject:.30}-{short:016x}-")
@@ -168,10 +169,10 @@ fn short_digest(text: &str) -> u64 {
     first.map_or(0, u64::from_be_bytes)
 }
 
-/// The hosts that use ACME. Each has a digest of the settings whose change is worth an immediate retry: its services,
-/// whether they publish port 80, and their forced updates.
-fn hosts(cluster: &Cluster) -> BTreeMap<Wanted, String> {
-    let mut all: BTreeMap<Wanted, String> = BTreeMap::new();
+/// Returns the hosts that use ACME. Each has a digest of the settings whose change is worth an immediate retry: its
+/// services, whether they publish port 80, and their forced updates.
+fn hosts(cluster: &Cluster) -> BTreeMap<AcmeHost, String> {
+    let mut all: BTreeMap<AcmeHost, String> = BTreeMap::new();
     for service in cluster
         .services()
         .filter(|one| one.spec.text.contains(labels::TLS))
@@ -185,7 +186,7 @@ fn hosts(cluster: &Cluster) -> BTreeMap<Wanted, String> {
         };
         let is_open = service.spec.ingress(Protocol::Tcp, 80).is_some();
         for route in entry.routes {
-            let wanted = Wanted {
+            let wanted = AcmeHost {
                 directory: directory.clone(),
                 host: route.host,
             };
@@ -200,18 +201,18 @@ fn hosts(cluster: &Cluster) -> BTreeMap<Wanted, String> {
     all
 }
 
-/// The secret with a host's current certificate.
-fn certificate(cluster: &Cluster, wanted: &Wanted) -> Option<Arc<ServiceFile>> {
+/// Returns the secret with a host's current certificate.
+fn certificate(cluster: &Cluster, wanted: &AcmeHost) -> Option<Arc<ServiceFile>> {
     secrets(cluster, &wanted.directory, &wanted.host).pop()
 }
 
-fn is_due(cluster: &Cluster, wanted: &Wanted, now: Timestamp) -> bool {
+fn is_due(cluster: &Cluster, wanted: &AcmeHost, now: Timestamp) -> bool {
     let secret = certificate(cluster, wanted);
     let planned = secret.and_then(|secret| secret.labels.get(RENEW)?.parse::<Timestamp>().ok());
     planned.is_none_or(|at| at <= now)
 }
 
-/// Runs an exchange with the CA under a time limit.
+/// Runs an exchange with the CA under a timeout.
 async fn guarded<T>(
     limit: Duration,
     exchange: impl Future<Output = Result<T>>,
@@ -226,11 +227,11 @@ async fn guarded<T>(
     outcome.map_err(|error| format!("{error:#}"))
 }
 
-async fn renew(manager: &Manager, wanted: &Wanted) -> Result<()> {
+async fn renew(manager: &Manager, wanted: &AcmeHost) -> Result<()> {
     let account = account(manager, &wanted.directory).await?;
-    tokio::time::sleep(SPREAD).await;
+    tokio::time::sleep(PROPAGATION_DELAY).await;
     let mut order = new_order(manager, &account, wanted).await?;
-    prove(&mut order).await?;
+    validate(&mut order).await?;
     let key = order.finalize().await?;
     let chain = order
         .poll_certificate(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
@@ -248,7 +249,7 @@ async fn renew(manager: &Manager, wanted: &Wanted) -> Result<()> {
 }
 
 /// Starts an order. Names the certificate that it replaces, which exempts it from rate limits, if the CA accepts that.
-async fn new_order(manager: &Manager, account: &Account, wanted: &Wanted) -> Result<Order> {
+async fn new_order(manager: &Manager, account: &Account, wanted: &AcmeHost) -> Result<Order> {
     let names = [Identifier::Dns(wanted.host.clone())];
     let current = certificate(&manager.cluster(), wanted);
     if let Some(secret) = current
@@ -267,7 +268,7 @@ async fn new_order(manager: &Manager, account: &Account, wanted: &Wanted) -> Res
     Ok(account.new_order(&NewOrder::new(&names)).await?)
 }
 
-/// The cluster's account with an authority. The first use creates it.
+/// Returns the cluster's account at a CA, creating it on first use.
 async fn account(manager: &Manager, directory: &str) -> Result<Account> {
     let builder = Account::builder()?;
     let known = secrets(&manager.cluster(), directory, ACCOUNT).pop();
@@ -295,15 +296,15 @@ async fn account(manager: &Manager, directory: &str) -> Result<Account> {
     Ok(account)
 }
 
-/// Has the authority check that the order's one host leads to us.
-async fn prove(order: &mut Order) -> Result<()> {
+/// Completes the HTTP-01 challenge for the order's only host.
+async fn validate(order: &mut Order) -> Result<()> {
     let mut all = order.authorizations();
     if let Some(mut one) = all.next().await.transpose()?
         && one.status == AuthorizationStatus::Pending
     {
         let mut challenge = one
             .challenge(ChallengeType::Http01)
-            .context("the authority offers no check by HTTP")?;
+            .context("the CA offers no HTTP-01 challenge")?;
         challenge.set_ready().await?;
     }
     if order
@@ -324,7 +325,7 @@ async fn problem_of(order: &mut Order) -> Option<String> {
     challenges.find_map(|challenge| challenge.error.as_ref().map(ToString::to_string))
 }
 
-/// Creates the next secret for a host or the account, and removes those before it.
+/// Stores a new secret for a host or the account, and removes the previous ones.
 async fn store(
     manager: &Manager,
     directory: &str,
@@ -337,7 +338,7 @@ async fn store(
     let labels = BTreeMap::from([(label.0.to_owned(), label.1)]);
     create_file(manager, Kind::Secret, name, labels, data).await?;
     for secret in before {
-        // One that a service mounts stays until a later renewal.
+        // A secret that a service mounts stays until a later renewal.
         let _ = manager.remove_file(secret.id, &Caller::local()).await;
     }
     Ok(())

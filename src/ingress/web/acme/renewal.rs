@@ -24,13 +24,13 @@ const POLL_MAX: Duration = Duration::from_secs(86_400);
 /// A period in seconds since 1970.
 type Period = (i64, i64);
 
-/// The renewal time of a new certificate, until its CA suggests one.
+/// Returns the renewal time of a new certificate, until its CA suggests one.
 pub(super) fn default_time(pem: &[u8]) -> Option<Timestamp> {
     let (from, until) = validity(pem)?;
     Timestamp::from_second(until - (until - from) / 3).ok()
 }
 
-/// The identifier by which ARI refers to the first certificate of a chain.
+/// Returns the identifier by which ARI refers to the first certificate of a chain.
 pub(super) fn identifier(pem: &[u8]) -> Option<CertificateIdentifier<'static>> {
     let leaf = CertificateDer::from_pem_slice(pem).ok()?;
     let identifier = CertificateIdentifier::try_from(&leaf).ok()?;

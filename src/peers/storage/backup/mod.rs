@@ -1,11 +1,11 @@
-//! The file that `flotilla backup` writes: all that a new manager needs to take the cluster up.
+//! The file format of `flotilla backup`.
 //!
-//! It begins with a line of JSON, [`Head`], which says what the file is. Parts follow: the cluster's `seal-key`, sealed recipes,
-//! and the state in pieces. The last part is a checksum of everything before it. Recipes come before the state, because new
-//! ones may come while the file is written: the state is taken once all that it needs is in the file.
+//! A JSON line, the [`Header`], is followed by framed parts: the cluster's `seal-key`, the encrypted create specs, the
+//! state in chunks, and a checksum of all preceding bytes. New create specs can appear during a backup, so the state is
+//! captured last, once all that it references is written.
 //!
-//! **Invariant**: a file that is not exactly what was written is refused, and nothing in it causes a panic. Neither side holds
-//! more than the state and one recipe in memory.
+//! **Invariant**: a modified or truncated file is rejected without a panic. Reader and writer hold at most the state
+//! and one create spec in memory.
 
 mod source;
 
@@ -24,26 +24,26 @@ pub use source::Source;
 /// The version of the format that this binary writes.
 const VERSION: u32 = 1;
 /// Size limit of the first line.
-const HEAD_BYTES: u64 = 4 << 10;
-/// Size limit of a part. A recipe is smaller than a command of the log, which has 8 MiB at most.
+const MAX_HEADER_BYTES: u64 = 4 << 10;
+/// Size limit of a part. A create spec is smaller than a log command, which is limited to 8 MiB.
 const PART_BYTES: u32 = 16 << 20;
 
-/// The first line of a backup, for people and programs.
+/// The human-readable first line of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Head {
+pub struct Header {
     /// The version of the format.
     flotilla_backup: u32,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: ClusterId,
     /// The time of the backup.
     pub made: Timestamp,
     /// The version of the program that wrote it.
     pub by: String,
-    /// What the file has, and how to treat it.
+    /// A warning about the file's contents.
     holds: String,
 }
 
-/// The part that is read first. It never changes.
+/// The part of the header that is the same in all versions.
 #[derive(Deserialize)]
 struct Version {
     flotilla_backup: u32,
@@ -54,35 +54,35 @@ struct Version {
 pub enum Part {
     /// The key of the cluster.
     Key([u8; KEY_BYTES]),
-    /// A sealed recipe.
-    Recipe(Blob),
-    /// The next piece of the state.
+    /// An encrypted create spec.
+    CreateSpec(Blob),
+    /// The next chunk of the state.
     State(Bytes),
 }
 
 const KEY: u8 = b'K';
-const RECIPE: u8 = b'R';
+const CREATE_SPEC: u8 = b'R';
 const STATE: u8 = b'S';
 const END: u8 = b'E';
 
-/// The reason why a backup cannot be used.
+/// An unusable backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The operating system's error.
     #[error("it cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// It is another kind of file.
-    #[error("it is no backup of a cluster")]
+    /// The file is not a backup.
+    #[error("it is not a cluster backup")]
     Unknown,
     /// A newer program wrote it.
     #[error(
         "it has version {0}, and this program knows {VERSION} at most: use the program that wrote it, or a newer one"
     )]
     Newer(u32),
-    /// It has changed since it was written, or its end is missing.
+    /// The file is corrupt or truncated.
     #[error("it is damaged or incomplete: take another backup")]
     Damaged,
-    /// Its state cannot be understood.
+    /// The state cannot be decoded.
     #[error("{0}")]
     State(String),
 }
@@ -91,9 +91,9 @@ pub enum Error {
 struct Writer(Context);
 
 impl Writer {
-    /// Begins a backup. Returns its first bytes too.
+    /// Creates a writer, and returns it with the encoded header.
     fn new(cluster: ClusterId, made: Timestamp) -> (Self, Bytes) {
-        let head = Head {
+        let head = Header {
             flotilla_backup: VERSION,
             cluster,
             made,
@@ -102,7 +102,7 @@ impl Writer {
                 "state, recipes and key of the cluster: whoever has this file is root on every node"
                     .to_owned(),
         };
-        let mut line = serde_json::to_vec(&head).expect("a head is plain data");
+        let mut line = serde_json::to_vec(&head).expect("a header always serialises");
         line.push(b'\n');
         let mut writer = Self(Context::new(&SHA256));
         writer.0.update(&line);
@@ -112,7 +112,7 @@ impl Writer {
     fn part(&mut self, part: &Part) -> Bytes {
         let bytes = match part {
             Part::Key(key) => framed(KEY, &[key]),
-            Part::Recipe(blob) => framed(RECIPE, &[&blob.id.0, &blob.bytes]),
+            Part::CreateSpec(blob) => framed(CREATE_SPEC, &[&blob.id.0, &blob.bytes]),
             Part::State(piece) => framed(STATE, &[piece]),
         };
         self.0.update(&bytes);
@@ -124,7 +124,7 @@ impl Writer {
     }
 }
 
-/// A tag, the length of what follows, and that.
+/// Encodes a frame: tag, length and content.
 fn framed(tag: u8, content: &[&[u8]]) -> Bytes {
     let length: usize = content.iter().map(|part| part.len()).sum();
     let length = u32::try_from(length).expect("parts are small");
@@ -136,12 +136,13 @@ fn framed(tag: u8, content: &[&[u8]]) -> Bytes {
     bytes.into()
 }
 
-/// Reads a backup, part by part. Nothing of it may take effect before [`Self::next_part`] has returned `None`.
+/// A streaming backup reader. The parts are unverified, and must not take effect, until [`Self::next_part`] returns
+/// `None`.
 pub struct Reader<R> {
     from: BufReader<R>,
     digest: Context,
     /// The first line.
-    pub head: Head,
+    pub head: Header,
 }
 
 impl<R: Read> Reader<R> {
@@ -150,7 +151,7 @@ impl<R: Read> Reader<R> {
         let mut from = BufReader::new(from);
         let mut line = Vec::new();
         from.by_ref()
-            .take(HEAD_BYTES)
+            .take(MAX_HEADER_BYTES)
             .read_until(b'\n', &mut line)?;
         let version: Version = serde_json::from_slice(&line).map_err(|_| Error::Unknown)?;
         if version.flotilla_backup > VERSION {
@@ -162,16 +163,16 @@ impl<R: Read> Reader<R> {
         Ok(Self { from, digest, head })
     }
 
-    /// Reads the next part; `None` if the backup ends here and all of it was intact.
+    /// Reads the next part. Returns `None` at the end if the checksum matches.
     pub fn next_part(&mut self) -> Result<Option<Part>, Error> {
         let mut frame = [0; 5];
-        self.from.read_exact(&mut frame).map_err(cut_off)?;
+        self.from.read_exact(&mut frame).map_err(map_eof)?;
         let [tag, length @ ..] = frame;
         let length = u32::from_be_bytes(length);
         if length > PART_BYTES {
             return Err(Error::Damaged);
         }
-        // The length is only a claim. Memory is taken as the bytes come.
+        // The length is untrusted, so allocate only as bytes arrive.
         let mut content = Vec::new();
         let limit = u64::from(length);
         self.from.by_ref().take(limit).read_to_end(&mut content)?;
@@ -191,11 +192,11 @@ impl<R: Read> Reader<R> {
         self.digest.update(&content);
         let part = match tag {
             KEY => Part::Key(content.try_into().map_err(|_| Error::Damaged)?),
-            RECIPE => {
+            CREATE_SPEC => {
                 let (id, _) = content.split_first_chunk().ok_or(Error::Damaged)?;
                 let id = BlobId(*id);
                 let bytes = Bytes::from(content).slice(id.0.len()..);
-                Part::Recipe(Blob { id, bytes })
+                Part::CreateSpec(Blob { id, bytes })
             }
             STATE => Part::State(content.into()),
             _ => return Err(Error::Damaged),
@@ -203,14 +204,14 @@ impl<R: Read> Reader<R> {
         Ok(Some(part))
     }
 
-    /// Reads to the end. Succeeds if all of it is intact.
+    /// Reads to the end and verifies the checksum.
     pub fn check(mut self) -> Result<(), Error> {
         while self.next_part()?.is_some() {}
         Ok(())
     }
 }
 
-fn cut_off(error: io::Error) -> Error {
+fn map_eof(error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => Error::Damaged,
         _ => Error::Unreadable(error),
@@ -228,7 +229,7 @@ mod tests {
         };
         vec![
             Part::Key([7; KEY_BYTES]),
-            Part::Recipe(blob),
+            Part::CreateSpec(blob),
             Part::State(Bytes::from_static(b"{\"format\"")),
             Part::State(Bytes::from_static(b":1}")),
         ]
@@ -244,7 +245,7 @@ mod tests {
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Result<(Head, Vec<Part>), Error> {
+    fn read(bytes: &[u8]) -> Result<(Header, Vec<Part>), Error> {
         let mut reader = Reader::new(bytes)?;
         let mut parts = Vec::new();
         while let Some(part) = reader.next_part()? {
@@ -254,14 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_as_it_was_written() {
+    fn backup_round_trips() {
         let (head, read) = read(&written()).expect("intact");
         assert_eq!(head.cluster, ClusterId::from_bytes([9; 16]));
         assert_eq!(read, parts());
     }
 
     #[test]
-    fn whatever_is_damaged_or_cut_off_is_refused() {
+    fn corrupt_or_truncated_backups_are_rejected() {
         let whole = written();
         for at in 0..whole.len() {
             let mut damaged = whole.clone();
@@ -273,13 +274,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_says_why() {
+    fn invalid_backups_report_the_cause() {
         let check = |bytes: &[u8], expected: &str| {
-            let said = read(bytes).expect_err("refused").to_string();
-            assert!(said.contains(expected), "{said}");
+            let actual = read(bytes).expect_err("refused").to_string();
+            assert!(actual.contains(expected), "{actual}");
         };
-        check(b"", "no backup");
-        check(b"PK\x03\x04", "no backup");
+        check(b"", "not a cluster backup");
+        check(b"PK\x03\x04", "not a cluster backup");
         check(b"{\"flotilla_backup\":9,\"shape\":\"new\"}\n", "version 9");
         check(b"{\"flotilla_backup\":1}\n", "damaged");
         let mut long = written();

@@ -1,6 +1,7 @@
-//! Writes a backup from a manager that runs, while the cluster goes on.
+//! Streams a backup from a running manager.
 //!
-//! **Invariant**: every recipe that the state in the backup names is in it, unless the manager has lost it itself.
+//! **Invariant**: the backup contains every create spec that its state references, unless the manager itself has lost
+//! it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,23 +16,23 @@ use raft_store::{Blob, Machine as _, Store};
 
 use super::{Part, Writer};
 
-/// Size of a piece of the state.
+/// Size of a state chunk.
 const PIECE_BYTES: usize = 1 << 20;
-/// Time limit for reading a recipe.
+/// Timeout for reading a create spec.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A backup that is being made.
+/// A backup in progress.
 pub struct Source {
     store: Store<Cluster>,
-    /// `None` once everything was given out.
+    /// `None` once the backup is complete.
     writer: Option<Writer>,
-    /// What is ready to be given out.
+    /// The header and key, until they are emitted.
     first: Option<Bytes>,
-    /// Recipes that were read, or that are gone.
+    /// Create specs that were written or no longer exist.
     done: BTreeSet<BlobId>,
-    /// Recipes that are still to be read.
-    due: Vec<BlobId>,
-    /// The rest of the state, once it was taken.
+    /// Create specs that remain to be written.
+    pending: Vec<BlobId>,
+    /// The remainder of the state snapshot, once captured.
     state: Option<Bytes>,
 }
 
@@ -45,20 +46,20 @@ impl Source {
             writer: Some(writer),
             first: Some([head, key].concat().into()),
             done: BTreeSet::new(),
-            due: Vec::new(),
+            pending: Vec::new(),
             state: None,
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
         if self.state.is_none()
-            && let Some(recipe) = self.next_recipe().await?
+            && let Some(spec) = self.next_create_spec().await?
         {
-            let part = Part::Recipe(recipe);
+            let part = Part::CreateSpec(spec);
             return Ok(self.writer.as_mut().map(|writer| writer.part(&part)));
         }
         match &mut self.state {
@@ -71,22 +72,22 @@ impl Source {
         }
     }
 
-    /// Reads the next recipe. If there is none that the cluster needs now, takes the state.
-    async fn next_recipe(&mut self) -> io::Result<Option<Blob>> {
+    /// Reads the next create spec. If none is left, captures the state.
+    async fn next_create_spec(&mut self) -> io::Result<Option<Blob>> {
         loop {
-            while let Some(id) = self.due.pop() {
+            while let Some(id) = self.pending.pop() {
                 self.done.insert(id);
                 let id = raft_store::BlobId(*id.as_bytes());
                 let read = self.store.blob(id, clock::deadline(READ_TIMEOUT)).await;
-                // The container of a recipe that is gone was removed meanwhile.
+                // A missing create spec belongs to a container that was removed meanwhile.
                 if let Some(bytes) = read.map_err(io::Error::other)? {
                     return Ok(Some(Blob { id, bytes }));
                 }
             }
             let view = self.store.view();
             let needed = view.blobs().filter(|id| !self.done.contains(id));
-            self.due = needed.collect();
-            if self.due.is_empty() {
+            self.pending = needed.collect();
+            if self.pending.is_empty() {
                 let encoding = tokio::task::spawn_blocking(move || Cluster::snapshot(&view));
                 self.state = Some(encoding.await.map_err(io::Error::other)?);
                 return Ok(None);

@@ -1,6 +1,6 @@
-//! Why a data directory cannot be used, and what an operator can do.
+//! Data directory errors, with advice for the operator.
 //!
-//! **Invariant**: no advice has anything overwritten or deleted. Files are moved away.
+//! **Invariant**: the advice is to move files, never to overwrite or delete them.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use flotilla_model::ClusterId;
 use raft_store::{OpenError, RestoreError};
 
-/// The reason why the data directory cannot be used.
+/// An unusable data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The manager cannot read or write the directory.
@@ -25,17 +25,17 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// The file with the cluster's id is invalid, and there is no log to take the id from.
+    /// The file with the cluster's ID is invalid, and there is no log to take the ID from.
     #[error(
-        "{} holds no cluster id: write the one into it that containers of the cluster have. An engine says it: `docker ps -a \
-         --format '{{{{.Label \"com.flotilla.cluster\"}}}}'`",
+        "{} holds no cluster id: write the ID from the containers' labels into it. To find it, run on an \
+         engine: `docker ps -a --format '{{{{.Label \"com.flotilla.cluster\"}}}}'`",
         path.display()
     )]
     BadClusterId {
         /// The file.
         path: PathBuf,
     },
-    /// The file with the cluster's id is missing or damaged, but the log exists.
+    /// The file with the cluster's ID is missing or damaged, but the log exists.
     #[error(
         "{} is missing or damaged, and {} belongs to cluster {cluster}: write that id into the file, or restore both from one \
          backup",
@@ -46,13 +46,13 @@ pub enum Error {
         path: PathBuf,
         /// The existing log.
         log: PathBuf,
-        /// The id of the log's cluster.
+        /// The ID of the log's cluster.
         cluster: ClusterId,
     },
     /// The key is missing or damaged, but data that was encrypted with it exists.
     #[error(
-        "{} is missing or damaged, and {} has what is sealed with it: restore it from a backup. Without one, move both files away. \
-         {BEGIN_ANEW}",
+        "{} is missing or damaged, and {} contains data encrypted with it: restore it from a backup. Without \
+         one, move both files away. {LOST_LOG_ADVICE}",
         path.display(), log.display()
     )]
     LostKey {
@@ -61,7 +61,7 @@ pub enum Error {
         /// The existing log.
         log: PathBuf,
     },
-    /// A manager is to join a cluster, and its directory is of another one.
+    /// The directory belongs to a different cluster than the one to join.
     #[error(
         "the data directory {} belongs to cluster {cluster}, and --join is for another one: leave --join out, or give another \
          directory with --data",
@@ -73,9 +73,9 @@ pub enum Error {
         /// The cluster that it belongs to.
         cluster: ClusterId,
     },
-    /// A manager is to become one of a cluster, and its directory has a file of another one.
+    /// The directory already contains a file of a different cluster.
     #[error(
-        "{} is there already and is of another cluster: give another directory with --data, or move the file away",
+        "{} already exists and belongs to another cluster: give another directory with --data, or move the file away",
         path.display()
     )]
     Occupied {
@@ -94,7 +94,7 @@ pub enum Error {
         cause: RestoreError,
     },
     /// The log is intact, but the store could not start from it.
-    #[error("the log {} cannot be taken up: {cause}", path.display())]
+    #[error("the log {} cannot be loaded: {cause}", path.display())]
     Store {
         /// The log.
         path: PathBuf,
@@ -104,16 +104,16 @@ pub enum Error {
 }
 
 /// Advice for a manager that has lost its log.
-const BEGIN_ANEW: &str = "Keep cluster-id, by which the cluster knows its containers and networks: it finds them when the manager starts \
+const LOST_LOG_ADVICE: &str = "Keep cluster-id, by which the cluster knows its containers and networks: it finds them when the manager starts \
                           again. Then add the nodes that the settings do not name, and give nodes their labels again";
 
-/// The error with its causes and some advice, in one line.
+/// Returns the error with its causes and some advice, in one line.
 fn with_advice(error: &OpenError) -> String {
     let mut text = error.to_string();
     if let OpenError::Damaged { file, .. } = error {
         return format!(
             "{text}: restore the whole directory from a backup. Without one, move this one file away: `mv {file} \
-             {file}.damaged`. {BEGIN_ANEW}"
+             {file}.damaged`. {LOST_LOG_ADVICE}"
         );
     }
     if super::needs_migration(error) {

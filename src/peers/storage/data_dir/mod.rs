@@ -1,11 +1,10 @@
-//! The data directory: the cluster's id, its log and its key.
+//! The data directory.
 //!
-//! `lock` keeps a second manager out, `cluster-id` has the cluster's id, `log.redb` has the replicated log, and
-//! `seal-key` has the key for the encrypted parts of the log. All managers of a cluster have the same `seal-key`, by which
-//! they know each other.
+//! `lock` excludes other managers, `cluster-id` holds the cluster ID, `log.redb` the Raft log, and `seal-key` the key
+//! for the log's encrypted parts. All managers share the `seal-key` and authenticate each other with it.
 //!
-//! **Invariant**: the manager refuses files that are damaged or belong to another cluster, and leaves them as they
-//! are. Nothing here overwrites an existing file, except a log in format 1 after it has been backed up.
+//! **Invariant**: files that are corrupt or belong to another cluster are rejected and left untouched. No file is
+//! overwritten, except a log in format 1 after it has been backed up.
 
 mod error;
 mod migration;
@@ -36,21 +35,21 @@ pub struct Lock(#[expect(dead_code, reason = "dropping it releases the lock")] F
 /// The contents of a data directory.
 #[derive(Debug)]
 pub struct Data {
-    /// The cluster's id. It never changes, because containers carry it as a label.
+    /// The cluster's ID. It never changes, because containers carry it as a label.
     pub cluster: ClusterId,
-    /// This manager's id in the cluster.
+    /// This manager's ID in the cluster.
     pub member: ManagerId,
     /// The replicated state and its log.
     pub store: Store<Cluster>,
     /// Encrypts and decrypts the blobs beside the log.
     pub seal: Arc<Seal>,
-    /// The ways to the other managers.
+    /// The connections to the peers.
     pub links: Links,
     /// Keeps other managers out until it is dropped.
     pub lock: Lock,
 }
 
-/// A data directory that no other manager can use meanwhile.
+/// An exclusively locked data directory.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,
@@ -67,7 +66,7 @@ impl Folder {
         })
     }
 
-    /// The cluster that the directory belongs to, with its `seal-key`. `None` if a file is missing for that.
+    /// Returns the cluster ID and `seal-key`, or `None` if the directory is not fully initialised.
     pub fn belongs_to(&self) -> Result<Option<(ClusterId, [u8; KEY_BYTES])>, Error> {
         let files = [self.path.join("cluster-id"), self.path.join("seal-key")];
         if !DurableDisk::exists(&self.path) || !files.iter().all(|file| file.exists()) {
@@ -76,20 +75,20 @@ impl Folder {
         Ok(Some((cluster_id(&self.path)?, seal_key(&self.path)?)))
     }
 
-    /// The error for a manager that is to join another cluster than this one.
-    pub fn is_of_another(&self, cluster: ClusterId) -> Error {
+    /// Creates the error for joining with a directory that already belongs to `cluster`.
+    pub fn wrong_cluster_error(&self, cluster: ClusterId) -> Error {
         Error::AnotherCluster {
             path: self.path.clone(),
             cluster,
         }
     }
 
-    /// The directory.
+    /// Returns the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes what a manager needs that joins a cluster. Its log waits for the cluster's state.
+    /// Initialises the directory for a joining manager, with a log that awaits the cluster state.
     pub fn join(&self, cluster: ClusterId, key: &[u8; KEY_BYTES]) -> Result<(), Error> {
         let path = &self.path;
         self.write(cluster, key, |identity| {
@@ -100,8 +99,8 @@ impl Folder {
         })
     }
 
-    /// Writes what a manager needs that takes up a cluster. `fill` puts the cluster's state into the new log.
-    pub fn take_up(
+    /// Initialises the directory for a restored cluster. `fill` writes the state into the new log.
+    pub fn restore(
         &self,
         cluster: ClusterId,
         key: &[u8; KEY_BYTES],
@@ -129,7 +128,7 @@ impl Folder {
             member: new_member(),
         };
         drop(log(identity).map_err(Error::Log)?);
-        // The id comes last. Without it, nobody takes the directory for that of a manager that is ready to start.
+        // The ID is written last, because it marks the directory as initialised.
         write_or_compare(path, &id_file, id_text.as_bytes())
     }
 }
@@ -145,7 +144,7 @@ impl Data {
         let path = path.as_path();
         let cluster = cluster_id(path)?;
         let key = seal_key(path)?;
-        let disk = log_of(path, cluster)?;
+        let disk = open_log(path, cluster)?;
         let id = disk.identity().member;
         let member = ManagerId::from_bytes(id.0);
         let links = Links::new(Trust::new(cluster, key, member));
@@ -187,9 +186,9 @@ fn lock(path: &Path) -> Result<Lock, Error> {
     }
 }
 
-/// Opens the cluster's log, after a migration if it needs one, or creates an empty one. With an empty log, the manager adopts
-/// existing containers by their labels.
-fn log_of(path: &Path, cluster: ClusterId) -> Result<DurableDisk, Error> {
+/// Opens the cluster's log, after a migration if it needs one, or creates an empty one. With an empty log, the manager
+/// adopts existing containers by their labels.
+fn open_log(path: &Path, cluster: ClusterId) -> Result<DurableDisk, Error> {
     let cluster = raft_store::ClusterId(*cluster.as_bytes());
     if !DurableDisk::exists(path) {
         let member = new_member();
@@ -206,12 +205,12 @@ fn log_of(path: &Path, cluster: ClusterId) -> Result<DurableDisk, Error> {
 
 fn new_member() -> MemberId {
     let mut member: [u8; 16] = clock::random_bytes();
-    // The consensus uses the first eight bytes as the member's number, which must not be zero.
+    // Raft uses the first eight bytes as the node ID, which must not be zero.
     member[0] |= 1;
     MemberId(member)
 }
 
-/// Reads the cluster's id, or creates one at the first start.
+/// Reads the cluster's ID, or creates one at the first start.
 fn cluster_id(data: &Path) -> Result<ClusterId, Error> {
     let path = data.join("cluster-id");
     match File::open(&path) {
@@ -232,7 +231,8 @@ fn cluster_id(data: &Path) -> Result<ClusterId, Error> {
                 return Err(lost_cluster_id(data, path));
             }
             let cluster = ClusterId::from_bytes(clock::random_bytes());
-            write_whole(data, &path, format!("{cluster}\n").as_bytes()).map_err(unusable(&path))?;
+            write_atomically(data, &path, format!("{cluster}\n").as_bytes())
+                .map_err(unusable(&path))?;
             Ok(cluster)
         }
         Err(error) => Err(unusable(&path)(error)),
@@ -267,7 +267,7 @@ fn seal_key(data: &Path) -> Result<[u8; KEY_BYTES], Error> {
         Err(_) if DurableDisk::exists(data) => Err(lost()),
         Err(_) => {
             let key: [u8; KEY_BYTES] = clock::random_bytes();
-            write_whole(data, &path, &key).map_err(unusable(&path))?;
+            write_atomically(data, &path, &key).map_err(unusable(&path))?;
             Ok(key)
         }
     }
@@ -281,14 +281,14 @@ fn write_or_compare(data: &Path, path: &Path, bytes: &[u8]) -> Result<(), Error>
             path: path.to_owned(),
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_whole(data, path, bytes).map_err(unusable(path))
+            write_atomically(data, path, bytes).map_err(unusable(path))
         }
         Err(error) => Err(unusable(path)(error)),
     }
 }
 
-/// Writes a file completely or not at all. A partly written cluster id would orphan every container.
-fn write_whole(data: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Writes a file atomically. A partially written cluster ID would orphan every container.
+fn write_atomically(data: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("new");
     let mut file = OpenOptions::new()
         .create(true)
@@ -321,39 +321,39 @@ mod tests {
 
     #[tokio::test]
     async fn cluster_and_member_are_the_same_at_every_start() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let first = open_and_end(folder.path()).await;
-        assert_eq!(open_and_end(folder.path()).await, first);
+        let directory = tempfile::tempdir().expect("a directory");
+        let first = open_and_end(directory.path()).await;
+        assert_eq!(open_and_end(directory.path()).await, first);
     }
 
     #[tokio::test]
     async fn a_directory_belongs_to_one_manager() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let _first = Data::open(folder.path()).expect("opens");
-        assert!(refusal(folder.path()).contains("another manager uses"));
+        let directory = tempfile::tempdir().expect("a directory");
+        let _first = Data::open(directory.path()).expect("opens");
+        assert!(refusal(directory.path()).contains("another manager uses"));
     }
 
     #[tokio::test]
-    async fn what_does_not_belong_together_is_refused_and_left() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
+    async fn mismatched_files_are_rejected_and_left_untouched() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path();
         let (cluster, _) = open_and_end(path).await;
         let (id, log) = (path.join("cluster-id"), DurableDisk::path(path));
         std::fs::remove_file(&id).expect("removes");
-        let said = refusal(path);
+        let actual = refusal(path);
         assert!(
-            said.contains(&format!("belongs to cluster {cluster}")),
-            "{said}"
+            actual.contains(&format!("belongs to cluster {cluster}")),
+            "{actual}"
         );
         std::fs::write(&id, "what").expect("writes");
-        let said = refusal(path);
+        let actual = refusal(path);
         assert!(
-            said.contains(&format!("belongs to cluster {cluster}")),
-            "{said}"
+            actual.contains(&format!("belongs to cluster {cluster}")),
+            "{actual}"
         );
         std::fs::write(&id, format!("{}\n", "7".repeat(32))).expect("writes");
-        let said = refusal(path);
-        assert!(said.contains("belongs to cluster"), "{said}");
+        let actual = refusal(path);
+        assert!(actual.contains("belongs to cluster"), "{actual}");
         std::fs::write(&id, format!("{cluster}\n")).expect("writes");
         let key = std::fs::read(path.join("seal-key")).expect("reads");
         std::fs::remove_file(path.join("seal-key")).expect("removes");
@@ -363,42 +363,42 @@ mod tests {
         let middle = bytes.len() / 2;
         bytes.truncate(middle);
         std::fs::write(&log, &bytes).expect("writes");
-        let said = refusal(path);
+        let actual = refusal(path);
         assert!(
-            said.contains("damaged") && said.contains("backup"),
-            "{said}"
+            actual.contains("damaged") && actual.contains("backup"),
+            "{actual}"
         );
         assert_eq!(std::fs::read(&log).expect("reads"), bytes, "left as it is");
         let log = log.display();
-        let recipe = format!("`mv {log} {log}.damaged`. Keep cluster-id");
-        assert!(said.contains(&recipe), "{said}");
+        let advice = format!("`mv {log} {log}.damaged`. Keep cluster-id");
+        assert!(actual.contains(&advice), "{actual}");
     }
 
     #[tokio::test]
-    async fn a_manager_joins_with_an_empty_directory_or_one_that_it_has_begun() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
+    async fn join_accepts_an_empty_or_partially_initialised_directory() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path();
         let (cluster, key) = (ClusterId::from_bytes([7; 16]), [8; KEY_BYTES]);
         let join = |key| Folder::lock(path)?.join(cluster, key);
         join(&key).expect("joins");
         let (_, member) = open_and_end(path).await;
-        let known = Folder::lock(path).and_then(|folder| folder.belongs_to());
+        let known = Folder::lock(path).and_then(|directory| directory.belongs_to());
         assert_eq!(known.expect("there"), Some((cluster, key)));
-        // It stopped before the last file was written, and goes on under the same id.
+        // After a crash before the last file was written, the join resumes with the same ID.
         std::fs::remove_file(path.join("cluster-id")).expect("removes");
-        let known = Folder::lock(path).and_then(|folder| folder.belongs_to());
+        let known = Folder::lock(path).and_then(|directory| directory.belongs_to());
         assert_eq!(known.expect("readable"), None);
         join(&key).expect("joins again");
         assert_eq!(open_and_end(path).await, (cluster, member));
         let refused = join(&[9; KEY_BYTES]).expect_err("another key").to_string();
-        assert!(refused.contains("seal-key is there already"), "{refused}");
+        assert!(refused.contains("seal-key already exists"), "{refused}");
     }
 
-    /// The log is from a time when each cluster had one manager.
+    /// Returns the fixture predates support for multiple managers.
     #[tokio::test]
-    async fn what_an_earlier_version_has_written_is_taken_up() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
+    async fn opens_the_log_of_an_earlier_version() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path();
         let log = include_bytes!("../../tests/stored/one-manager.redb");
         std::fs::write(DurableDisk::path(path), log).expect("writes");
         std::fs::write(path.join("cluster-id"), "09".repeat(16)).expect("writes");
@@ -424,9 +424,9 @@ mod tests {
                 (1, 1)
             );
             assert_eq!(flotilla_state::audit(&cluster), []);
-            let recipe = data.store.blob(raft_store::BlobId([5; 32]), deadline);
+            let spec = data.store.blob(raft_store::BlobId([5; 32]), deadline);
             assert_eq!(
-                recipe.await.expect("readable").as_deref(),
+                spec.await.expect("readable").as_deref(),
                 Some(&b"sealed"[..])
             );
             data.store.shutdown().await;
@@ -434,9 +434,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_cluster_is_the_same_without_its_log() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
+    async fn cluster_id_survives_loss_of_the_log() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path();
         let (cluster, _) = open_and_end(path).await;
         std::fs::remove_file(DurableDisk::path(path)).expect("removes");
         assert_eq!(open_and_end(path).await.0, cluster);
@@ -447,10 +447,10 @@ mod tests {
         assert_eq!(open_and_end(path).await.0, cluster);
         std::fs::remove_file(DurableDisk::path(path)).expect("removes");
         std::fs::write(path.join("cluster-id"), [0xff]).expect("writes");
-        let said = refusal(path);
+        let actual = refusal(path);
         assert!(
-            said.contains(r#"`docker ps -a --format '{{.Label "com.flotilla.cluster"}}'`"#),
-            "{said}"
+            actual.contains(r#"`docker ps -a --format '{{.Label "com.flotilla.cluster"}}'`"#),
+            "{actual}"
         );
     }
 }

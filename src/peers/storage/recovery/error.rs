@@ -1,11 +1,11 @@
-//! Why a cluster does not begin anew, and what an operator can do.
+//! Restore and recovery errors, with advice for the operator.
 
 use std::io;
 use std::path::PathBuf;
 
 use crate::storage::{backup, data_dir};
 
-/// The reason why a cluster does not begin anew.
+/// A failed restore or recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The data directory cannot be used.
@@ -27,18 +27,18 @@ pub enum Error {
     HasLog(PathBuf),
     /// The directory has no log.
     #[error(
-        "there is no log in {}: give the data directory of a manager that is left with --data. If none is, `flotilla restore` begins \
-         with a backup", .0.display()
+        "there is no log in {}: give the data directory of a surviving manager with --data. If there is none, \
+         use `flotilla restore` with a backup", .0.display()
     )]
     NoLog(PathBuf),
     /// The manager had joined, and never got a state.
-    #[error("the manager of {} never got the cluster's state: take another one, or a backup", .0.display())]
+    #[error("the manager of {} never received the cluster's state: use another one, or a backup", .0.display())]
     NoState(PathBuf),
-    /// There is nobody to give up.
+    /// The cluster has no other managers to remove.
     #[error("the manager of {} is the only one of its cluster: start it", .0.display())]
     Alone(PathBuf),
     /// The log could not be read or written.
-    #[error("the log in {} cannot be taken up: {cause}", path.display())]
+    #[error("the log in {} cannot be loaded: {cause}", path.display())]
     Log {
         /// The directory.
         path: PathBuf,

@@ -1,9 +1,8 @@
-//! Data directories of clusters that begin anew with one manager: from a backup, or from the one manager that is left.
+//! Disaster recovery: builds a single-manager data directory from a backup or from a surviving manager.
 //!
-//! What happened since the backup, or was only on the managers that are lost, is found on the engines: they label what is
-//! the cluster's.
+//! Objects that the recovered state lacks are later adopted from the engines by their labels.
 //!
-//! **Invariant**: nothing is overwritten, and nothing here talks to an engine.
+//! **Invariant**: no data is overwritten without a copy, and no engine is contacted.
 
 mod error;
 
@@ -26,18 +25,18 @@ use crate::storage::data_dir::{self, Folder};
 
 pub use error::Error;
 
-/// What a cluster knows, in numbers.
+/// A summary of a cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Contents {
-    /// The time of its last decision.
+    /// The time of the last commit.
     pub until: Timestamp,
-    /// Its nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// Its containers.
+    /// The number of containers.
     pub containers: usize,
-    /// Its networks.
+    /// The number of networks.
     pub networks: usize,
-    /// Its volumes.
+    /// The number of volumes.
     pub volumes: usize,
 }
 
@@ -53,7 +52,7 @@ impl Contents {
     }
 }
 
-/// Makes the data directory of a new manager from a backup.
+/// Creates a data directory from a backup.
 pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     let unusable = |cause| Error::Backup {
         file: file.to_owned(),
@@ -62,7 +61,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     if DurableDisk::exists(data) {
         return Err(Error::HasLog(data.to_owned()));
     }
-    // The first look finds whether all of it is intact. Only then anything is written.
+    // Verify the whole backup before writing anything.
     let Backup {
         id,
         key,
@@ -71,13 +70,13 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     let contents = Contents::of(&cluster);
     cluster.begin_log_at(clock::now());
     let needed: BTreeSet<_> = cluster.blobs().map(|id| *id.as_bytes()).collect();
-    let folder = Folder::lock(data)?;
-    folder.take_up(id, &key, |disk| {
+    let directory = Folder::lock(data)?;
+    directory.restore(id, &key, |disk| {
         let member = disk.identity().member;
         let mut seeding = Seeding::new(disk, member);
         let mut backup = open(file).map_err(io::Error::other)?;
         while let Some(part) = backup.next_part().map_err(io::Error::other)? {
-            if let Part::Recipe(recipe) = part
+            if let Part::CreateSpec(recipe) = part
                 && needed.contains(&recipe.id.0)
             {
                 seeding.put(recipe)?;
@@ -88,7 +87,7 @@ pub fn restore(file: &Path, data: &Path) -> Result<Contents, Error> {
     Ok(contents)
 }
 
-/// A backup without its recipes.
+/// A backup without its create specs.
 struct Backup {
     id: ClusterId,
     key: [u8; KEY_BYTES],
@@ -105,7 +104,7 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
         match part {
             Part::Key(found) => key = Some(found),
             Part::State(piece) => state.extend_from_slice(&piece),
-            Part::Recipe(_) => {}
+            Part::CreateSpec(_) => {}
         }
     }
     let mut cluster = Cluster::new();
@@ -118,26 +117,26 @@ fn read_state(mut backup: Reader<impl io::Read>) -> Result<Backup, backup::Error
     })
 }
 
-/// A manager that is left, and what it gives up if it goes on alone.
+/// A surviving manager, and the peers that recovery would remove.
 #[derive(Debug)]
 pub struct Left {
-    folder: Folder,
-    /// Its id.
+    directory: Folder,
+    /// Its ID.
     pub manager: ManagerId,
     /// The other managers, with their addresses.
     pub others: Vec<(ManagerId, Option<String>)>,
-    /// The last entry of its log.
+    /// The index of its last log entry.
     pub last: u64,
-    /// What it knows.
+    /// A summary of its state.
     pub contents: Contents,
 }
 
-/// Looks at the data directory of a manager that is left. Changes nothing.
+/// Inspects the data directory of a surviving manager without changing it.
 pub fn look(data: &Path) -> Result<Left, Error> {
     if !DurableDisk::exists(data) {
         return Err(Error::NoLog(data.to_owned()));
     }
-    let folder = Folder::lock(data)?;
+    let directory = Folder::lock(data)?;
     let (_, survivor) = read_log(data)?;
     let others = survivor.others().map(|(id, member)| {
         let id = ManagerId::from_bytes(id.0);
@@ -152,20 +151,20 @@ pub fn look(data: &Path) -> Result<Left, Error> {
         others,
         last: survivor.last,
         contents: Contents::of(&survivor.machine),
-        folder,
+        directory,
     })
 }
 
 impl Left {
-    /// Makes this the only manager of the cluster. Returns the copy of the log of before.
+    /// Makes this the cluster's only manager. Returns the path of a copy of the previous log.
     pub fn go_on_alone(self) -> Result<PathBuf, Error> {
-        let data = self.folder.path();
+        let data = self.directory.path();
         let failed = |cause| Error::Log {
             path: data.to_owned(),
             cause,
         };
         let now = clock::now();
-        let copy = keep_copy(data, now).map_err(failed)?;
+        let copy = back_up_log(data, now).map_err(failed)?;
         let (mut disk, mut survivor) = read_log(data)?;
         survivor.machine.begin_log_at(now);
         survivor.go_on_alone(&mut disk).map_err(failed)?;
@@ -186,15 +185,15 @@ fn read_log(data: &Path) -> Result<(DurableDisk, Survivor<Cluster>), Error> {
         path: data.to_owned(),
         cause,
     })?;
-    // A new member has a log, and no cluster in it until the state came.
+    // A new member's log has no cluster until it receives the state.
     match survivor.filter(|it| it.machine.id().is_some()) {
         Some(survivor) => Ok((disk, survivor)),
         None => Err(Error::NoState(data.to_owned())),
     }
 }
 
-/// Copies the log, beside itself.
-fn keep_copy(data: &Path, now: Timestamp) -> io::Result<PathBuf> {
+/// Copies the log to a timestamped file in the same directory.
+fn back_up_log(data: &Path, now: Timestamp) -> io::Result<PathBuf> {
     let log = DurableDisk::path(data);
     let copy = log.with_extension(format!("redb.{}", now.strftime("%Y%m%d-%H%M%S")));
     let mut options = OpenOptions::new();
@@ -220,7 +219,7 @@ mod tests {
     use flotilla_model::{Caller, IfLost, NodeId, Owner, Policy, RequestId, Resources};
     use flotilla_state::{Command, Envelope, Reservation, Settings};
 
-    const RECIPE: BlobId = BlobId([5; 32]);
+    const CREATE_SPEC: BlobId = BlobId([5; 32]);
 
     async fn commit(data: &Data, command: Command, blobs: Vec<Blob>) {
         let request = RequestId::from_bytes(clock::random_bytes());
@@ -237,8 +236,8 @@ mod tests {
     }
 
     /// A cluster with a node and a container that may move.
-    async fn cluster_in(folder: &Path) -> Data {
-        let data = Data::open(folder).expect("opens");
+    async fn cluster_in(directory: &Path) -> Data {
+        let data = Data::open(directory).expect("opens");
         let settings = Settings {
             name: "test".to_owned(),
             policy: Policy::default(),
@@ -273,19 +272,19 @@ mod tests {
             volumes: Vec::new(),
             new_volumes: Vec::new(),
             replaces: None,
-            recipe: Some(flotilla_model::BlobId::from_bytes(RECIPE.0)),
+            recipe: Some(flotilla_model::BlobId::from_bytes(CREATE_SPEC.0)),
             if_lost: IfLost::default(),
         });
         let recipe = Blob {
-            id: RECIPE,
+            id: CREATE_SPEC,
             bytes: Bytes::from_static(b"sealed"),
         };
         commit(&data, reserve, vec![recipe]).await;
         data
     }
 
-    async fn check_holds_all(folder: &Path) -> Data {
-        let data = Data::open(folder).expect("opens");
+    async fn check_holds_all(directory: &Path) -> Data {
+        let data = Data::open(directory).expect("opens");
         let mut status = data.store.status();
         status.wait_for(Status::is_leader).await.expect("leads");
         assert_eq!(status.borrow().members.len(), 1);
@@ -295,16 +294,20 @@ mod tests {
                 .is_some()
         );
         let deadline = clock::deadline(std::time::Duration::from_secs(5));
-        let recipe = data.store.blob(RECIPE, deadline).await.expect("readable");
+        let recipe = data
+            .store
+            .blob(CREATE_SPEC, deadline)
+            .await
+            .expect("readable");
         assert_eq!(recipe.as_deref(), Some(&b"sealed"[..]));
         assert_eq!(flotilla_state::audit(&view), []);
         data
     }
 
     #[tokio::test]
-    async fn a_new_manager_has_all_that_the_backup_has() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name);
+    async fn restore_reproduces_the_backup() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let at = |name: &str| directory.path().join(name);
         let old = cluster_in(&at("old")).await;
         let key = std::fs::read(at("old/seal-key")).expect("reads");
         let sealed = key.clone().try_into().expect("a key");
@@ -329,12 +332,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_manager_that_is_left_goes_on_alone() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path();
+    async fn survivor_becomes_the_only_manager() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path();
         let refusal = |expected: &str| {
-            let said = look(path).expect_err("refused").to_string();
-            assert!(said.contains(expected), "{said}");
+            let actual = look(path).expect_err("refused").to_string();
+            assert!(actual.contains(expected), "{actual}");
         };
         refusal("there is no log");
         let data = cluster_in(path).await;

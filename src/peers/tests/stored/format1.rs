@@ -1,5 +1,5 @@
-//! The data directories of commit 3f221b0, whose log is in format 1. `entries` has only commands; `snapshot` has the same state in a
-//! snapshot that the release computed itself.
+//! The data directories of commit 3f221b0, whose log is in format 1. `entries` has only commands; `snapshot` has the
+//! same state in a snapshot that the release computed itself.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -236,7 +236,7 @@ fn a_directory_that_is_refused_is_not_migrated() {
     refuses(&start, "is damaged");
 }
 
-/// The names of the log and of the files that derive from it.
+/// Returns the names of the log and of the files that derive from it.
 fn logs(path: &Path) -> Vec<String> {
     let files = fs::read_dir(path).expect("lists");
     let names = files.map(|file| file.expect("a file").file_name().display().to_string());

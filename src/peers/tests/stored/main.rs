@@ -1,6 +1,7 @@
-//! Data that releases wrote opens with everything in it. `write.sh` wrote the fixtures, and lists what they contain.
+//! Checks that data written by earlier releases loads completely. `write.sh` generated the fixtures and shows their
+//! contents.
 //!
-//! Nothing here starts a manager or commits a command, so no address in a fixture is dialled and the date does not matter.
+//! No manager is started and no command committed, so no address in a fixture is dialled and the date does not matter.
 
 mod format1;
 mod three_managers;
@@ -59,13 +60,13 @@ async fn decrypt(data: &Data, id: flotilla_model::BlobId, context: &[u8]) -> Str
     String::from_utf8(data.seal.open(context, &sealed).expect("decrypts")).expect("text")
 }
 
-/// The stored create spec of a container.
+/// Returns the stored create spec of a container.
 async fn create_spec(data: &Data, placement: &Placement) -> String {
     let id = placement.recipe.expect("a create spec");
     decrypt(data, id, placement.request.as_bytes()).await
 }
 
-/// Checks that the cluster has exactly the containers that the release listed, with their nodes and ids.
+/// Checks that the cluster has exactly the containers that the release listed, with their nodes and IDs.
 fn assert_containers(cluster: &Cluster, fixture: &Path) {
     let listed = fs::read_to_string(fixture.join("containers.txt")).expect("reads");
     let mut listed: Vec<_> = listed.lines().collect();
@@ -80,7 +81,7 @@ fn assert_containers(cluster: &Cluster, fixture: &Path) {
     assert_eq!(placed, listed);
 }
 
-/// The name, availability and labels of each node.
+/// Returns the name, availability and labels of each node.
 fn nodes(cluster: &Cluster) -> Vec<String> {
     sorted(
         cluster
