@@ -1,7 +1,7 @@
 //! Finds out whether the host of an ssh endpoint is running, without its engine.
 //!
-//! A TCP connection to sshd is enough, and does not stall with the shared login when packets are lost. Behind a jump host or a
-//! proxy command only `ssh` itself reaches the host, so a command is run there.
+//! A TCP connection to sshd is enough, and does not stall with the shared login when packets are lost. Behind a jump
+//! host or a proxy command only `ssh` itself reaches the host, so a command is run there.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use flotilla_runtime::clock;
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::plain::TcpDial;
-use crate::ssh_link::{CONNECTIONS, Link};
-use crate::ssh_process::{Destination, Process, Purpose};
+use crate::ssh::master::{CONNECTIONS, Master};
+use crate::ssh::process::{Destination, Process, Purpose};
 use crate::{Dial as _, Knock};
 
 /// The time after which `ssh_config` and the host's name are read again.
@@ -62,12 +62,16 @@ impl SshHost {
 
     async fn runs_a_command(&self) -> Option<()> {
         let _permit = self.process.acquire().await.ok()?;
-        let link = Link::to(&self.target, CONNECTIONS);
-        let login = link.socket().await.ok()?;
+        let master = Master::to(&self.target, CONNECTIONS);
+        let login = master.socket().await.ok()?;
         let purpose = Purpose::Check(login.as_deref());
         let (mut process, stdin, _stdout) = Process::start(&self.target, &purpose).ok()?;
         drop(stdin);
-        // A host that forces another command has answered too.
-        process.end().await.had_logged_in().then(|| link.heard())
+        // The host is up even if it forces another command.
+        process
+            .end()
+            .await
+            .had_logged_in()
+            .then(|| master.received())
     }
 }
