@@ -1,4 +1,4 @@
-//! The slice of the Engine API that a manager uses, as a function from a request to what is said.
+//! Routes requests for the subset of the Engine API that a manager uses.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::containers::Filter;
 use crate::{Engine, Refused, shapes};
 
-/// What an engine is asked.
+/// A buffered request to the engine.
 #[derive(Debug, Clone)]
 pub struct Asked {
     /// The method.
@@ -24,16 +24,16 @@ pub struct Asked {
     pub path: String,
     /// The query; empty if there is none.
     pub query: String,
-    /// The body, whole.
+    /// The complete body.
     pub body: Bytes,
 }
 
-/// The body of what an engine says.
+/// A response body.
 #[derive(Debug)]
 pub enum Said {
-    /// All of it.
+    /// A complete body.
     Whole(Bytes),
-    /// As it comes, until the engine ends it.
+    /// A stream that lasts until the engine closes it.
     Following(mpsc::Receiver<Bytes>),
 }
 
@@ -70,7 +70,7 @@ impl Body for Said {
 }
 
 impl Engine {
-    /// Does what is asked and says what came of it.
+    /// Handles a request and returns the response.
     #[must_use]
     pub fn answer(&self, asked: &Asked) -> Response<Said> {
         let mut reply = self
@@ -103,7 +103,7 @@ impl Engine {
             ["networks", ..] => self.network(asked, &parts)?,
             ["volumes", ..] => self.volume(asked, &parts)?,
             ["system", "df"] if get && query == "type=volume" => json(200, self.volume_usage()),
-            // What has an end is history here: nobody asks a simulated engine for the future.
+            // With `until`, only past events are returned: no caller passes a time in the future.
             ["events"] if get && value(query, "until").is_some() => {
                 text(200, "application/json", self.remembered(since(query)))
             }
@@ -181,7 +181,7 @@ impl Engine {
         })
     }
 
-    /// Names of images may have slashes.
+    /// Routes an image request. Image names may contain slashes.
     fn image(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
         let query = asked.query.as_str();
         let given = |name: &str| value(query, name).unwrap_or_default();
@@ -227,7 +227,7 @@ fn no_such_page() -> Refused {
     (404, "page not found".to_owned())
 }
 
-/// A path without its version.
+/// Strips the API version prefix from a path.
 #[must_use]
 pub fn unversioned(path: &str) -> &str {
     let rest = path
@@ -236,18 +236,18 @@ pub fn unversioned(path: &str) -> &str {
     rest.unwrap_or(path)
 }
 
-/// An error as an engine words it.
+/// Returns an error response in Docker's format.
 #[must_use]
 pub fn error(status: u16, message: &str) -> Response<Said> {
     json(status, shapes::message(message))
 }
 
-/// The value of a parameter of a query.
+/// Returns the first value of a query parameter.
 fn value(query: &str, name: &str) -> Option<String> {
     values(query, name).into_iter().next()
 }
 
-/// The values of a parameter that may be there several times.
+/// Returns all values of a query parameter.
 fn values(query: &str, name: &str) -> Vec<String> {
     let pairs = query.split('&');
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
@@ -264,7 +264,7 @@ fn flag(query: &str, name: &str) -> bool {
     matches!(value(query, name).as_deref(), Some("1" | "true"))
 }
 
-/// `since=seconds.nanoseconds`.
+/// Parses `since=seconds.nanoseconds` into nanoseconds.
 fn since(query: &str) -> Option<i64> {
     let text = value(query, "since")?;
     let (seconds, nanos) = text.split_once('.').unwrap_or((&text, "0"));

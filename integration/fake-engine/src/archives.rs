@@ -1,18 +1,15 @@
-//! The archives of a simulated engine: what its volumes hold, read and written through containers.
+//! Reads and writes volume contents through the container archive API.
 //!
-//! A volume holds one text, in the archive a file `data` in the volume's folder.
-//!
-//! **Invariant**: an archive says all that a volume holds.
+//! A volume holds a single string, which is archived as the file `data` in the volume's directory.
 
 use bytes::Bytes;
 
 use crate::{Engine, Refused};
 
-/// The unit of a tar archive.
 const BLOCK: usize = 512;
 
 impl Engine {
-    /// Somebody writes into a volume, if a container that runs here mounts it.
+    /// Replaces a volume's contents. Returns false if no running container mounts it.
     pub fn write(&self, volume: &str, text: &str) -> bool {
         let mut state = self.lock();
         let mut users = state.containers.values().filter(|made| made.phase.is_up());
@@ -25,7 +22,7 @@ impl Engine {
         is_written
     }
 
-    /// The archive of the volume that a container has at `path`.
+    /// Returns a tar archive of the volume that a container mounts at `path`.
     pub(super) fn read_archive(&self, container: &str, path: &str) -> Result<Bytes, Refused> {
         let state = self.lock();
         let made = state.known(container)?;
@@ -45,7 +42,7 @@ impl Engine {
         Ok(archive.into())
     }
 
-    /// Writes an archive that [`Self::read_archive`] has made into the root of a container.
+    /// Extracts an archive from [`Self::read_archive`] into the root of a container.
     pub(super) fn write_archive(&self, container: &str, archive: &[u8]) -> Result<(), Refused> {
         let damaged = || (400, "archive/tar: invalid tar header".to_owned());
         let header = archive.get(BLOCK..2 * BLOCK).ok_or_else(damaged)?;

@@ -1,6 +1,6 @@
-//! The containers of a simulated engine.
+//! Containers and their lifecycle.
 //!
-//! **Invariant**: a container that does not run is in no network and has no port.
+//! **Invariant**: only running containers have network endpoints and host ports.
 
 use std::time::Duration;
 
@@ -22,18 +22,18 @@ const NOT_STARTED: i64 = 128;
 /// A container's phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Made, never started.
+    /// Created but never started.
     Created,
-    /// It runs.
+    /// Running.
     Running,
-    /// It runs, frozen.
+    /// Running but paused.
     Paused,
-    /// It ran and ended.
+    /// Exited after running.
     Exited,
 }
 
 impl Phase {
-    /// As an engine spells it.
+    /// Returns Docker's name for the phase.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Created => "created",
@@ -43,7 +43,7 @@ impl Phase {
         }
     }
 
-    /// Whether it runs, frozen or not.
+    /// Returns true if running or paused.
     pub const fn is_up(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }
@@ -64,13 +64,13 @@ pub struct Made {
     /// Its labels.
     pub labels: Vec<(String, String)>,
     pub(super) memory_bytes: u64,
-    /// What it may use of the CPUs.
+    /// Its CPU limit, in billionths of a CPU.
     pub cpu_nanos: u64,
-    /// Whether it is removed when it ends.
+    /// True if it is removed when it exits.
     pub auto_remove: bool,
     /// The name of its restart policy.
     pub restart: String,
-    /// Somebody has stopped it, so that it does not start with its engine.
+    /// True if it was stopped on request, so that it does not restart with the engine.
     pub(super) stopped: bool,
     pub(super) created_nanos: i64,
     /// Its phase.
@@ -81,7 +81,7 @@ pub struct Made {
     pub starts: u32,
     pub(super) finished: Option<i64>,
     pub(super) exit_code: i64,
-    /// Its last run ended because its engine did.
+    /// True if its last run ended because the engine stopped.
     pub was_interrupted: bool,
     /// Its program has exited by itself with 0, in any run.
     pub has_succeeded: bool,
@@ -90,22 +90,22 @@ pub struct Made {
     pub(super) network_mode: String,
     /// `HostConfig.Dns`
     pub(super) name_servers: Vec<String>,
-    /// The networks that it joins: it is in them while it runs.
+    /// Its networks. It has endpoints in them only while it runs.
     pub networks: Vec<Joined>,
-    /// Its ports that may be published, such as `80/tcp`.
+    /// Its exposed ports, such as `80/tcp`.
     pub(super) exposed: Vec<String>,
     pub(super) bindings: Vec<Binding>,
-    /// The ports of its host that it has while it runs.
+    /// The host ports that it binds while it runs.
     pub ports: Vec<Bound>,
     /// The volumes that it mounts.
     pub mounts: Vec<Mount>,
     pub(super) check: Option<Check>,
-    /// What it was told last, if it is a switch.
+    /// The latest configuration, if it is a switch.
     pub configuration: Option<Box<Configuration>>,
 }
 
 impl Made {
-    /// A container that sleeps, in no network.
+    /// Returns a container that runs `sleep` and has no networks.
     pub(super) fn plain(id: String, created_nanos: i64) -> Self {
         Self {
             number: 0,
@@ -142,18 +142,18 @@ impl Made {
     }
 }
 
-/// Until when somebody waits for a container.
+/// The condition of a wait request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Awaited {
-    /// It does not run.
+    /// The container is not running.
     NotRunning,
-    /// It ends once more.
+    /// The container's next exit.
     NextExit,
-    /// It is gone.
+    /// The container is removed.
     Removed,
 }
 
-/// Somebody who waits for a container.
+/// A pending wait request.
 #[derive(Debug)]
 pub(super) struct Waiter {
     container: String,
@@ -161,7 +161,7 @@ pub(super) struct Waiter {
     told: mpsc::Sender<Bytes>,
 }
 
-/// Which containers a list shows.
+/// The filter of a container list.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     pub(super) all: bool,
@@ -171,7 +171,7 @@ pub(super) struct Filter {
 }
 
 impl Engine {
-    /// Freezes or thaws a container: a change that lists show, and one event. False if it is not there.
+    /// Pauses or unpauses a container and emits one event. Returns false if it does not exist.
     pub fn set_paused(&self, id: &str, paused: bool) -> bool {
         let mut state = self.lock();
         let Some(made) = state.containers.get_mut(id) else {
@@ -214,7 +214,7 @@ impl Engine {
         Ok(shapes::inspect(made, &state.networks))
     }
 
-    /// Refuses as an engine does if there is no such container.
+    /// Returns Docker's 404 error if the container does not exist.
     pub fn exists(&self, reference: &str) -> Result<(), Refused> {
         self.lock().known(reference).map(drop)
     }
@@ -269,7 +269,7 @@ impl Engine {
         Ok(id)
     }
 
-    /// False if it runs already.
+    /// Starts a container. Returns false if it is already running.
     pub(super) fn start(&self, reference: &str) -> Result<bool, Refused> {
         let mut state = self.lock();
         let (id, phase) = state.phase(reference)?;
@@ -310,7 +310,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// False if it does not run.
+    /// Stops a container. Returns false if it is not running.
     pub(super) fn stop(&self, reference: &str) -> Result<bool, Refused> {
         let mut state = self.lock();
         let (id, phase) = state.phase(reference)?;
@@ -327,7 +327,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// The engine starts again, and with it all that ran and has a restart policy. Returns their names.
+    /// Applies restart policies, as on engine startup. Returns the names of the started containers.
     pub fn start_all(&self) -> Vec<String> {
         self.lock().recreate_default_bridge();
         let starts = |made: &&Made| {
@@ -341,8 +341,7 @@ impl Engine {
         started.map(|made| made.name.clone()).collect()
     }
 
-    /// The container that runs `sleep` or `fail`, since when, and how long it will: then its process ends by itself, with this
-    /// code.
+    /// Returns the ID, start time, run time and exit code of a container that runs `sleep` or `fail`.
     pub fn running_for(&self, reference: &str) -> Option<(String, i64, Duration, i64)> {
         let state = self.lock();
         let made = state.find(reference)?;
@@ -358,7 +357,8 @@ impl Engine {
         Some((made.id.clone(), made.started?, seconds, code))
     }
 
-    /// The process of the container that was started then ends by itself. Returns the container's name, if that runs still.
+    /// Ends the run that began at `started` with an exit code. Returns the container's name, or `None` if that run is
+    /// already over.
     pub fn exit(&self, id: &str, started: i64, code: i64) -> Option<String> {
         let mut state = self.lock();
         let made = state.containers.get_mut(id)?;
@@ -417,7 +417,7 @@ impl Engine {
         Ok(())
     }
 
-    /// What ends the wait, when it comes.
+    /// Returns a channel that receives the exit status once the condition is met.
     pub(super) fn wait(
         &self,
         reference: &str,
@@ -434,7 +434,7 @@ impl Engine {
         let (container, up, code) = (made.id.clone(), made.phase.is_up(), made.exit_code);
         let (told, receiver) = mpsc::channel(1);
         if awaited == Awaited::NotRunning && !up {
-            // The channel has room for one.
+            // The new channel cannot be full.
             drop(told.try_send(exited(code)));
         } else {
             state.waiters.push(Waiter {
@@ -476,15 +476,15 @@ impl Engine {
         Ok(())
     }
 
-    /// A removal begins: until it [ends](Self::end_removal) the container is there, and another removal is refused. False
-    /// if it is another.
+    /// Marks a container as being removed. Until [`Self::end_removal`] it still exists, and other removals are
+    /// rejected. Returns false if it is missing or already marked.
     pub fn begin_removal(&self, reference: &str) -> bool {
         let mut state = self.lock();
         let id = state.find(reference).map(|made| made.id.clone());
         id.is_some_and(|id| state.removing.insert(id))
     }
 
-    /// A removal that has begun is done with; the container goes by what comes next.
+    /// Clears the mark set by [`Self::begin_removal`]. The caller then removes the container.
     pub fn end_removal(&self, reference: &str) {
         let mut state = self.lock();
         let id = state.find(reference).map(|made| made.id.clone());
@@ -515,7 +515,7 @@ impl State {
         self.containers.insert(made.id.clone(), made);
     }
 
-    /// All that ran has ended with its engine: nobody is told.
+    /// Ends all running containers without emitting events, as when the engine stops.
     pub(super) fn end_all(&mut self, exit_code: i64) {
         self.waiters.clear();
         self.removing.clear();
@@ -566,7 +566,7 @@ impl State {
         }
     }
 
-    /// Removes a container that does not run, with the volumes that only it has and nobody named if that is wished.
+    /// Removes a stopped container and, if `with_volumes` is set, its unused anonymous volumes.
     fn destroy(&mut self, id: &str, with_volumes: bool) {
         let mounts = self.containers.get(id).map(|made| made.mounts.clone());
         self.container_event(id, "destroy", &[]);
@@ -588,7 +588,7 @@ impl State {
         self.waiters.retain(|waiter| {
             let told = waiter.container == id && whom(waiter.awaited);
             if told {
-                // One who has left needs no answer.
+                // The client may have disconnected.
                 drop(waiter.told.try_send(exited(code)));
             }
             !told
@@ -644,7 +644,7 @@ impl State {
     }
 }
 
-/// How a wait ends.
+/// Returns the response body of a wait request.
 fn exited(code: i64) -> Bytes {
     Bytes::from(format!("{{\"StatusCode\":{code}}}\n"))
 }

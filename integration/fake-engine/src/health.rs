@@ -1,6 +1,6 @@
-//! Health checks of simulated containers. Nothing runs in those, so a check is a word: `true` passes, anything else fails.
+//! Container health checks. Nothing is executed: the command `true` passes, and any other fails.
 //!
-//! **Invariant**: a container has one health from its first check until it ends.
+//! **Invariant**: a container's health is constant from its first check until it exits.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::Engine;
 
-/// What a container's health check says, and when it says it first.
+/// The result of a health check and the delay before it first runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Check {
     passes: bool,
@@ -17,7 +17,7 @@ pub(super) struct Check {
 }
 
 impl Check {
-    /// The check that a create asks for.
+    /// Parses the health check of a create request.
     pub(super) fn read(body: &Value) -> Option<Self> {
         let check = &body["Healthcheck"];
         let test = check["Test"].as_array()?.last()?;
@@ -28,7 +28,7 @@ impl Check {
         })
     }
 
-    /// The check of a container that has just started.
+    /// Resets the check for a new run.
     pub(super) const fn again(self) -> Self {
         Self {
             is_done: false,
@@ -36,7 +36,7 @@ impl Check {
         }
     }
 
-    /// What the engine calls it.
+    /// Returns Docker's name for the health status.
     pub(super) const fn health(self) -> &'static str {
         match (self.is_done, self.passes) {
             (false, _) => "starting",
@@ -47,14 +47,14 @@ impl Check {
 }
 
 impl Engine {
-    /// The container with a health check, since when it runs, and after how long it is checked first.
+    /// Returns the ID, start time and first check delay of a container with a health check.
     pub fn checked_after(&self, reference: &str) -> Option<(String, i64, Duration)> {
         let state = self.lock();
         let made = state.find(reference)?;
         Some((made.id.clone(), made.started?, made.check?.after))
     }
 
-    /// Checks the container that was started then, if it runs still.
+    /// Runs the health check, unless the run that began at `started` is over.
     pub fn check_health(&self, id: &str, started: i64) {
         let mut state = self.lock();
         let made = state.containers.get_mut(id);

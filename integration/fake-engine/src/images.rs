@@ -1,8 +1,6 @@
-//! The images of a simulated engine, which has the classic image store: tags, and archives from one engine to another.
+//! The classic image store: tags, save and load. Images have no contents, and there is no registry.
 //!
-//! Nothing is in them, and there is no registry.
-//!
-//! **Invariant**: a tag means one image.
+//! **Invariant**: a tag refers to one image.
 
 use api_compat::image_ref::Named;
 use bytes::Bytes;
@@ -24,7 +22,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// The image that every engine begins with.
+    /// Returns the image that every engine has initially.
     pub(super) fn busybox() -> Self {
         Self {
             id: shapes::IMAGE_ID.to_owned(),
@@ -36,13 +34,13 @@ impl Image {
 }
 
 impl Engine {
-    /// Its images.
+    /// Returns all images.
     #[must_use]
     pub fn images(&self) -> Vec<Image> {
         self.lock().images.values().cloned().collect()
     }
 
-    /// Somebody builds an image under this name. It is the same wherever the number is.
+    /// Adds a tagged image, as a build would, and returns its ID. The same `number` gives the same ID on every engine.
     pub fn build(&self, number: u64, tag: &str) -> String {
         let mut state = self.lock();
         let id = format!("sha256:{}", shapes::id(u64::MAX, number));
@@ -76,7 +74,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Removes a name, and with its last one the image; or the image by its id.
+    /// Removes a tag, or an image by ID. Removing the last tag also removes the image.
     pub(super) fn remove_image(&self, reference: &str, force: bool) -> Result<String, Refused> {
         let mut state = self.lock();
         let image = state.known_image(reference)?.clone();
@@ -143,7 +141,7 @@ impl Engine {
         Ok(lines(&told))
     }
 
-    /// An archive of images: by name with that name, by id without any.
+    /// Returns an archive of images. Those referenced by tag keep that tag; those referenced by ID have none.
     pub(super) fn save_images(&self, references: &[&str]) -> Result<Bytes, Refused> {
         let mut state = self.lock();
         let mut saved = Vec::new();
@@ -159,7 +157,7 @@ impl Engine {
         Ok(Bytes::from(saved))
     }
 
-    /// Takes the images of an archive in. Returns what is told of them.
+    /// Loads an archive and returns the progress messages.
     pub(super) fn load_images(&self, archive: &[u8]) -> Result<String, Refused> {
         let loaded: Vec<Image> =
             serde_json::from_slice(archive).map_err(|error| (500, error.to_string()))?;
@@ -185,7 +183,7 @@ impl Engine {
         Ok(told)
     }
 
-    /// Makes an image of nothing, with a tag and the labels that `changes` set.
+    /// Creates an empty image with a tag and the labels that `changes` set.
     pub(super) fn import_image(&self, repo: &str, tag: &str, changes: &[String]) -> String {
         let mut state = self.lock();
         let id = format!("sha256:{}", state.fresh_id());
@@ -213,7 +211,7 @@ impl Engine {
 }
 
 impl State {
-    /// The image that a name, an id or the beginning of one means.
+    /// Resolves a name, ID or ID prefix.
     pub(super) fn known_image(&self, reference: &str) -> Result<&Image, Refused> {
         let name = looked_up(reference);
         let by_name = |image: &&Image| image.tags.contains(&name);
@@ -233,7 +231,7 @@ impl State {
         }
     }
 
-    /// Takes a tag from whatever has it; the image stays.
+    /// Removes a tag but keeps its image.
     fn untag(&mut self, tag: &str) {
         for image in self.images.values_mut() {
             image.tags.retain(|known| known != tag);
@@ -248,7 +246,7 @@ impl State {
     }
 }
 
-/// A name as engines keep it, with its tag; anything else as it is.
+/// Normalizes an image name to the stored form, with a tag. Other references are unchanged.
 fn looked_up(reference: &str) -> String {
     match Named::parse(reference) {
         Ok(Named::Reference(name)) => name.looked_up(),
@@ -256,7 +254,7 @@ fn looked_up(reference: &str) -> String {
     }
 }
 
-/// A line of progress.
+/// Formats a progress message.
 fn line(told: &Value) -> String {
     format!("{told}\r\n")
 }

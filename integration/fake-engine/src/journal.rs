@@ -1,6 +1,6 @@
-//! A record of the containers that an engine starts, stops and removes, for the check that healthy work is left alone.
+//! Records container starts, stops and removals for the check against needless restarts.
 //!
-//! **Invariant**: nothing is recorded until somebody asks for it.
+//! Recording is off until [`Engine::start_journal`] is called.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Engine {
 }
 
 impl State {
-    /// Records the container event with this action, if it is one that matters.
+    /// Records a container event if it is a start, stop or removal.
     pub(super) fn record(&mut self, id: &str, action: &str) {
         let (Some(journal), Some(made)) = (&mut self.journal, self.containers.get(id)) else {
             return;

@@ -1,7 +1,10 @@
-//! One engine that only pretends: its containers, networks, volumes and images, and their events, in the words of a real
-//! 28.5.2 engine. No sockets, no waiting, nothing runs in its containers. The integration tests hold it against a real one.
+//! An in-memory Docker Engine, and the [`checker`] of cluster invariants.
 //!
-//! **Invariant**: a change and its events become visible together, and event times never go back.
+//! [`Engine`] models containers, networks, volumes, images and events, and responds like Docker Engine 28.5.2. It opens
+//! no sockets, never waits and runs no processes. The simulation calls it in memory; the integration tests serve it on
+//! sockets and compare it with a real engine.
+//!
+//! **Invariant**: a change and its events become visible atomically, and event times are monotonic.
 
 pub mod checker;
 
@@ -39,25 +42,25 @@ use flotilla_runtime::clock;
 use containers::Waiter;
 use shapes::Counts;
 
-/// As many events as a real engine remembers.
+/// The number of past events that a real engine buffers.
 const REMEMBERED: usize = 256;
-/// A follower of events that is so far behind is let go.
+/// An event subscriber that lags by this many events is dropped.
 const FOLLOWER_BACKLOG: usize = 65_536;
-/// The ids of what is no container are counted from here.
+/// The first sequence number for network, volume and image IDs.
 const OTHERS: u64 = 1 << 40;
 
-/// Why a request is refused: status and message.
+/// The status and message of an error response.
 pub type Refused = (u16, String);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Tells the engine from others.
+    /// The engine's unique number.
     engine: u64,
     containers: BTreeMap<String, Made>,
-    /// By the time of their making; times of one engine differ.
+    /// Container IDs by creation time, which is unique within an engine.
     order: BTreeMap<i64, String>,
     names: BTreeMap<String, String>,
-    /// Those whose removal has begun and takes its time.
+    /// The containers whose removal is in progress.
     removing: BTreeSet<String>,
     next: u64,
     /// By id.
@@ -66,7 +69,7 @@ struct State {
     volumes: BTreeMap<String, Volume>,
     /// By id.
     images: BTreeMap<String, Image>,
-    /// How many networks, volumes and images got an id here.
+    /// The number of network, volume and image IDs generated.
     others: u64,
     last: i64,
     remembered: VecDeque<(i64, Bytes)>,
@@ -75,7 +78,7 @@ struct State {
     journal: Option<journal::Journal>,
 }
 
-/// An engine that only pretends.
+/// An in-memory Docker Engine.
 #[derive(Debug)]
 pub struct Engine {
     identity: Identity,
@@ -83,7 +86,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine with that many running containers: five to a compose project if they are labelled.
+    /// Creates an engine with `containers` running containers. If `labelled`, every five form a Compose project.
     pub fn new(identity: Identity, containers: usize, labelled: bool) -> Self {
         let number = identity.number;
         let begin = now() - 3_600_000_000_000;
@@ -113,7 +116,7 @@ impl Engine {
             } else {
                 Vec::new()
             };
-            // One a tenth of a second, so that several share a second and none share an instant.
+            // Creation times are 100 ms apart, so that several share a second but none are equal.
             let at = begin + (global as i64 % 30_000) * 100_000_000 + index as i64;
             state.insert(Made {
                 number: global,
@@ -137,19 +140,19 @@ impl Engine {
         &self.identity.name
     }
 
-    /// Its containers, by id.
+    /// Returns all containers, sorted by ID.
     #[must_use]
     pub fn containers(&self) -> Vec<Made> {
         self.lock().containers.values().cloned().collect()
     }
 
-    /// The full ids of its containers, in order.
+    /// Returns the full IDs of all containers, sorted.
     #[must_use]
     pub fn ids(&self) -> Vec<String> {
         self.lock().containers.keys().cloned().collect()
     }
 
-    /// Tells an event of a container that changes nothing, with one attribute to know it by.
+    /// Emits a container event with one identifying attribute, without changing any state.
     pub fn tell(&self, id: &str, action: &str, attribute: (&str, &str)) {
         self.lock().container_event(id, action, &[attribute]);
     }
@@ -172,7 +175,7 @@ impl Engine {
         shapes::info(&self.identity, counts, now())
     }
 
-    /// The engine was killed and is back: what ran has ended, and nobody was told.
+    /// Simulates a crash and restart: running containers exit without events, and event streams close.
     pub fn restart(&self) {
         let mut state = self.lock();
         state.remembered.clear();
@@ -180,7 +183,7 @@ impl Engine {
         state.end_all(137);
     }
 
-    /// The engine stops its containers in order to shut down, and their programs exit with 0 on SIGTERM.
+    /// Stops all containers as in a graceful shutdown, in which they exit with 0 on SIGTERM.
     pub fn stop_all(&self) {
         self.lock().end_all(0);
     }
@@ -190,12 +193,12 @@ impl Engine {
         self.lock().followers.iter().any(|one| !one.is_closed())
     }
 
-    /// All who follow its events lose their stream.
+    /// Closes all event streams.
     pub fn drop_followers(&self) {
         self.lock().followers.clear();
     }
 
-    /// The events remembered since `since`.
+    /// Returns the buffered events from `since` on.
     fn remembered(&self, since: Option<i64>) -> Vec<u8> {
         let state = self.lock();
         let since = since.unwrap_or_default();
@@ -203,13 +206,13 @@ impl Engine {
         lines.flat_map(|(_, line)| line.to_vec()).collect()
     }
 
-    /// The events remembered since `since` (nanoseconds since 1970), then those to come.
+    /// Streams the buffered events from `since` (nanoseconds since 1970) on, followed by new ones.
     fn follow(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
         let mut state = self.lock();
         let (sender, receiver) = mpsc::channel(FOLLOWER_BACKLOG);
         if let Some(since) = since {
             for (_, line) in state.remembered.iter().filter(|(at, _)| *at >= since) {
-                // The channel holds more than are remembered.
+                // The channel is larger than the event buffer.
                 drop(sender.try_send(line.clone()));
             }
         }
@@ -223,7 +226,7 @@ impl Engine {
 }
 
 impl State {
-    /// An id for what is no container.
+    /// Generates an ID for a network, volume or image.
     fn fresh_id(&mut self) -> String {
         self.others += 1;
         shapes::id(self.engine, OTHERS + self.others)
@@ -254,7 +257,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// The members of an object of texts.
+/// Returns the entries of a JSON object of strings.
 fn pairs(value: &Value) -> Vec<(String, String)> {
     let members = value.as_object().into_iter().flatten();
     members

@@ -1,7 +1,6 @@
-//! The networks of a simulated engine, and the containers in them.
+//! Networks and their endpoints.
 //!
-//! **Invariant**: an engine knows of a network only by what runs in it: what does not run only remembers its networks, and
-//! does not keep them.
+//! **Invariant**: only running containers keep a network in use. Stopped ones merely refer to it.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,9 +10,9 @@ use serde_json::Value;
 
 use crate::{Engine, Refused, State, pairs, shapes, text};
 
-/// The network that containers join which name none.
+/// The network of containers that specify none.
 const DEFAULT: &str = "bridge";
-/// The last addresses that engines give away by themselves.
+/// The number of the last default address pool.
 const LAST_POOL: u64 = 47;
 
 /// A network.
@@ -26,34 +25,34 @@ pub struct Network {
     /// Its labels.
     pub labels: Vec<(String, String)>,
     pub(super) driver: String,
-    /// Its addresses; those that come with every engine without a bridge have none.
+    /// Its subnet. The `none` and `host` networks have none.
     pub(super) subnet: Option<String>,
-    /// The addresses that it gives out, if its client chose them. Else they follow from the containers' numbers.
+    /// The allocation range, if the client set one. Otherwise addresses are derived from container numbers.
     pub(super) range: Option<Range>,
     pub(super) created_nanos: i64,
 }
 
-/// A range of addresses, and those of it that no container gets.
+/// An allocation range and its reserved addresses.
 #[derive(Debug, Clone)]
 pub(super) struct Range {
     block: Subnet,
     kept: BTreeSet<Ipv4Addr>,
 }
 
-/// A network that a container joins.
+/// A container's attachment to a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Joined {
-    /// Its name.
+    /// The network's name.
     pub name: String,
-    /// Its id. Before its first start a container knows the name only.
+    /// The network's ID. Before its first start, a container may have only the name.
     pub id: String,
-    /// The address that its client chose.
+    /// The static address that the client requested.
     pub chosen: Option<Ipv4Addr>,
-    /// Its address while it runs, if the network has a range.
+    /// The running container's address, if the network has a range.
     pub address: Option<Ipv4Addr>,
 }
 
-/// Where a container's network comes from.
+/// Returns the network mode of a create request.
 pub(super) fn mode(body: &Value) -> String {
     match body["HostConfig"]["NetworkMode"].as_str() {
         None | Some("" | "default") => DEFAULT.to_owned(),
@@ -61,7 +60,7 @@ pub(super) fn mode(body: &Value) -> String {
     }
 }
 
-/// The networks that a new container is to join.
+/// Returns the network attachments of a create request.
 pub(super) fn joined(body: &Value) -> Vec<Joined> {
     let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object();
     let named = endpoints.into_iter().flatten().map(|(name, endpoint)| {
@@ -85,7 +84,7 @@ pub(super) fn joined(body: &Value) -> Vec<Joined> {
 }
 
 impl Engine {
-    /// Its networks, without those that every engine has.
+    /// Returns all networks except the predefined ones.
     #[must_use]
     pub fn networks(&self) -> Vec<Network> {
         let state = self.lock();
@@ -95,7 +94,7 @@ impl Engine {
             .collect()
     }
 
-    /// The name of the network that is known by this id.
+    /// Returns the name of the network with this ID.
     pub fn network_name(&self, id: &str) -> Option<String> {
         let state = self.lock();
         state.networks.get(id).map(|network| network.name.clone())
@@ -186,7 +185,7 @@ impl Engine {
                 },
             },
             Err(missing) if is_up => return Err(missing),
-            // The engine looks for it when the container starts.
+            // The engine resolves the network when the container starts.
             Err(_) => Joined {
                 name: reference.to_owned(),
                 chosen: chosen(&body["EndpointConfig"]),
@@ -221,7 +220,7 @@ impl Engine {
         let force = body["Force"].as_bool().unwrap_or_default();
         let made = match state.known(&container) {
             Ok(made) => made,
-            // Nothing is left here of a container that is gone.
+            // A removed container leaves no stale endpoint in this engine.
             Err(_) if force => {
                 state.known_network(reference)?;
                 return Err((404, format!("endpoint {container} not found")));
@@ -262,7 +261,7 @@ impl State {
         }
     }
 
-    /// The networks that come with an engine.
+    /// Adds the predefined networks.
     pub(super) fn add_predefined(&mut self, created_nanos: i64) {
         let [none, host, bridge] = shapes::network_ids(self.engine);
         for (id, name, driver) in [
@@ -295,8 +294,8 @@ impl State {
         found.ok_or_else(|| (404, format!("network {reference} not found")))
     }
 
-    /// Has a container that is started join its networks. Refuses if one of them is gone: one that it has been in is known by
-    /// its id, so another one of that name will not do.
+    /// Attaches a starting container to its networks, and fails if one is missing. A network that it joined before is
+    /// resolved by ID, so a new network with the same name does not match.
     pub(super) fn join(&mut self, container: &str) -> Result<(), Refused> {
         let made = self.known(container)?;
         if let Some(other) = made.network_mode.strip_prefix("container:")
@@ -324,7 +323,7 @@ impl State {
         Ok(())
     }
 
-    /// Tells that a container has come into its networks, or left them.
+    /// Emits a connect or disconnect event for each network of a container.
     pub(super) fn network_events(&mut self, container: &str, action: &str) {
         let made = self.containers.get(container);
         let joined = made.map(|made| made.networks.clone()).unwrap_or_default();
@@ -342,7 +341,8 @@ impl State {
         self.event("network", action, &network.id, &attributes);
     }
 
-    /// An address that no running container has, from the network's range. `None` if it has none.
+    /// Returns the requested address, or a free one from the network's range. `None` if there is neither a request nor
+    /// a range.
     fn free_address(
         &self,
         network: &Network,
@@ -373,14 +373,14 @@ impl State {
         up.filter(move |made| made.networks.iter().any(|joined| joined.id == network))
     }
 
-    /// The addresses of a new network: those that were asked for, else the next that are free.
+    /// Returns the requested subnet, or the next free default pool.
     fn subnet(&self, wanted: &Value) -> Result<String, Refused> {
         let is_free = |subnet: &String| {
             let mut all = self.networks.values();
             all.all(|network| network.subnet.as_ref() != Some(subnet))
         };
         if let Some(wanted) = wanted.as_str() {
-            // Subnets that only overlap are not known here.
+            // Only identical subnets conflict; partial overlaps are not detected.
             let wanted = Some(wanted.to_owned()).filter(is_free);
             let why = "invalid pool request: Pool overlaps with other one on this address space";
             return wanted.ok_or_else(|| (403, why.to_owned()));
@@ -391,7 +391,7 @@ impl State {
     }
 }
 
-/// The address that an endpoint asks for.
+/// Returns the static address in an endpoint configuration.
 fn chosen(endpoint: &Value) -> Option<Ipv4Addr> {
     let address = endpoint["IPAMConfig"]["IPv4Address"].as_str()?;
     address.parse().ok()
@@ -411,7 +411,7 @@ fn is_predefined(name: &str) -> bool {
     matches!(name, "none" | "host" | DEFAULT)
 }
 
-/// The addresses that engines give away by themselves, in their order.
+/// Returns the default address pool with this number.
 fn pool(number: u64) -> String {
     match number {
         ..32 => format!("172.{number}.0.0/16"),

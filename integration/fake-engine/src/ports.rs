@@ -1,6 +1,6 @@
-//! The ports of its host that a simulated engine gives to containers.
+//! Host port allocation.
 //!
-//! **Invariant**: no two containers that run have one port.
+//! **Invariant**: no two running containers bind the same host port.
 
 use std::ops::RangeInclusive;
 
@@ -8,32 +8,32 @@ use serde_json::{Value, json};
 
 use crate::{Engine, Refused, State, shapes, text};
 
-/// The ports that an engine chooses from when any will do.
+/// The ephemeral port range.
 const ANY: RangeInclusive<u16> = 32768..=60999;
 
-/// A port of its host that a container is to have.
+/// A requested port binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Binding {
     /// The container's port, such as `80/tcp`.
     pub(super) private: String,
     address: String,
-    /// 0: any.
+    /// The host port, or 0 for an ephemeral one.
     number: u16,
 }
 
-/// A port of its host that a container has.
+/// An allocated host port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bound {
     /// The container's port, such as `80/tcp`.
     pub private: String,
-    /// The address of the host; that of all if none was asked for.
+    /// The host address, by default `0.0.0.0`.
     pub(super) address: String,
-    /// The number.
+    /// The host port.
     pub number: u16,
 }
 
 impl Binding {
-    /// The container's port, and that of the host as it was asked for.
+    /// Returns the container port and the requested binding as JSON.
     pub(super) fn shown(&self) -> (&str, Value) {
         let number = match self.number {
             0 => String::new(),
@@ -44,7 +44,7 @@ impl Binding {
     }
 }
 
-/// The ports that a new container is to have.
+/// Returns the port bindings of a `HostConfig`.
 pub(super) fn wanted(host: &Value) -> Vec<Binding> {
     let all = host["PortBindings"].as_object().into_iter().flatten();
     let each = all.flat_map(|(private, bindings)| {
@@ -59,7 +59,7 @@ pub(super) fn wanted(host: &Value) -> Vec<Binding> {
 }
 
 impl State {
-    /// The ports that a container gets if it is started. Refuses if another one has them.
+    /// Chooses the host ports of a starting container. Fails if one is in use.
     pub(super) fn free_ports(&self, container: &str) -> Result<Vec<Bound>, Refused> {
         let made = self.known(container)?;
         let mut bound = Vec::with_capacity(made.bindings.len());
@@ -105,7 +105,7 @@ impl Engine {
 }
 
 impl Bound {
-    /// The container's port, and that of the host.
+    /// Returns the container port and the allocated binding as JSON.
     pub(super) fn shown(&self) -> (&str, Value) {
         let host = json!({"HostIp": self.address, "HostPort": self.number.to_string()});
         (&self.private, host)

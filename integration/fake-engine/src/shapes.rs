@@ -1,6 +1,6 @@
-//! What a simulated engine says, in the words of Docker Engine 28.5.2: the texts in `shapes/` are its own, with holes.
+//! Renders response bodies. The JSON templates are responses of Docker Engine 28.5.2 with placeholders.
 //!
-//! **Invariant**: every member a real engine sends is there; values that nobody compares may be simple.
+//! **Invariant**: every field that a real engine sends is present. Values that no test compares may be simplified.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,14 +20,14 @@ const BRIDGE_OPTIONS: &str = include_str!("shapes/bridge_options.json");
 const IMAGE_ITEM: &str = include_str!("shapes/image_item.json");
 const IMAGE: &str = include_str!("shapes/image.json");
 pub(super) const VERSION: &str = include_str!("shapes/version.json");
-/// The id of the image that every engine begins with.
+/// The ID of the image that every engine has initially.
 pub(super) const IMAGE_ID: &str =
     "sha256:1fc43d1e8b43aa1e57e39bf60b75bff3c77f0739d722292837b2aadabeea2edb";
 
 const NEVER: &str = "0001-01-01T00:00:00Z";
 const NANOS: i64 = 1_000_000_000;
 
-/// 64 hexadecimal digits that look random and are the same in every run.
+/// Returns a deterministic, pseudo-random ID of 64 hexadecimal digits.
 pub(super) fn id(of: u64, number: u64) -> String {
     let mut state = of
         .wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -45,22 +45,22 @@ pub(super) fn id(of: u64, number: u64) -> String {
     text
 }
 
-/// Who an engine is, and what it has.
+/// The identity and resources of an engine.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Tells it from others: its ids follow from this.
+    /// A unique number from which the engine derives its IDs.
     pub number: u64,
-    /// The name of its machine.
+    /// The host name.
     pub name: String,
-    /// How many CPUs the machine has.
+    /// The number of CPUs.
     pub cpus: u64,
-    /// How much memory it has.
+    /// The total memory.
     pub memory_bytes: u64,
-    /// How many GPUs it says that it has; of none it says nothing.
+    /// The number of GPUs. With 0, the engine reports no generic resources.
     pub gpus: u64,
 }
 
-/// How many containers are in which phase.
+/// Container counts by phase.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Counts {
     pub(super) all: usize,
@@ -105,7 +105,7 @@ pub(super) fn network_ids(engine: u64) -> [String; 3] {
     [1, 2, 3].map(|number| id(engine, u64::MAX - number))
 }
 
-/// A network as lists show it, and as an inspect does with its members.
+/// Renders a network for a list or, with `members`, for an inspect response.
 pub(super) fn network(network: &Network, members: &str) -> String {
     let subnet = network.subnet.as_deref();
     let config = subnet.map_or_else(
@@ -140,7 +140,7 @@ pub(super) fn network(network: &Network, members: &str) -> String {
     )
 }
 
-/// A container as an inspect of its network shows it.
+/// Renders a container's entry in a network inspect response.
 pub(super) fn member(made: &Made, network: &Network) -> String {
     format!(
         r#""{}":{{"Name":{},"EndpointID":"{}","MacAddress":"{}","IPv4Address":"{}/16","IPv6Address":""}}"#,
@@ -179,7 +179,7 @@ fn size(image: &Image) -> &'static str {
     }
 }
 
-/// An image as lists show it.
+/// Renders an image list entry.
 pub(super) fn image_item(image: &Image) -> String {
     let labels = match image.labels.as_slice() {
         [] => "null".to_owned(),
@@ -271,7 +271,7 @@ pub(super) fn inspect(made: &Made, networks: &BTreeMap<String, Network>) -> Stri
     endpoints(&mut attached, made, networks);
     separated(&mut mounts, &made.mounts, mount);
     let up = made.phase.is_up();
-    // The members beside `Networks` are about the default one.
+    // The fields next to `Networks` describe the default bridge.
     let mut joined = made.networks.iter();
     let joined = joined.find(|joined| joined.name == "bridge");
     let bridge = joined.and_then(|joined| networks.get(&joined.id));
@@ -331,7 +331,7 @@ pub(super) fn inspect(made: &Made, networks: &BTreeMap<String, Network>) -> Stri
     )
 }
 
-/// One line of an event stream, with its line feed. What concerns a container or an image has the old members in front.
+/// Renders an event with its trailing newline. Container and image events begin with the legacy fields.
 pub(super) fn event(
     kind: &str,
     action: &str,
@@ -382,7 +382,7 @@ pub(super) fn message(text: &str) -> String {
     format!("{{\"message\":{}}}\n", quoted(text))
 }
 
-/// The networks that a container joins, by name.
+/// Appends a container's endpoints, keyed by network name.
 fn endpoints(out: &mut String, made: &Made, networks: &BTreeMap<String, Network>) {
     out.push('{');
     separated(out, &made.networks, |out, joined| {
@@ -429,7 +429,7 @@ fn mount_point(volume: &str) -> String {
     format!("/var/lib/docker/volumes/{volume}/_data")
 }
 
-/// Ports of the host, by those of the container.
+/// Renders host bindings, keyed by container port.
 fn by_port<T>(ports: &[T], shown: fn(&T) -> (&str, Value)) -> String {
     let mut all = BTreeMap::<&str, Vec<Value>>::new();
     for (private, host) in ports.iter().map(shown) {
@@ -438,7 +438,7 @@ fn by_port<T>(ports: &[T], shown: fn(&T) -> (&str, Value)) -> String {
     json!(all).to_string()
 }
 
-/// An object whose members say nothing but that they are there.
+/// Renders a set as an object with empty values. Returns `None` for an empty set.
 fn set<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     let members: Vec<_> = names.map(|name| format!("{}:{{}}", quoted(name))).collect();
     (!members.is_empty()).then(|| format!("{{{}}}", members.join(",")))
@@ -513,7 +513,7 @@ fn status(made: &Made, now: i64) -> String {
     }
 }
 
-/// The health of a container that has a check, as its status ends.
+/// Returns the health suffix of a container's status.
 fn health(made: &Made) -> String {
     match made.check.map(Check::health) {
         None => String::new(),
@@ -522,7 +522,7 @@ fn health(made: &Made) -> String {
     }
 }
 
-/// As Docker says it, but for the rounding of what is older than two days.
+/// Formats a duration like Docker, except for the rounding beyond two days.
 fn age(nanos: i64) -> String {
     let seconds = nanos / NANOS;
     let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
@@ -556,7 +556,7 @@ fn list(words: &[String]) -> String {
     format!("[{}]", words.join(","))
 }
 
-/// Writes each of them, with commas between.
+/// Writes comma-separated items.
 fn separated<T>(out: &mut String, all: &[T], write: impl Fn(&mut String, &T)) {
     for (index, each) in all.iter().enumerate() {
         if index > 0 {
@@ -575,7 +575,7 @@ fn put(out: &mut String, text: std::fmt::Arguments<'_>) {
     let _ = out.write_fmt(text);
 }
 
-/// Fills the holes `{{NAME}}`.
+/// Substitutes the `{{NAME}}` placeholders.
 fn fill(template: &str, values: &[(&str, &str)]) -> String {
     let mut text = String::with_capacity(template.len() * 2);
     let mut rest = template.trim_end();

@@ -1,6 +1,6 @@
-//! Switches of networks that cross hosts, as a manager sees them: containers that keep the last configuration that they were told.
+//! Fake overlay switches: containers that store the latest configuration from a manager.
 //!
-//! **Invariant**: an older configuration changes nothing.
+//! **Invariant**: a configuration with an older revision is ignored.
 
 use api_compat::labels;
 use flotilla_switch::configuration::VARIABLE;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::Engine;
 
 impl Engine {
-    /// Returns true if it has an image of which switches are made.
+    /// Returns true if the engine has a switch image.
     pub fn has_switch_image(&self) -> bool {
         let state = self.lock();
         let mut labels = state.images.values().flat_map(|image| &image.labels);
@@ -31,7 +31,8 @@ impl Engine {
         made.is_some_and(|made| made.configuration.is_some())
     }
 
-    /// What a running switch answers to a line. Nothing if it is none, or the line no order.
+    /// Sends one protocol line to a switch and returns its response. `None` if the container is not a running switch or
+    /// the line is invalid.
     pub fn tell_switch(&self, id: &str, line: &str) -> Option<String> {
         let order = serde_json::from_str(line).ok()?;
         let mut state = self.lock();
@@ -51,7 +52,7 @@ impl Engine {
     }
 }
 
-/// The configuration that a new container begins with, if it is a switch.
+/// Returns the initial configuration from a switch's create request.
 pub(super) fn first_configuration(body: &Value) -> Option<Box<Configuration>> {
     let variables = body["Env"].as_array()?.iter().filter_map(Value::as_str);
     let mut own = variables.filter_map(|one| one.strip_prefix(VARIABLE)?.strip_prefix('='));

@@ -1,4 +1,4 @@
-//! What a simulated engine answers, in tables: a request and its status, with the reason if it was refused.
+//! Table tests of the fake engine's responses.
 
 use bytes::Bytes;
 use http::Method;
@@ -16,7 +16,7 @@ fn engine() -> Engine {
     Engine::new(identity, 0, false)
 }
 
-/// Asks `POST /networks/create {"Name":"front"}`. Returns the status and the body.
+/// Sends a request such as `POST /networks/create {"Name":"front"}`. Returns the status and the body.
 fn ask(engine: &Engine, request: &str) -> (u16, String) {
     let mut words = request.splitn(3, ' ');
     let method = Method::from_bytes(words.next().unwrap_or_default().as_bytes());
@@ -36,7 +36,7 @@ fn ask(engine: &Engine, request: &str) -> (u16, String) {
     }
 }
 
-/// Each line is a request and, after an arrow, the status and what the answer contains; ids in it are `ID`.
+/// Checks lines of the form `REQUEST -> STATUS BODY_FRAGMENT`, in which `ID` stands for any ID.
 #[track_caller]
 fn check(engine: &Engine, table: &str) {
     for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -51,7 +51,7 @@ fn check(engine: &Engine, table: &str) {
     }
 }
 
-/// With `ID` for each run of at least 12 hexadecimal digits.
+/// Replaces each run of at least 12 hexadecimal digits with `ID`.
 fn without_ids(text: &str) -> String {
     let mut shown = String::new();
     let mut digits = String::new();
@@ -98,7 +98,7 @@ fn a_network_goes_when_nothing_runs_in_it() {
         DELETE /networks/bridge -> 403 bridge is a pre-defined network and cannot be removed
         "#,
     );
-    // One that it has been in is known by its id.
+    // A network that the container joined before is resolved by ID.
     check(
         &engine,
         r#"

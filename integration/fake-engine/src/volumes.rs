@@ -1,12 +1,12 @@
-//! The volumes of a simulated engine.
+//! Volumes and mounts.
 //!
-//! **Invariant**: a volume is there as long as a container has it, running or not.
+//! **Invariant**: a volume exists as long as any container, running or not, mounts it.
 
 use serde_json::Value;
 
 use crate::{Engine, Made, Refused, State, pairs, shapes, text};
 
-/// The label of volumes that nobody gave a name.
+/// The label of anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// A volume.
@@ -14,16 +14,16 @@ const ANONYMOUS: &str = "com.docker.volume.anonymous";
 pub struct Volume {
     /// Its name.
     pub name: String,
-    /// Its labels; nothing if none were given.
+    /// Its labels, or `None` if the request had none.
     pub labels: Option<Vec<(String, String)>>,
     pub(super) options: Option<Vec<(String, String)>>,
-    /// What it holds.
+    /// Its contents.
     pub data: String,
     /// Set once a container has run with it. Every container writes something.
     pub was_used: bool,
     /// Set once a container that mounts it has been renamed.
     pub has_renamed_user: bool,
-    /// When it was made, in nanoseconds since 1970: another one of its name has another time.
+    /// The creation time in nanoseconds since 1970, which distinguishes volumes that reuse a name.
     pub created_nanos: i64,
 }
 
@@ -32,14 +32,14 @@ pub struct Volume {
 pub struct Mount {
     /// The volume's name.
     pub volume: String,
-    /// Where the container has it.
+    /// The path in the container.
     pub(super) target: String,
-    /// Set unless the engine made up its name.
+    /// False if the engine generated the name.
     pub(super) is_named: bool,
 }
 
 impl Engine {
-    /// Its volumes.
+    /// Returns all volumes.
     #[must_use]
     pub fn volumes(&self) -> Vec<Volume> {
         self.lock().volumes.values().cloned().collect()
@@ -70,7 +70,7 @@ impl Engine {
         Ok(shapes::volume(volume))
     }
 
-    /// Makes a volume, or says what there is under that name.
+    /// Creates a volume, or returns the existing one with that name.
     pub(super) fn create_volume(&self, body: &Value) -> String {
         let mut state = self.lock();
         let given = |value: &Value| value.is_object().then(|| pairs(value));
@@ -102,7 +102,7 @@ impl Engine {
 }
 
 impl State {
-    /// Makes what a new container mounts and is not there.
+    /// Returns the mounts of a create request, creating missing volumes.
     pub(super) fn mount(&mut self, body: &Value) -> Vec<Mount> {
         let host = &body["HostConfig"];
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -138,7 +138,7 @@ impl State {
         made
     }
 
-    /// Tells that a container's volumes were mounted, or are so no more.
+    /// Emits a mount or unmount event for each volume of a container.
     pub(super) fn mount_events(&mut self, container: &str, action: &str) {
         let made = self.containers.get(container);
         let mounts = made.map(|made| made.mounts.clone()).unwrap_or_default();
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Removes those of a container that is gone which nobody gave a name, and nobody else has.
+    /// Removes a removed container's anonymous volumes, unless other containers mount them.
     pub(super) fn remove_anonymous(&mut self, mounts: &[Mount]) {
         for mount in mounts {
             let name = &mount.volume;
@@ -172,7 +172,7 @@ impl State {
         }
     }
 
-    /// Makes a volume unless there is one of that name. Returns its name.
+    /// Creates a volume unless it exists. Returns its name.
     fn have_volume(&mut self, mut wanted: Volume) -> String {
         if wanted.name.is_empty() {
             wanted.name = self.fresh_id();
@@ -193,7 +193,7 @@ impl State {
         self.event("volume", "destroy", name, &[("driver", "local")]);
     }
 
-    /// The containers that have a volume.
+    /// Returns the containers that mount a volume.
     fn users(&self, volume: &str) -> impl Iterator<Item = &Made> {
         let has_it = move |made: &&Made| made.mounts.iter().any(|mount| mount.volume == volume);
         self.containers.values().filter(has_it)

@@ -1,4 +1,4 @@
-//! The disk of the simulated manager: each write and each sync is a step at which the manager can die.
+//! A manager's simulated disk. Every write and sync is a step at which the manager can crash.
 
 use std::io;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use raft_store::sim::SimulatedFile;
 use crate::faults::Effect;
 use crate::steps::{Life, Steps};
 
-/// A file as one life of a manager has it open.
+/// A file opened by one incarnation of a manager.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) file: Arc<SimulatedFile>,
@@ -18,7 +18,7 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
-    /// The dead write nothing; what was written when somebody dies is written.
+    /// Applies a change unless the manager has crashed. A crash at this step happens after the change.
     fn change(
         &self,
         what: &str,

@@ -1,4 +1,4 @@
-//! A simulated manager that takes any bytes from a client, for a fuzzer.
+//! A simulated manager that accepts arbitrary bytes from a fuzzer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::seed::{beginning, serving};
 use crate::world::{Shape, World};
 
-/// Time that a client stays. A request that waits for nothing takes less.
+/// The read and write timeout, long enough for any request that does not block.
 const STAY: Duration = Duration::from_millis(100);
 
 /// The requests that give the cluster one object of each kind.
@@ -34,7 +34,7 @@ const OBJECTS: [(&str, &str); 7] = [
     ),
 ];
 
-/// A manager with two engines. Needs what [`run`](crate::run) needs.
+/// A fuzz target: a manager with two engines. Requires the same runtime as [`run`](crate::run).
 #[derive(Debug)]
 pub struct Exposed {
     client: Client,
@@ -67,7 +67,7 @@ impl Exposed {
         })
     }
 
-    /// Sends bytes on a new connection, reads for a moment, and leaves. An error says what that did to the manager.
+    /// Sends bytes on a new connection, reads briefly and disconnects. Fails if the manager panics or stops responding.
     pub async fn send(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.inputs += 1;
         let _clock = clock::simulate(self.now, self.inputs);

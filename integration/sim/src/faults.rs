@@ -9,7 +9,7 @@ use std::time::Duration;
 use fake_engine::checker::restarts::{Cause, Outage};
 use flotilla_runtime::clock;
 
-/// Something that a fault has done.
+/// An observable effect of an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// An engine was slow to handle a request.
@@ -62,7 +62,7 @@ pub enum Effect {
     DisturbedMessage,
     /// A message between managers was dropped by a partition.
     PartitionedManagers,
-    /// A new manager took the place of another.
+    /// A manager was replaced by a new one.
     ReplacedManager,
 }
 
@@ -123,13 +123,13 @@ impl FaultLog {
         *self.lock().effects.entry(effect).or_default() += 1;
     }
 
-    /// How often this effect has occurred.
+    /// Returns the count of one effect.
     pub(super) fn times(&self, effect: Effect) -> u64 {
         let times = self.lock().effects.get(&effect).copied();
         times.unwrap_or_default()
     }
 
-    /// How often each effect has occurred.
+    /// Returns the counts of all effects.
     pub(super) fn effects(&self) -> BTreeMap<Effect, u64> {
         self.lock().effects.clone()
     }

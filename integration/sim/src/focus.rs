@@ -14,10 +14,10 @@ const FIRST_FOCUSED_SEED: u64 = 2_000_000_000_000;
 /// The largest share of requests or events, per mille, that a frequent fault affects in addition.
 const MOST_AFFECTED: u64 = 350;
 
-/// What the clients of a world work with, besides containers.
+/// The kind of object that clients use besides containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Subject {
-    /// Nothing else.
+    /// Only containers.
     Containers,
     Networks,
     Volumes,

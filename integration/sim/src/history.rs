@@ -1,10 +1,10 @@
-//! What clients asked for and what they were told, in the order in which it happened.
+//! Records client operations and their outcomes in logical time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fake_engine::checker::{Action, Operation, Outcome};
 
-/// What all clients of a world did.
+/// The operations of all clients.
 #[derive(Debug, Default)]
 pub(super) struct History(Mutex<Kept>);
 
@@ -15,7 +15,7 @@ struct Kept {
 }
 
 impl History {
-    /// Something is asked for. Returns its place; until [`Self::end`] its outcome is unknown.
+    /// Records the start of an operation and returns its index. The outcome is unknown until [`Self::end`].
     pub(super) fn begin(&self, action: Action) -> usize {
         let mut kept = self.lock();
         let begun = kept.tick();
@@ -28,7 +28,7 @@ impl History {
         kept.operations.len() - 1
     }
 
-    /// What came of it.
+    /// Records the outcome of an operation.
     pub(super) fn end(&self, place: usize, outcome: Outcome) {
         let mut kept = self.lock();
         let ended = kept.tick();
@@ -38,12 +38,12 @@ impl History {
         }
     }
 
-    /// The position of the latest beginning or end.
+    /// Returns the current logical time.
     pub(super) fn position(&self) -> u64 {
         self.lock().next
     }
 
-    /// All of it.
+    /// Returns all operations.
     pub(super) fn all(&self) -> Vec<Operation> {
         self.lock().operations.clone()
     }

@@ -1,10 +1,18 @@
-//! A seeded world: the real manager, its log and its proxy over simulated engines, a simulated disk and simulated
-//! clients, all in one thread and by one clock. Only the bottom is replaced: what an engine, a disk, the clock and the
-//! dice are.
+//! A deterministic simulation of a whole Flotilla cluster.
 //!
-//! Needs a runtime of one thread whose clock is paused. What a world does depends on its seed alone.
+//! The real managers, Raft log and proxy run against simulated engines, disks, networks and clients. Invariants are
+//! checked after every commit and again once the cluster has settled.
 //!
-//! **Invariant**: nothing here reads the system's clock or dice, opens a socket or a file, or starts a thread.
+//! - [`run`] derives a random workload and faults from a seed.
+//! - [`play`] runs a scenario script.
+//! - [`create_cut_short`] crashes the manager at each step of a create.
+//! - [`Exposed`] feeds a fuzzer's input to a manager.
+//!
+//! All of them require a single-threaded Tokio runtime with a paused clock. They return boxed futures, so that the
+//! product's async code is not compiled again in each caller.
+//!
+//! **Invariant**: a run depends only on its seed or script. Nothing here uses the system clock or RNG, opens a socket
+//! or file, or starts a thread.
 
 mod client;
 mod disk;

@@ -46,7 +46,7 @@ impl Condition {
         matches!(self, Self::Cut | Self::DropsRequests | Self::DropsResponses)
     }
 
-    /// What it does to packets.
+    /// Returns the effect to count when a packet is disturbed.
     pub(super) const fn effect(self) -> Option<Effect> {
         match self {
             Self::Clear => None,

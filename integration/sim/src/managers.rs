@@ -1,6 +1,6 @@
-//! What is between several managers: messages and connections, which are lost, late, doubled and cut.
+//! The network between managers, with message loss, delay, duplication and partitions; and membership changes.
 //!
-//! **Invariant**: nothing passes a cut way, in the one direction or in both.
+//! **Invariant**: no message passes a link in a direction that is cut.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,21 +19,21 @@ use crate::faults::{Effect, FaultLog};
 use crate::steps::Life;
 use crate::world::World;
 
-/// The time between two looks at the members.
+/// The interval between membership checks.
 const UPKEEP: Duration = Duration::from_millis(300);
-/// Time limit for a change of the members.
+/// The timeout of a membership change.
 const CHANGE: Duration = Duration::from_secs(5);
 
-/// The ways between managers.
+/// The links between managers.
 #[derive(Debug)]
 pub(super) struct Ways(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
     dice: Dice,
-    /// From whom to whom nothing passes.
+    /// The cut links, as (sender, receiver).
     cut: BTreeSet<(ManagerId, ManagerId)>,
-    /// Messages that are lost or doubled, in percent.
+    /// The percentage of messages that are lost. The same share is duplicated.
     faults: u64,
 }
 
@@ -46,17 +46,17 @@ impl Ways {
         }))
     }
 
-    /// Loses and doubles so many messages, in percent.
+    /// Sets the percentage of lost messages, and of duplicated ones.
     pub(super) fn set_faults(&self, percent: u64) {
         self.lock().faults = percent;
     }
 
-    /// Cuts the way from one manager to another.
+    /// Cuts the link from one manager to another.
     pub(super) fn cut(&self, from: ManagerId, to: ManagerId) {
         self.lock().cut.insert((from, to));
     }
 
-    /// Opens all ways.
+    /// Clears all cuts and message faults.
     pub(super) fn heal(&self) {
         let mut state = self.lock();
         state.cut.clear();
@@ -67,7 +67,7 @@ impl Ways {
         !self.lock().cut.contains(&(from, to))
     }
 
-    /// The times after which a message arrives: none if it is lost.
+    /// Returns the delay of each delivered copy of a message. Empty if it is lost.
     fn delays(&self, from: ManagerId, to: ManagerId, log: &FaultLog) -> Vec<Duration> {
         let mut state = self.lock();
         if state.cut.contains(&(from, to)) {
@@ -94,7 +94,7 @@ impl Ways {
 }
 
 impl World {
-    /// The way out for the messages of a manager's log.
+    /// Returns the transport for a manager's outgoing Raft messages.
     pub(super) fn transport(self: &Arc<Self>, number: usize, life: &Arc<Life>) -> impl Transport {
         let (world, life) = (Arc::downgrade(self), Arc::clone(life));
         let from = self.member(number);
@@ -108,7 +108,7 @@ impl World {
                 world.spawn(async move {
                     tokio::time::sleep(delay).await;
                     if let Some(store) = carrier.store_of(to) {
-                        // Whoever is not there hears nothing.
+                        // Messages to a stopped store are dropped.
                         let _ = store.deliver(message).await;
                     }
                 });
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// How a manager dials the others.
+    /// Returns a manager's dialer for its peers.
     pub(super) fn others_of(
         self: &Arc<Self>,
         number: usize,
@@ -130,7 +130,7 @@ impl World {
         })
     }
 
-    /// Removes the managers that were replaced, adds those that wait for it, and gives them their votes, until all vote.
+    /// Removes replaced managers, and adds and promotes new ones, until the membership has converged.
     pub(super) async fn keep_managers(self: Arc<Self>) {
         while !self.is_complete() {
             tokio::time::sleep(UPKEEP).await;
@@ -161,7 +161,7 @@ impl World {
         self.spawn(Arc::clone(self).keep_managers());
     }
 
-    /// Has the leader pass leadership on to another manager.
+    /// Transfers leadership to another manager.
     pub(super) async fn step_down(&self) {
         let leads = |store: &Store<Cluster>| store.status().borrow().is_leader();
         let leader = self.stores().find(leads);
@@ -172,7 +172,8 @@ impl World {
         }
     }
 
-    /// Returns true if each manager knows that all of them are members, and nobody else. All vote, except one of an even number.
+    /// Returns true if every manager sees exactly the current managers as members. All must be voters, except one if
+    /// their number is even.
     pub(super) fn is_complete(&self) -> bool {
         let all = self.members();
         let knows = |store: &Store<Cluster>| {
@@ -185,7 +186,7 @@ impl World {
         self.stores().filter(knows).count() == all.len()
     }
 
-    /// Has the leader, if there is one, try to make these changes.
+    /// Proposes membership changes on the leader, if there is one.
     async fn change_members(&self, decide: impl FnOnce(&Status) -> Vec<Change>) {
         let leader = self
             .stores()
@@ -194,7 +195,7 @@ impl World {
         let status = store.status().borrow().clone();
         let changes = decide(&status);
         if !changes.is_empty() {
-            // It is tried again if it failed.
+            // A failed change is retried later.
             let _ = store.change(changes, clock::deadline(CHANGE)).await;
         }
     }
@@ -209,7 +210,7 @@ impl World {
     }
 }
 
-/// The next step towards a cluster in which just these members vote.
+/// Returns the next changes towards a cluster with exactly these voters.
 fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
     if let Some(gone) = status.members.keys().find(|id| !all.contains(id)) {
         return vec![Change::Remove(*gone)];
@@ -224,7 +225,7 @@ fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
         .collect()
 }
 
-/// The other managers, as one of them reaches them.
+/// One manager's dialer for its peers.
 #[derive(Debug, Clone)]
 struct Others {
     world: Weak<World>,

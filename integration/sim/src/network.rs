@@ -1,8 +1,8 @@
-//! Connections in memory that can be held up and reset. Over a disturbed [`Link`] they behave like TCP: data arrives in order,
-//! and lost data is retransmitted with exponential backoff.
+//! In-memory connections that can be stalled and reset. Over a faulty [`Link`] they behave like TCP: data arrives in
+//! order, and lost data is retransmitted with exponential backoff.
 //!
-//! **Invariant**: what was written before an end was dropped can be read, unless the connection was reset; while it is
-//! held nothing arrives, and nobody learns that the other side has gone.
+//! **Invariant**: data written before an end is dropped stays readable unless the connection is reset. A stalled
+//! connection delivers neither data nor the peer's close.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -19,12 +19,12 @@ use tokio::time::Sleep;
 use crate::link::{Condition, Direction, Link};
 use crate::steps::Life;
 
-/// So much is under way in one direction before a writer has to wait.
+/// The bytes in flight per direction at which a writer blocks.
 const IN_FLIGHT_BYTES: usize = 256 << 10;
 /// The longest pause between two retransmissions. Linux gives up a closed connection when it gets there.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
-/// What a segment carries.
+/// The contents of a segment.
 #[derive(Debug)]
 enum Payload {
     Data(Bytes),
@@ -32,7 +32,7 @@ enum Payload {
     Failure(io::ErrorKind),
 }
 
-/// One write on its way over a disturbed link.
+/// One write in flight on a faulty link.
 #[derive(Debug)]
 struct Segment {
     payload: Payload,
@@ -45,15 +45,15 @@ struct Segment {
 /// One direction.
 #[derive(Debug, Default)]
 struct Flow {
-    /// What has arrived and was not read yet.
+    /// Received but unread data.
     bytes: BytesMut,
-    /// What has not arrived yet, the oldest first.
+    /// The segments in flight, oldest first.
     segments: VecDeque<Segment>,
     /// The error that its reader gets.
     failure: Option<io::ErrorKind>,
-    /// Its writer has gone.
+    /// True once the writer has closed.
     ended: bool,
-    /// Its reader has gone.
+    /// True once the reader is dropped.
     unread: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -61,7 +61,7 @@ struct Flow {
 
 #[derive(Debug, Default)]
 struct Wire {
-    /// From the one who dialled, and to them.
+    /// The flows from the dialing end and to it.
     flows: [Flow; 2],
     held: bool,
     link: Option<Arc<Link>>,
@@ -120,7 +120,7 @@ impl Wire {
         link.is_none_or(|link| link.condition() == Condition::Clear)
     }
 
-    /// Sends something from this side.
+    /// Sends a payload from `side`.
     fn send(&mut self, side: usize, payload: Payload) {
         let is_direct = self.is_clear() && self.flows[side].segments.is_empty();
         let flow = &mut self.flows[side];
@@ -150,7 +150,7 @@ fn lock(wire: &Mutex<Wire>) -> MutexGuard<'_, Wire> {
 pub(super) struct End {
     wire: Arc<Mutex<Wire>>,
     side: usize,
-    /// Whose end it is, if that can die.
+    /// The manager incarnation that owns this end, if any.
     life: Option<Arc<Life>>,
     /// Wakes the reader when the next segment is due.
     timer: Option<Pin<Box<Sleep>>>,
@@ -162,11 +162,11 @@ impl fmt::Debug for End {
     }
 }
 
-/// What a world holds of a connection, to disturb it.
+/// A handle for injecting faults into a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Handle(Weak<Mutex<Wire>>);
 
-/// A new connection: the end of who dialled, that of who answers, and the world's handle.
+/// Creates a connection. Returns the dialing end, the accepting end and the fault handle.
 pub(super) fn connect() -> (End, End, Handle) {
     ends(Wire::default())
 }
@@ -191,7 +191,7 @@ fn ends(wire: Wire) -> (End, End, Handle) {
 }
 
 impl End {
-    /// The same end, which does nothing more once `life` is over.
+    /// Ties this end to a manager incarnation. It does no more I/O once that has ended.
     pub(super) fn of(mut self, life: &Arc<Life>) -> Self {
         self.life = Some(Arc::clone(life));
         self
@@ -203,12 +203,12 @@ impl End {
 }
 
 impl Handle {
-    /// Whether both ends have gone.
+    /// Returns true if both ends are dropped.
     pub(super) fn is_gone(&self) -> bool {
         self.0.strong_count() == 0
     }
 
-    /// Breaks the connection off: both ends fail, and what was under way is lost.
+    /// Resets the connection: both ends fail, and data in flight is lost.
     pub(super) fn reset(&self) {
         self.fail(io::ErrorKind::ConnectionReset);
     }
@@ -224,7 +224,7 @@ impl Handle {
         }
     }
 
-    /// Lets nothing arrive, or lets it arrive again.
+    /// Stalls or resumes delivery.
     pub(super) fn hold(&self, held: bool) {
         if let Some(wire) = self.0.upgrade() {
             let mut wire = lock(&wire);

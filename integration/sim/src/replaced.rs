@@ -1,6 +1,6 @@
-//! Follows containers from node to node: which ids belong to one container, and which ones their former nodes keep.
+//! Tracks rescheduled containers: which IDs belong to the same container, and which originals are retained.
 //!
-//! **Invariant**: a kept container that no user has taken over is judged by [`kept::check`](fake_engine::checker::kept::check).
+//! **Invariant**: a retained container that no user has taken over is checked by [`fake_engine::checker::retention`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,13 +17,13 @@ use crate::world::World;
 /// An expired container is removed within this time.
 const REMOVAL: SignedDuration = SignedDuration::from_secs(10);
 
-/// What the states of a world have shown about rescheduled containers.
+/// The rescheduling history, collected from the committed states.
 #[derive(Debug, Default)]
 pub(super) struct Lineage(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The id by which each container was known first.
+    /// The original ID of each container.
     first_ids: BTreeMap<String, String>,
     /// The containers that were ever stopped and kept.
     kept: BTreeSet<String>,
@@ -32,7 +32,7 @@ struct Known {
 }
 
 impl Lineage {
-    /// Notes which containers take the places of others, and which are kept.
+    /// Records the replacements and retained containers in a state.
     pub(super) fn note(&self, now: &Cluster) {
         let mut known = self.lock();
         for placement in now.placements().filter(|one| !one.past.is_empty()) {
@@ -56,7 +56,7 @@ impl Lineage {
 }
 
 impl World {
-    /// The id by which a container was known first. For its users it is the same one wherever it runs.
+    /// Returns a container's original ID. To users, a rescheduled container is still the same one.
     pub(super) fn first_id(&self, id: &str) -> String {
         let known = self.lineage.lock();
         known
@@ -66,7 +66,8 @@ impl World {
             .to_owned()
     }
 
-    /// The id by which the checker knows a container of an engine. One that was kept is no longer the one that its user created.
+    /// Returns the ID that the checker uses. A retained container gets a distinct one, because its replacement has
+    /// taken over its identity.
     pub(super) fn checked_id(&self, id: &str) -> String {
         let is_kept = self.lineage.lock().kept.contains(id);
         match is_kept {

@@ -1,6 +1,6 @@
-//! What happens in a world, in order: each step has a number, at which a manager can die.
+//! The trace of a simulation. Each numbered step is a point at which a manager can crash.
 //!
-//! **Invariant**: the same seed gives the same steps; once a life is over it has no effect on anything outside.
+//! **Invariant**: the same seed gives the same steps, and an incarnation that has ended has no external effects.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,17 +13,17 @@ use tokio::sync::Notify;
 
 use crate::faults::FaultLog;
 
-/// How a manager ends before its time.
+/// The kind of a manager crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// Its process is killed: what it has written to its disk is there.
+    /// The process is killed. All its writes survive.
     Kill,
-    /// Its machine loses power: what it has not synced may be there or not.
+    /// The machine loses power. Unsynced writes may be lost.
     PowerLoss,
 }
 
 impl Crash {
-    /// As a sentence says it.
+    /// Returns the verb phrase used in the trace.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Kill => "is killed",
@@ -40,18 +40,18 @@ pub(super) struct Life {
 }
 
 impl Life {
-    /// Whether it has ended.
+    /// Returns true if the incarnation has ended.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Ends it. What is left of it runs into walls until it is swept up.
+    /// Ends the incarnation. Its tasks can do no more I/O, and are cancelled later.
     pub(super) fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
         self.ended.notify_one();
     }
 
-    /// Waits for its end.
+    /// Waits until the incarnation ends.
     pub(super) async fn until_over(&self) {
         while !self.is_over() {
             self.ended.notified().await;
@@ -59,14 +59,14 @@ impl Life {
     }
 }
 
-/// When a manager is to die: at this step or the first one after it, or at the first with these words.
+/// The trigger of a crash: the first step with at least this number, or the first that contains this text.
 #[derive(Debug)]
 enum When {
     Step(u64),
     Words(String),
 }
 
-/// Which manager is to die, when and how.
+/// A scheduled crash.
 #[derive(Debug)]
 struct Plan {
     manager: usize,
@@ -74,7 +74,7 @@ struct Plan {
     crash: Crash,
 }
 
-/// All that has happened, and when a manager is to die.
+/// The trace and the scheduled crash.
 #[derive(Debug)]
 pub(super) struct Steps {
     pub(super) faults: FaultLog,
@@ -87,7 +87,7 @@ struct State {
     taken: u64,
     crash: Option<Plan>,
     died_at: Option<String>,
-    /// How managers died that were not started again yet.
+    /// The crashes of managers that have not restarted yet.
     died: BTreeMap<usize, Crash>,
     lives: BTreeMap<usize, Arc<Life>>,
     trace: String,
@@ -104,7 +104,7 @@ impl Steps {
         }
     }
 
-    /// Something happened after which a manager can die; it dies if that was planned.
+    /// Records a step, and triggers the scheduled crash if it is due.
     pub(super) fn take(&self, what: impl AsRef<str>) {
         let mut state = self.lock();
         state.taken += 1;
@@ -123,41 +123,41 @@ impl Steps {
                 state.died.insert(plan.manager, plan.crash);
                 state.died_at = Some(what.as_ref().to_owned());
             }
-            // It dies at the first step after its start.
+            // The manager is down, so it crashes at the first step after its restart.
             _ => state.crash = Some(plan),
         }
     }
 
-    /// Something worth telling.
+    /// Writes a line to the trace and to the script output.
     pub(super) fn tell(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &what);
         state.story.push(what);
     }
 
-    /// Something that only a replay shows.
+    /// Writes a line to the trace only.
     pub(super) fn note(&self, what: impl AsRef<str>) {
         self.write(&mut self.lock(), what.as_ref());
     }
 
-    /// Something that must never be.
+    /// Records an invariant violation.
     pub(super) fn break_off(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &format!("BROKEN: {what}"));
         state.broken.push(what);
     }
 
-    /// What must never be and was.
+    /// Returns the recorded violations.
     pub(super) fn broken(&self) -> Vec<String> {
         self.lock().broken.clone()
     }
 
-    /// How many steps there were.
+    /// Returns the number of steps so far.
     pub(super) fn taken(&self) -> u64 {
         self.lock().taken
     }
 
-    /// Has a manager die at this step, or the next one that is taken while it lives.
+    /// Schedules a crash at this step, or at the next one at which the manager is running.
     pub(super) fn crash_at(&self, step: u64, crash: Crash, manager: usize) {
         let when = When::Step(step);
         self.lock().crash = Some(Plan {
@@ -167,7 +167,7 @@ impl Steps {
         });
     }
 
-    /// Ends a manager's life now, if it has one.
+    /// Crashes a manager immediately, if it is running.
     pub(super) fn crash_now(&self, crash: Crash, manager: usize) {
         let mut state = self.lock();
         let life = state.lives.get(&manager).cloned();
@@ -177,7 +177,7 @@ impl Steps {
         }
     }
 
-    /// Has the first manager die at the next step with these words.
+    /// Schedules a crash of the first manager at the next step that contains `words`.
     pub(super) fn crash_on(&self, words: String, crash: Crash) {
         let when = When::Words(words);
         self.lock().crash = Some(Plan {
@@ -187,32 +187,32 @@ impl Steps {
         });
     }
 
-    /// Has no manager die that was to.
+    /// Cancels the scheduled crash.
     pub(super) fn calm(&self) {
         self.lock().crash = None;
     }
 
-    /// The step at which a manager last died.
+    /// Returns the step of the latest crash.
     pub(super) fn died_at(&self) -> Option<String> {
         self.lock().died_at.clone()
     }
 
-    /// How a manager died that is about to be started again.
+    /// Takes the crash of a manager that is about to restart.
     pub(super) fn crashed(&self, manager: usize) -> Option<Crash> {
         self.lock().died.remove(&manager)
     }
 
-    /// The life of a manager, which crashes end.
+    /// Registers a manager's current incarnation as the target of crashes.
     pub(super) fn live(&self, manager: usize, life: &Arc<Life>) {
         self.lock().lives.insert(manager, Arc::clone(life));
     }
 
-    /// All that was told since this was last called.
+    /// Takes the script output since the last call.
     pub(super) fn story(&self) -> Vec<String> {
         std::mem::take(&mut self.lock().story)
     }
 
-    /// All that has happened, a line each.
+    /// Returns the full trace, one event per line.
     pub(super) fn trace(&self) -> String {
         self.lock().trace.clone()
     }

@@ -1,13 +1,11 @@
-//! Shows an answer in a few lines of a scenario: the status, why it failed, and the fields that the script asks for.
-//!
-//! **Invariant**: the same answer gives the same lines.
+//! Renders a response as deterministic script output: the status, any error message and the selected fields.
 
 use serde_json::Value;
 
 use crate::client::Answer;
 
-/// The lines for one answer. `fields` are paths into each element of the answer, such as `Name` or `Labels.kind`. A `.`
-/// shows the whole answer.
+/// Renders one response. `fields` are paths into each of its elements, such as `Name` or `Labels.kind`; `.` selects
+/// everything.
 pub(super) fn lines(asked: &str, answer: &Answer, fields: &[&str]) -> Vec<String> {
     let mut lines = vec![format!("client: {asked}: {}", answer.in_words())];
     let Answer::Given(status, body) = answer else {
@@ -23,7 +21,7 @@ pub(super) fn lines(asked: &str, answer: &Answer, fields: &[&str]) -> Vec<String
     lines
 }
 
-/// The elements of a list, also of one that is the only list of an object, as in `{"Volumes": […], "Warnings": null}`.
+/// Returns the elements of an array, or of an object's only array, as in `{"Volumes": […], "Warnings": null}`.
 fn elements(answer: &Value) -> Vec<&Value> {
     let is_list = |value: &&Value| value.is_array();
     let list = match answer {
@@ -47,7 +45,7 @@ fn shown(item: &Value, fields: &[&str]) -> String {
     format!("    {}", shown.join(" "))
 }
 
-/// The value at a path. Keys with dots, as labels have them, are found too.
+/// Returns the value at a path. Keys may contain dots, as labels do.
 fn inside<'a>(value: &'a Value, path: &str) -> &'a Value {
     if path.is_empty() {
         return value;

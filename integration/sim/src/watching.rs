@@ -1,13 +1,11 @@
-//! What became of the state from one look to the next: in words, and what must never become of it.
-//!
-//! **Invariant**: nothing here awaits; both looks are values.
+//! Pure functions that compare consecutive cluster states, to describe the changes and to check invariants.
 
 use std::sync::Arc;
 
 use flotilla_model::{Node, NodeId, NodeStatus, Placement, Residence, Volume, VolumeOrigin};
 use flotilla_state::{Cause, Cluster, Tombstone, audit};
 
-/// What changed, a line each.
+/// Describes the changes, one per line.
 pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     let mut lines = Vec::new();
     for node in now.nodes() {
@@ -115,9 +113,9 @@ fn volumes(before: &Cluster, now: &Cluster) -> Vec<String> {
     lines
 }
 
-/// The volumes that nodes are known to have now, and were not before: nodes and names. That includes those of newly bound
-/// containers: if a recorded volume was missing, the engine has created it again with the container. Strays that are kept
-/// are left out, so that the checker still judges whether they had to be kept.
+/// Returns the node and name of each newly confirmed volume. This includes the volumes of newly bound containers,
+/// because an engine recreates a missing volume with the container. Retained strays are excluded, so that the checker
+/// still verifies that they had to be retained.
 pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, String)> {
     let is_kept_stray = |volume: &Volume| {
         let name = &volume.spec.name;
@@ -158,7 +156,7 @@ pub(super) fn is_made(volume: &Volume) -> bool {
     matches!(volume.residence, Residence::On { made: true, .. })
 }
 
-/// The deferred jobs of ready nodes. There are none once some time has passed.
+/// Reports the deferred jobs of ready nodes. A settled cluster has none.
 pub(super) fn unfinished(now: &Cluster) -> Vec<String> {
     let ready = now.nodes().filter(|node| node.is_ready());
     let jobs = ready.flat_map(|node| now.deferred_on(node.id).map(move |job| (node, job)));
@@ -230,15 +228,15 @@ fn changed(before: &Placement, now: &Placement) -> Vec<String> {
     lines
 }
 
-/// What must never become of a state.
+/// Returns the invariant violations of a state transition.
 pub(super) fn broken(before: &Cluster, now: &Cluster) -> Vec<String> {
     let mut broken: Vec<_> = audit(now).iter().map(ToString::to_string).collect();
     broken.extend(overpromised(before, now));
     broken
 }
 
-/// The nodes on which a new reservation requests a resource that is overcommitted. Overcommitment alone is no violation: a
-/// container that its engine has started unasked is counted whether it fits or not.
+/// Reports new reservations of an overcommitted resource. Overcommitment alone is not a violation: a container that its
+/// engine started on its own is accounted for whether or not it fits.
 fn overpromised(before: &Cluster, now: &Cluster) -> Vec<String> {
     // A retried create keeps its reservation under another request id.
     let is_retry = |placement: &Placement| {

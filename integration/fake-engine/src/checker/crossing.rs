@@ -1,6 +1,4 @@
-//! Compares the containers of networks that cross hosts with each other, and with what the switches know.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks that overlay addresses are unique and that the switches' configurations match the running containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,7 +12,7 @@ pub struct Member {
     pub network: String,
     /// The container's name.
     pub name: String,
-    /// Its address there.
+    /// The container's address in the network.
     pub address: Ipv4Addr,
 }
 
@@ -25,7 +23,7 @@ pub struct Switch {
     pub network: String,
     /// Set while it runs.
     pub is_up: bool,
-    /// The containers that it knows, by name.
+    /// The names and addresses of the configured members.
     pub known: BTreeSet<(String, Ipv4Addr)>,
     /// The addresses of the containers that it resolves names for.
     pub clients: BTreeSet<Ipv4Addr>,
@@ -36,7 +34,7 @@ pub struct Switch {
 /// The containers of one network, by their addresses.
 type Members<'a> = BTreeMap<Ipv4Addr, Vec<&'a str>>;
 
-/// What must hold at every moment: no address of a network is given to two containers, on whatever nodes they are.
+/// Reports addresses that are assigned to several containers of a network, on any nodes. Valid at any time.
 pub fn given_twice(engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for (network, members) in by_network(engines) {
@@ -49,7 +47,7 @@ pub fn given_twice(engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// Lists what is wrong once nothing happens any more, in sentences; nothing if all is well.
+/// Returns the overlay violations of a settled cluster.
 pub fn check(engines: &[Contents]) -> Vec<String> {
     let mut wrong = left_over(engines);
     for (network, members) in by_network(engines) {
@@ -78,7 +76,7 @@ fn by_network(engines: &[Contents]) -> BTreeMap<&str, Members<'_>> {
     all
 }
 
-/// Why containers of a node do not find all others of a network.
+/// Returns the reason why a node's containers cannot reach all other members of a network, if any.
 fn not_joined(
     engine: &Contents,
     others: &[Contents],
@@ -113,7 +111,7 @@ fn has_members(engine: &Contents, network: &str) -> bool {
     members.any(|member| member.network == network)
 }
 
-/// Checks that each switch has its network, and that nothing is left of the last one.
+/// Reports switches without a network, and switch images on engines without a switch.
 fn left_over(engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for engine in engines {

@@ -1,27 +1,25 @@
-//! Compares the images of containers with the meaning that clients gave to the names.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks that each container uses the image that its tag resolved to at creation.
 
 use super::{Action, Contents, Operation, containers, short};
 
-/// A client's request about the name of an image.
+/// A client's request about an image tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// The name means another image from now on.
+    /// Points a tag at an image.
     Tag {
-        /// The name.
+        /// The tag.
         name: String,
         /// The image's id.
         image: String,
     },
-    /// The name is removed.
+    /// Removes a tag.
     Remove {
-        /// The name.
+        /// The tag.
         name: String,
     },
 }
 
-/// Lists what is wrong, in sentences; nothing if all is well.
+/// Reports containers that were created from the wrong image.
 pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for (node, container) in containers(engines) {
@@ -46,7 +44,7 @@ pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// The images that a name may have meant during an operation. Empty if no client ever gave it a meaning.
+/// Returns the images that a tag may have resolved to during an operation. Empty if no client set the tag.
 fn meant<'a>(history: &'a [Operation], name: &str, during: &Operation) -> Vec<&'a str> {
     let of_name = history.iter().filter(|operation| match &operation.action {
         Action::Image(Asked::Tag { name: tag, .. } | Asked::Remove { name: tag }) => tag == name,
@@ -84,8 +82,8 @@ mod tests {
     use super::*;
     use crate::checker::{Existing, Outcome, With};
 
-    /// `history`: `tag it a`, `remove it`, `run web it`, followed by `?` if it was not answered; all at once if they are joined
-    /// by `&`. `made`: what `web` was made of.
+    /// `history`: `tag it a`, `remove it`, `run web it`; `?` marks a missing response and `&` joins concurrent
+    /// requests. `made`: the image of `web`.
     fn check_that(history: &str, made: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();

@@ -1,6 +1,4 @@
-//! Checks the containers that their former nodes keep after a reschedule.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks the replaced containers that are retained on their former nodes after rescheduling.
 
 /// A rescheduled container that still exists on its former node, and that no user has started or renamed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,13 +13,13 @@ pub struct Kept {
     pub is_up: bool,
     /// Set if its engine has a restart policy for it.
     pub restarts: bool,
-    /// Set if the cluster has a time for its removal.
+    /// True if the cluster has scheduled its removal.
     pub expires: bool,
     /// Set if that time has passed.
     pub is_overdue: bool,
 }
 
-/// Lists what is wrong once nothing happens any more.
+/// Returns the violations among the retained containers of a settled cluster.
 pub fn check(all: &[Kept]) -> Vec<String> {
     let mut wrong = Vec::new();
     for kept in all {

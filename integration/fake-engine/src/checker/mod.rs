@@ -1,7 +1,8 @@
-//! Compares what clients were told with what is promised and what engines have, once nothing happens any more. Plain
-//! values, so that a simulation and a test with real engines can use the same.
+//! Checks cluster invariants by comparing the clients' history, the committed state and the contents of the engines.
 //!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Each check is a pure function that returns one message per violation. The inputs are plain values, so the simulation
+//! and the tests on real engines share the checks. Unless stated otherwise, a check requires a settled cluster, with no
+//! operation in progress.
 
 pub mod crossing;
 pub mod images;
@@ -16,69 +17,69 @@ pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One thing that a client asked for.
+/// A client request and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Its place in the order of all beginnings and ends.
+    /// The logical time at which the request was sent.
     pub begun: u64,
-    /// The place of its end in that order.
+    /// The logical time at which it finished.
     pub ended: u64,
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// What came of it, as far as the client knows.
+    /// The outcome that the client observed.
     pub outcome: Outcome,
 }
 
-/// What a client asks for. Containers are named by their whole ids.
+/// A client request. Containers are identified by their full IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// A new container.
+    /// Creates a container.
     Create {
-        /// The name that it is to have; the cluster chooses one if there is none.
+        /// The requested name. If `None`, the cluster generates one.
         name: Option<String>,
-        /// Whether it is removed when it ends.
+        /// True if the container is removed when it exits.
         auto_remove: bool,
         /// Its networks, volumes and image.
         with: With,
     },
-    /// A removal.
+    /// Removes a container.
     Remove {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// Another name.
+    /// Renames a container.
     Rename {
-        /// For this container.
+        /// The container's ID.
         container: String,
-        /// The name.
+        /// The new name.
         new_name: String,
     },
-    /// A start.
+    /// Starts a container.
     Start {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// A stop.
+    /// Stops a container.
     Stop {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// A look at the container that has a name.
+    /// Inspects a container by name.
     LookUp {
         /// The name.
         name: String,
-        /// True if the manager that was asked may not have heard yet that the container is gone.
+        /// True if the responding manager may still show a removed container.
         may_be_late: bool,
     },
     /// A request about a network.
     Network(networks::Asked),
     /// A request about a volume.
     Volume(volumes::Asked),
-    /// A request about the name of an image.
+    /// A request about an image tag.
     Image(images::Asked),
     /// A request about a service.
     Service(services::Asked),
-    /// Anything that neither makes nor removes nor renames anything.
+    /// Any other request that does not create, remove or rename an object.
     Other,
 }
 
@@ -87,34 +88,34 @@ pub enum Action {
 pub struct With {
     /// The names of networks that it joins.
     pub networks: Vec<String>,
-    /// The container whose network it has, as the client named it.
+    /// The container whose network namespace it shares, as the client referenced it.
     pub needs: Option<String>,
-    /// Set if it is to run again whatever becomes of its engine or its node.
+    /// True if it must be restarted after an engine or node failure.
     pub restarts: bool,
     /// The names of volumes that it mounts.
     pub volumes: Vec<String>,
     /// The name of its image.
     pub image: String,
-    /// The memory that it claims on the node for which clients compete.
+    /// The memory that it requests on the contended node.
     pub memory_gib: u64,
 }
 
-/// What a client knows of what it asked for.
+/// The outcome of a request, as observed by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The request succeeded.
     Done {
-        /// The whole id of the new object, if it has one.
+        /// The full ID of the new object, if it has one.
         made: Option<String>,
     },
-    /// The answer was another one.
+    /// The response was an error.
     Refused {
-        /// The status.
+        /// The HTTP status.
         status: u16,
-        /// The words.
+        /// The error message.
         message: String,
     },
-    /// No answer came: it may have been done, or be done later.
+    /// There was no response. The request may have taken effect, or may do so later.
     Unknown,
 }
 
@@ -126,7 +127,7 @@ impl Operation {
         }
     }
 
-    /// The ids of the containers that it is about.
+    /// Returns the container IDs that the operation refers to.
     pub fn containers_mut(&mut self) -> Vec<&mut String> {
         match &mut self.action {
             Action::Remove { container }
@@ -157,7 +158,8 @@ impl Operation {
         matches!(self.outcome, Outcome::Done { .. })
     }
 
-    /// The last moment at which it may have had an effect, or 0: what failed or was not answered may be done later.
+    /// Returns the latest time at which the operation may take effect, or 0 if it cannot. There is no bound after a
+    /// server error or a missing response.
     fn may_be_done_until(&self) -> u64 {
         match &self.outcome {
             Outcome::Done { .. } => self.ended,
@@ -166,7 +168,7 @@ impl Operation {
         }
     }
 
-    /// Whether it may have had an effect: a failure says nothing of what happened before it.
+    /// Returns true if the operation may have taken effect. A server error does not rule that out.
     fn may_be_done(&self) -> bool {
         match &self.outcome {
             Outcome::Done { .. } | Outcome::Unknown => true,
@@ -184,24 +186,24 @@ pub struct Placed {
     pub name: String,
     /// The node's name.
     pub node: String,
-    /// The container's whole id, if it is bound to one.
+    /// The container's full ID, once the placement is bound.
     pub container: Option<String>,
     /// The ids of the networks that it joins.
     pub networks: Vec<String>,
-    /// Set while it holds CPU, memory and ports.
+    /// True while it reserves CPU, memory and ports.
     pub holds: bool,
-    /// Set while the cluster is about to start it again. Then it holds them although it has ended.
+    /// True while a restart by the cluster is pending. The exited container keeps its reservation meanwhile.
     pub waits_for_restart: bool,
 }
 
 /// A container of an engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Existing {
-    /// Its whole id.
+    /// Its full ID.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// Its request id, if the cluster made it. Copies of our labels on a stranger's container are no request id.
+    /// Its request ID, if the cluster created it. Labels copied to an unmanaged container do not count.
     pub request: Option<String>,
     /// Set while it runs.
     pub is_up: bool,
@@ -213,32 +215,32 @@ pub struct Existing {
     pub volumes: Vec<String>,
     /// The id of its image.
     pub image: String,
-    /// Set if it must not run twice.
+    /// True if at most one instance may run.
     pub is_exclusive: bool,
-    /// The task that it was made for, if it belongs to a service.
+    /// Its task, if it belongs to a service.
     pub run: Option<services::Run>,
 }
 
-/// What one engine has.
+/// The objects on one engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The node's name.
     pub node: String,
     /// All its containers.
     pub containers: Vec<Existing>,
-    /// Its networks, without those that every engine has.
+    /// Its networks, except the predefined ones.
     pub networks: Vec<networks::Made>,
     /// Its volumes.
     pub volumes: Vec<volumes::Made>,
-    /// The running containers in networks that cross hosts.
+    /// The running containers in overlay networks.
     pub members: Vec<crossing::Member>,
-    /// The switches of such networks. They are not among the containers.
+    /// The overlay switches, which are not included in `containers`.
     pub switches: Vec<crossing::Switch>,
-    /// Set if it has the image of which switches are made.
+    /// True if the engine has the switch image.
     pub has_switch_image: bool,
 }
 
-/// Lists what is wrong, in sentences; nothing if all is well.
+/// Returns the violations of the container invariants.
 pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let mut wrong = contents(engines);
     wrong.extend(promises(placements, engines));
@@ -247,7 +249,7 @@ pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents])
     wrong
 }
 
-/// What must hold of engines at every moment: no request has two containers, and no address either.
+/// Checks that no two containers share a request ID or an overlay address. Valid at any time.
 pub fn contents(engines: &[Contents]) -> Vec<String> {
     let mut wrong = crossing::given_twice(engines);
     let mut seen = BTreeMap::new();
@@ -274,7 +276,7 @@ pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &Exist
     })
 }
 
-/// Each promise has its container, each container of ours its promise, and no two of ours share a name.
+/// Checks that placements and managed containers match one to one, and that their names are unique.
 fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     let by_request: BTreeMap<_, _> = placements.iter().map(|p| (&p.request, p)).collect();
@@ -341,7 +343,7 @@ pub fn held(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// What was made and not removed is there, what was removed is not.
+/// Checks that acknowledged creates and removals have taken effect.
 fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     let found = |id: &str| {

@@ -1,12 +1,10 @@
-//! Checks that containers run which are to run whatever becomes of their nodes.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks that containers with a restart policy survive node failures, and that exclusive ones never run twice.
 
 use std::collections::BTreeMap;
 
 use super::{Action, Contents, Operation, containers, short};
 
-/// Lists the containers with a restart policy that were started, were not stopped, and do not run, or run twice.
+/// Reports containers with a restart policy that were started and not stopped, but do not run exactly once.
 pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for create in history {
@@ -25,7 +23,7 @@ pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// Lists the containers that must not run twice, and do. Must hold at every moment.
+/// Reports exclusive containers that run more than once. Valid at any time.
 pub fn run_twice(engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut seen = BTreeMap::new();
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
     use crate::checker::{Existing, Outcome, With};
 
-    /// `history`: `start`, `stop`, `remove`, with `?` if it was not answered. `nodes`: where the container runs.
+    /// `history`: `start`, `stop`, `remove`; `?` marks a missing response. `nodes`: where the container runs.
     #[track_caller]
     fn check_that(history: &str, nodes: &str, expected: &str) {
         let id = "1".to_owned();

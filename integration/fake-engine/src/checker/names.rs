@@ -1,38 +1,36 @@
-//! Checks that the names of containers went from one to the next as if all requests had come one after the other, whichever
-//! managers were asked (linearizability, by the search of Wing and Gong).
+//! Checks that operations on container names are linearizable across all managers, using Wing and Gong's search.
 //!
-//! Each name is looked at by itself. Its answers are put in an order that contradicts neither them nor the clock. Requests
-//! without a clear answer may have had an effect at any time since, or none.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer. Only what no order explains is wrong.
+//! Each name is checked separately, by searching for an order of its responses that is consistent with their contents
+//! and with real time. A request with an unknown outcome may take effect at any later time, or never. A violation is
+//! reported only if no such order exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Operation, Outcome, short};
 
-/// Stands for all containers whose ids no client was told.
+/// A placeholder for all containers whose IDs no client received.
 const UNTOLD: &str = "";
-/// What a refusal says if another container has the name.
+/// Identifies the error message of a name conflict.
 const IN_USE: &str = "is already in use by";
 
-/// What an answer says about a name.
+/// The fact that a response establishes about a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Says<'a> {
-    /// This container got it.
+    /// This container acquired the name.
     Given(&'a str),
-    /// This container does not have it any more.
+    /// This container released the name.
     Left(&'a str),
-    /// Somebody has it.
+    /// The name is in use.
     Taken,
-    /// No container has it.
+    /// The name is free.
     Free,
-    /// This container has it.
+    /// This container holds the name.
     Found(&'a str),
-    /// This container has it, or had it before.
+    /// This container holds the name, or held it earlier.
     FoundLate(&'a str),
 }
 
-/// An answer about one name.
+/// A response about one name.
 #[derive(Debug, Clone, Copy)]
 struct Answer<'a> {
     begun: u64,
@@ -40,16 +38,16 @@ struct Answer<'a> {
     says: Says<'a>,
 }
 
-/// All that is known about one name.
+/// The history of one name.
 #[derive(Debug)]
 struct Name<'a> {
     answers: Vec<Answer<'a>>,
-    /// When a client first wanted to create a container of this name. If that needs several attempts, look-ups may show the
-    /// container of an earlier one until it is removed.
+    /// The time of the first create with this name. If a create is retried, lookups may return the container of an
+    /// earlier attempt until it is removed.
     tried: u64,
-    /// The containers that may have got it without an answer, and since when.
+    /// The containers that may have acquired the name without a response, each with the earliest time.
     may_get: BTreeMap<&'a str, u64>,
-    /// The containers that may have lost it without an answer, and since when.
+    /// The containers that may have released the name without a response, each with the earliest time.
     may_lose: BTreeMap<&'a str, u64>,
     /// The renamed containers whose IDs no create has returned.
     untold: BTreeSet<&'a str>,
@@ -67,7 +65,7 @@ impl Default for Name<'_> {
     }
 }
 
-/// Lists the names for which no order explains the answers.
+/// Reports the names whose history is not linearizable.
 pub fn check(history: &[Operation]) -> Vec<String> {
     let names = gathered(history);
     let wrong = names.iter().filter_map(|(name, known)| {
@@ -77,7 +75,7 @@ pub fn check(history: &[Operation]) -> Vec<String> {
     wrong.collect()
 }
 
-/// Sorts what clients were told by names.
+/// Groups the history by name.
 fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
     let mut names = BTreeMap::<&str, Name<'_>>::new();
     let had = had_by_each(history);
@@ -130,8 +128,9 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
     names
 }
 
-/// Returns true if the refusal names a container of which no client was told, and a create has wanted the name by then. An engine has
-/// made it after that create went on to another node. It has the name until it is removed, or for good if somebody starts it.
+/// Returns true if a conflict names an unacknowledged container, and a create had requested the name by then. An engine
+/// created that container after the create was retried on another node. It holds the name until it is removed, or
+/// permanently if a client starts it.
 fn is_held_by_an_attempt(history: &[Operation], refused: &Operation, name: &str) -> bool {
     let has_tried = |other: &Operation| {
         matches!(&other.action, Action::Create { name: Some(its), .. } if its == name)
@@ -140,7 +139,7 @@ fn is_held_by_an_attempt(history: &[Operation], refused: &Operation, name: &str)
     holder(refused, name).is_some_and(|id| is_untold(history, id)) && history.iter().any(has_tried)
 }
 
-/// The container that a refusal names as the holder of a name.
+/// Returns the container that a conflict message names as the holder.
 fn holder<'a>(refused: &'a Operation, name: &str) -> Option<&'a str> {
     let Outcome::Refused { message, .. } = &refused.outcome else {
         return None;
@@ -149,13 +148,13 @@ fn holder<'a>(refused: &'a Operation, name: &str) -> Option<&'a str> {
     holder.split('"').nth(1)
 }
 
-/// Returns true if no client was told of the container. What an engine makes too late is removed, whether its create has failed or
-/// gone on to another node. A client that finds it in a list may rename it while that removal is on its way.
+/// Returns true if no create returned this container's ID. A container that is created late is removed, whether its
+/// create failed or was retried elsewhere. A client that lists it may rename it while the removal is in flight.
 fn is_untold(history: &[Operation], container: &str) -> bool {
     history.iter().all(|other| other.made() != Some(container))
 }
 
-/// The names that each container may have had.
+/// Returns the names that each container may have had.
 fn had_by_each(history: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
     let mut had = BTreeMap::<&str, BTreeSet<&str>>::new();
     for operation in history.iter().filter(|one| one.may_be_done()) {
@@ -176,7 +175,7 @@ fn had_by_each(history: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
     had
 }
 
-/// What the answer to a request says about the name in it.
+/// Returns the name in a request, and the fact that the response establishes about it.
 fn said(operation: &Operation) -> Option<(&str, Says<'_>)> {
     let is_in_use =
         matches!(&operation.outcome, Outcome::Refused { message, .. } if message.contains(IN_USE));
@@ -215,8 +214,8 @@ fn said(operation: &Operation) -> Option<(&str, Says<'_>)> {
     }
 }
 
-/// Returns true if another request wanted the name at the same time, or a container was losing it. It was reserved then, even if
-/// look-ups found nobody.
+/// Returns true if a concurrent request was acquiring or releasing the name. The name was then reserved, even if
+/// lookups found no container.
 fn is_reserved_meanwhile(
     history: &[Operation],
     had: &BTreeMap<&str, BTreeSet<&str>>,
@@ -250,7 +249,7 @@ impl<'a> Name<'a> {
         });
     }
 
-    /// Notes that a container may have got the name whose id no client knows.
+    /// Records a create. If its outcome is unknown, an unacknowledged container may hold the name.
     fn after_create(&mut self, create: &Operation) {
         self.tried = self.tried.min(create.begun);
         if create.made().is_none() && create.may_be_done() {
@@ -269,7 +268,7 @@ impl<'a> Name<'a> {
 
     fn after_rename(&mut self, rename: &Operation, container: &'a str, is_new_name: bool) {
         if !rename.is_done() && rename.may_be_done() {
-            // It may also be undone, if the name was given to another container meanwhile.
+            // The rename may also be reverted, if another container acquired the name meanwhile.
             self.may_get(container, rename.begun);
             self.may_lose(container, rename.begun);
         } else if rename.is_done() && !is_new_name {
@@ -287,7 +286,7 @@ impl<'a> Name<'a> {
         *known = since.min(*known);
     }
 
-    /// Looks for an order that explains all answers. If there is none, says where the longest attempt ended.
+    /// Searches for a linearization. If there is none, describes where the longest valid prefix ends.
     fn contradiction(&self) -> Option<String> {
         let none = vec![false; self.answers.len()];
         let mut longest = (0, none.clone(), None);
@@ -326,7 +325,7 @@ impl<'a> Name<'a> {
         ))
     }
 
-    /// The answers that may come next: those whose requests began before any other one ended.
+    /// Returns the responses that may come next: those whose requests began before any remaining one ended.
     fn candidates(&self, explained: &[bool]) -> impl Iterator<Item = (usize, &Answer<'a>)> {
         let open = self.answers.iter().enumerate();
         let open: Vec<_> = open.filter(|(index, _)| !explained[*index]).collect();
@@ -335,7 +334,7 @@ impl<'a> Name<'a> {
         open.into_iter().filter(move |(_, answer)| is_next(answer))
     }
 
-    /// Who may have the name after an answer, if `holder` had it before. Nothing if the answer contradicts that.
+    /// Returns the possible holders after a response, given the previous `holder`. Empty if the two conflict.
     fn after(
         &self,
         holder: Option<&'a str>,
@@ -347,7 +346,7 @@ impl<'a> Name<'a> {
             Says::Given(id) => (holder.is_none() || holder == Some(id)).then_some(Some(id)),
             Says::Left(id) => Some(holder.filter(|holder| *holder != id)),
             Says::Taken => holder.map(Some),
-            // Of an untold container there may be no more than its reservation.
+            // An unacknowledged container may exist only as a reservation.
             Says::Free => holder.is_none_or(|id| id == UNTOLD).then_some(holder),
             Says::Found(id) | Says::FoundLate(id) if self.is_of_an_attempt(id, answer.ended) => {
                 Some(holder)
@@ -359,7 +358,7 @@ impl<'a> Name<'a> {
         after.into_iter().collect()
     }
 
-    /// Who may have the name by a time, counting what happened without an answer.
+    /// Returns the possible holders at time `by`, allowing for requests with unknown outcomes.
     fn holders(
         &self,
         holder: Option<&'a str>,
@@ -381,9 +380,9 @@ impl<'a> Name<'a> {
         holders
     }
 
-    /// Returns true if a container that has lost the name without an answer may seem to have it again. A manager that dies
-    /// forgets what it has observed and not committed. While the node is down, the next one takes the container to be there.
-    /// Once another container was given the name, its end is committed.
+    /// Returns true if a container that released the name without a response may appear to hold it again. A crashed
+    /// manager loses its uncommitted observations, and its successor assumes that the container exists while the node
+    /// is down. Once another container has acquired the name, the removal is committed.
     fn may_be_back(&self, id: &str, explained: &[bool]) -> bool {
         let explained = || self.answers.iter().zip(explained).filter(|(_, is)| **is);
         let gets = |answer: &Answer<'_>| answer.says == Says::Given(id);
@@ -397,7 +396,7 @@ impl<'a> Name<'a> {
         })
     }
 
-    /// Returns true if no client was told of the container, and it may be of an attempt to create one by this time.
+    /// Returns true if the container is unacknowledged and may stem from a create attempt before `by`.
     fn is_of_an_attempt(&self, id: &str, by: u64) -> bool {
         // A client may rename it later, and back to this name.
         let is_later = |answer: &Answer<'_>| self.untold.contains(id) && answer.begun > by;
@@ -405,7 +404,7 @@ impl<'a> Name<'a> {
         self.tried < by && !answers.any(|answer| answer.says == Says::Given(id))
     }
 
-    /// Returns true if the container has had the name by the time when these answers are explained.
+    /// Returns true if the container may have held the name within the linearized prefix.
     fn had_it(&self, id: &str, by: u64, explained: &[bool]) -> bool {
         let mut before = self.answers.iter().zip(explained);
         let was_given = before.any(|(answer, before)| *before && answer.says == Says::Given(id));
@@ -431,10 +430,9 @@ mod tests {
     use super::*;
     use crate::checker::With;
 
-    /// Reads `1-4 web=a`: from 1 to 4 a client creates `web` and is told its id `a`. Further requests are `rm a`, `a>db` for a
-    /// rename, and `web:a` for a look-up at the only manager, or `web~a` at one of several; `web:-` finds nothing. What ends
-    /// with `?` was not answered, with `!` refused because the name is in use, and with `*` was to remove itself. `! by a` names the
-    /// holder of `web`.
+    /// Parses `1-4 web=a`: from time 1 to 4, a client creates `web` and receives the ID `a`. `rm a` removes, `a>db`
+    /// renames, `web:a` is a lookup at the only manager and `web~a` at one of several; `web:-` finds nothing. Suffixes:
+    /// `?` no response, `!` name conflict, `*` auto-remove. `! by a` names the holder of `web`.
     fn operation(text: &str) -> Operation {
         let (times, what) = text.trim().split_once(' ').expect("times");
         let (what, holder) = match what.split_once(" by ") {
@@ -506,7 +504,7 @@ mod tests {
     fn a_name_is_given_to_one_after_the_other() {
         right("1-2 web=a, 3-4 rm a, 5-6 web=b");
         wrong("1-2 web=a, 3-4 web=b");
-        // At the same time, any order will do.
+        // Concurrent requests may take effect in any order.
         right("1-4 web=b, 2-3 rm a, 0-1 web=a");
         right("1-2 web=a, 3-6 web=b, 4-5 rm a");
         wrong("1-2 web=a, 3-6 web=b, 7-8 rm a");
@@ -537,7 +535,7 @@ mod tests {
         wrong("3-4 web=b!");
         wrong("1-2 web=a, 3-4 rm a, 5-6 web=b!");
         right("1-2 web=a, 3-6 rm a, 4-5 web=b!");
-        // It is reserved while somebody else is about to get it, and found only then.
+        // During a create, the name is reserved but lookups do not find it yet.
         right("1-9 web=a, 2-3 web=b!, 4-5 web:-, 10-11 web:a");
         // It stays reserved until a rename has ended, while look-ups no longer find it.
         right("1-2 web=a, 3-9 a>db, 4-5 web:-, 6-7 web=b!");
@@ -567,12 +565,12 @@ mod tests {
         wrong("1-2 web=a, 3-4 web:-");
         wrong("1-2 web=a, 3-4 rm a, 5-6 web:a");
         wrong("1-2 web=a, 3-4 a>db, 5-6 db:b");
-        // What is left of an attempt that was repeated elsewhere is shown until it is removed.
+        // The container of an abandoned attempt is visible until it is removed.
         right("1-4 web=a, 2-3 web:b");
         right("1-2 web=a?, 3-4 web:a, 5-6 a>db, 7-8 a>web, 9-10 web:a");
         wrong("1-2 db=a, 3-4 web=b?, 5-6 web:a, 7-8 a>web");
         wrong("1-2 web=a, 3-4 rm a, 5-6 web=b, 7-8 web:a");
-        // Another manager may show a container a little longer, but never too early, and denies none that is there.
+        // A follower may show a removed container, but never shows one early or misses an existing one.
         right("1-2 web=a, 3-4 rm a, 5-6 web~a");
         wrong("1-2 web~a, 3-4 web=a");
         wrong("1-2 web=a, 3-4 web~-");

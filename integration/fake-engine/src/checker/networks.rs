@@ -1,25 +1,23 @@
-//! Compares the networks of a cluster with the answers to clients, the reservations and the engines.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks the cluster's networks against the history, the placements and the engines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Contents, Operation, Outcome, Placed, containers, short};
 
-/// A client's request about a network. Networks and containers are given by their whole ids.
+/// A client's request about a network. Networks and containers are identified by their full IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// A new one.
+    /// Creates a network.
     Create {
         /// Its name.
         name: String,
     },
-    /// A removal.
+    /// Removes a network.
     Remove {
-        /// Of this network.
+        /// The network's ID.
         network: String,
     },
-    /// A container is to leave one, by force or not.
+    /// Disconnects a container, with or without force.
     Disconnect {
         /// The container.
         container: String,
@@ -28,7 +26,7 @@ pub enum Asked {
     },
 }
 
-/// A network as the cluster knows it.
+/// A network in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
     /// Its id.
@@ -42,17 +40,17 @@ pub struct Known {
 /// A network on an engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Made {
-    /// The cluster's id for it if it was made for the cluster, else the engine's.
+    /// The cluster's ID for a managed network, otherwise the engine's.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// Set if it was made for the cluster.
+    /// True if the cluster created it.
     pub is_ours: bool,
-    /// Set if its containers may be on different nodes.
+    /// True for an overlay network.
     pub crosses_hosts: bool,
 }
 
-/// Lists what is wrong, in sentences; nothing if all is well.
+/// Returns the violations of the network invariants.
 pub fn check(
     history: &[Operation],
     known: &[Known],
@@ -66,7 +64,7 @@ pub fn check(
     wrong
 }
 
-/// Checks that each network is there until a client removes it, and not after that.
+/// Checks that each network exists until a client removes it, and no longer.
 fn acknowledged(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for create in history {
@@ -119,7 +117,7 @@ fn left_over(known: &[Known], engines: &[Contents]) -> Vec<String> {
     wrong
 }
 
-/// Checks that all containers of a network are on one node.
+/// Checks that all containers of a managed non-overlay network are on one node.
 fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
     for (node, container) in containers(engines) {
@@ -137,8 +135,8 @@ fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
     told.collect()
 }
 
-/// Checks that a running container is in the networks that its client asked for and its placement has, and in no other of
-/// the cluster's.
+/// Checks that each running container is in the networks of its create request and its placement, and in no other
+/// managed network.
 fn joined(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let mut wrong = Vec::new();
     for (_, container) in containers(engines).filter(|(_, container)| container.is_up) {
@@ -191,9 +189,9 @@ mod tests {
     use super::*;
     use crate::checker::{Existing, With};
 
-    /// `history`: `create front=1`, `remove 1`, `run web front`, `leave web front`, followed by `?` if it was not answered.
-    /// `known`: `front=1@n1`, or `@-` if it is bound to nothing. `engines`: `n1: front=1 web+1 db-1`, with `+` for a container
-    /// that runs in a network and `-` for one that does not run. `placements`: `web+1`.
+    /// `history`: `create front=1`, `remove 1`, `run web front`, `leave web front`; `?` marks a missing response.
+    /// `known`: `front=1@n1`, or `@-` if unbound. `engines`: `n1: front=1 web+1 db-1`, with `+` for a running member
+    /// and `-` for a stopped one. `placements`: `web+1`.
     fn check_that(history: &str, known: &str, placements: &str, engines: &str, expected: &str) {
         let texts = history.split(", ").filter(|text| !text.is_empty());
         let operations = texts.enumerate().map(|(at, text)| {

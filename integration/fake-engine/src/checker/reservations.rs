@@ -1,22 +1,21 @@
-//! Checks that the memory of a node was reserved as if all requests had come one after the other, whichever managers were asked
-//! (linearizability, as for [names](super::names)): what was granted fitted, and what was refused did not.
+//! Checks that a node's memory reservations are linearizable across all managers, like [names](super::names): every
+//! granted request fitted, and no rejected one did.
 //!
-//! A container holds its memory from its create to its removal. Once somebody has started or stopped it, or was not told what
-//! came of its removal, it may hold it or not. So may a create that is under way or has no clear answer.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer. Only what no order explains is wrong.
+//! A container reserves its memory from creation to removal. The reservation is uncertain after a start, a stop or a
+//! removal with an unknown outcome, and for a create that is in progress or has an unknown outcome. A violation is
+//! reported only if no order explains the responses.
 
 use std::collections::BTreeSet;
 
 use super::{Action, Operation, Outcome};
 
-/// The words of a refusal for lack of room.
+/// Identifies the error message for insufficient memory.
 const LACKS: &str = "lacks memory";
 
-/// The answers that are in order so far, by the beginnings of their requests.
+/// The operations linearized so far, identified by their start times.
 type Explained = BTreeSet<u64>;
 
-/// Says so if no order explains the answers about a node with this much memory.
+/// Reports a violation if the history of a node with this capacity is not linearizable.
 pub fn check(history: &[Operation], capacity_gib: u64) -> Vec<String> {
     let node = Node::new(history, capacity_gib);
     let longest = node.longest_order();
@@ -32,7 +31,7 @@ pub fn check(history: &[Operation], capacity_gib: u64) -> Vec<String> {
 struct Node<'a> {
     history: &'a [Operation],
     capacity_gib: u64,
-    /// The creates that were granted or lacked room, and the removals of their containers.
+    /// The creates that succeeded or lacked capacity, and the removals of their containers.
     answers: Vec<&'a Operation>,
 }
 
@@ -53,7 +52,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// As many answers as any order explains.
+    /// Returns the longest linearizable prefix.
     fn longest_order(&self) -> Explained {
         let (mut seen, mut open) = (BTreeSet::new(), vec![Explained::new()]);
         while let Some(explained) = open.pop() {
@@ -72,7 +71,7 @@ impl<'a> Node<'a> {
             .unwrap_or_default()
     }
 
-    /// The answers that may come next: those whose requests began before any other one ended.
+    /// Returns the operations that may come next: those that began before any remaining one ended.
     fn candidates(&self, explained: &Explained) -> impl Iterator<Item = &'a Operation> {
         let open = self
             .answers
@@ -83,7 +82,7 @@ impl<'a> Node<'a> {
         open.filter(move |one| Some(one.begun) <= first_end)
     }
 
-    /// The creates whose containers are there after these answers.
+    /// Returns the creates whose containers exist after the prefix.
     fn holders(&self, explained: &Explained) -> impl Iterator<Item = &'a Operation> {
         let done = self
             .answers
@@ -107,7 +106,7 @@ impl<'a> Node<'a> {
         claim(answer) == 0 || sure.map(claim).sum::<u64>() + claim(answer) <= self.capacity_gib
     }
 
-    /// Returns true if a container may have given its memory back by this time, and no client was told.
+    /// Returns true if a container may have released its memory before `by` without an acknowledged removal.
     fn may_have_ended(&self, create: &Operation, by: u64) -> bool {
         let mut earlier = self.history.iter().filter(|one| one.begun < by);
         earlier.any(|one| match &one.action {
@@ -138,7 +137,7 @@ fn removes(removal: &Operation, create: &Operation) -> bool {
         && matches!(&removal.action, Action::Remove { container } if create.made() == Some(container))
 }
 
-/// Returns true if a create may have had a reservation while another one was refused, whatever its own client was told.
+/// Returns true if a create, whatever its outcome, may have held a reservation when another one was rejected.
 fn is_unclear(create: &Operation, refused: &Operation) -> bool {
     let until = create.ended.max(create.may_be_done_until());
     create.begun != refused.begun && create.begun < refused.ended && refused.begun < until
@@ -149,8 +148,8 @@ mod tests {
     use super::*;
     use crate::checker::With;
 
-    /// Reads `1-4 a 6`: from 1 to 4 a client creates `a` with 6 GiB. Further requests are `a rm` and `a start`. What ends with `?`
-    /// was not answered, and with `!` lacked room.
+    /// Parses `1-4 a 6`: from time 1 to 4, a client creates `a` with 6 GiB. Other requests are `a rm` and `a start`.
+    /// Suffixes: `?` no response, `!` insufficient memory.
     fn operation(text: &str) -> Operation {
         let words: Vec<_> = text.trim().split(['-', ' ', '?', '!']).collect();
         let number = |index: usize| words[index].parse().expect("a number");
@@ -185,7 +184,7 @@ mod tests {
         }
     }
 
-    /// Judges the history of a node with 10 GiB.
+    /// Checks the history of a node with 10 GiB.
     fn is_right(history: &str) -> bool {
         let history: Vec<_> = history.split(',').map(operation).collect();
         check(&history, 10).is_empty()
@@ -207,7 +206,7 @@ mod tests {
         assert!(!is_right("1-2 a 6, 3-4 b 4!"));
         assert!(!is_right("1-2 a 6, 3-4 a rm, 5-6 b 6!"));
         assert!(is_right("1-2 a 6, 3-9 a rm, 4-5 b 5!, 6-7 c 5"));
-        // Each answer is possible, but the removal cannot be both before and after them.
+        // Each response is possible, but the removal cannot be both before and after them.
         assert!(!is_right("1-2 a 6, 3-9 a rm, 4-5 b 5, 6-7 c 5!"));
     }
 

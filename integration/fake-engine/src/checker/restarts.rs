@@ -1,36 +1,34 @@
-//! Checks that work is never restarted if its host never failed and was never unreachable on its own.
+//! Checks that a container is restarted only if its host failed or was individually unreachable.
 //!
-//! The input is the ground truth of a world: what happened to hosts, and what engines did to containers. What a manager
-//! believed plays no part. The cluster may restart the work of a host from these times on:
+//! The input is ground truth (host outages and the engines' journals), not a manager's view. The cluster may restart a
+//! host's containers from these times on:
 //!
-//! | what happens to the host | from |
+//! | fault | restart allowed |
 //! | --- | --- |
-//! | its engine ends, or it alone loses power | at once |
-//! | it is unreachable, and at most half of the hosts became so with it | at once |
-//! | it is unreachable with more than half of the hosts | [`OUTAGE`] later, or [`SETTLING`] after the others have returned |
-//! | all hosts and managers lose power | [`OUTAGE`] later; its tasks, which no engine restarts, at once |
-//! | its engine hangs | [`HANG`] later |
+//! | the engine stops, or only this host loses power | immediately |
+//! | at most half of the hosts become unreachable together | immediately |
+//! | more than half become unreachable together | after [`OUTAGE`], or [`SETTLING`] after the others return |
+//! | all hosts and managers lose power | after [`OUTAGE`]; tasks, which no engine restarts, immediately |
+//! | the engine hangs | after [`HANG`] |
 //! | packet loss, latency | never |
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Outages that begin this close to each other have one cause.
 const TOGETHER: Duration = Duration::from_secs(1);
-/// The longest outage of most hosts that must do no harm. These three limits are a little below the default settings,
-/// because a manager needs some seconds to notice that a host is back.
+/// The longest outage of most hosts that must cause no restart. These three limits are slightly below the default
+/// settings, because a manager needs a few seconds to notice that a host is back.
 pub const OUTAGE: Duration = Duration::from_secs(540);
-/// The time that the remaining hosts have after each return, once at most half of the hosts are missing.
+/// The grace period for the remaining hosts after each return, once at most half of the hosts are missing.
 pub const SETTLING: Duration = Duration::from_secs(50);
-/// The longest hang of an engine that must do no harm.
+/// The longest engine hang that must cause no restart.
 pub const HANG: Duration = Duration::from_secs(50);
 
 /// Why a host was out of service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Its engine had ended, and its containers with it.
+    /// The engine and its containers were stopped.
     EngineStopped,
     /// Its engine handled no request, while its containers ran.
     EngineHung,
@@ -51,10 +49,10 @@ pub struct Outage {
     pub until: Duration,
 }
 
-/// What happened to the hosts.
+/// The fault history of the hosts.
 #[derive(Debug, Clone, Default)]
 pub struct Hosts {
-    /// Their number.
+    /// The number of hosts.
     pub count: usize,
     /// Their outages.
     pub outages: Vec<Outage>,
@@ -69,13 +67,13 @@ pub struct Instance {
     pub node: String,
     /// The container's id on its engine.
     pub id: String,
-    /// What a replacement has in common with it: the name of a plain container, or the service and slot of a task.
+    /// The identity shared with a replacement: the name of a plain container, or the service and slot of a task.
     pub work: String,
     /// True for the container of a task.
     pub is_task: bool,
 }
 
-/// What an engine did to a container.
+/// An engine's action on a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// It started the container.
@@ -91,14 +89,14 @@ pub enum Verb {
 pub struct Change {
     /// Its time.
     pub at: Duration,
-    /// What was done.
+    /// The action.
     pub verb: Verb,
-    /// To which container.
+    /// The affected container.
     pub container: Instance,
 }
 
-/// Lists the `running` containers that were stopped, removed or duplicated without a reason. `changes` are all that followed,
-/// in the order of time, while no client or operator changed anything.
+/// Reports the `running` containers that were needlessly stopped, removed or duplicated. `changes` lists all later
+/// changes in chronological order, from a period in which no client or operator changed anything.
 pub fn check(running: &[Instance], changes: &[Change], hosts: &Hosts) -> Vec<String> {
     let harmed = running.iter().filter_map(|original| {
         let allowed_from = hosts.failed_at(original).unwrap_or(Duration::MAX);
@@ -112,7 +110,7 @@ pub fn check(running: &[Instance], changes: &[Change], hosts: &Hosts) -> Vec<Str
     harmed.collect()
 }
 
-/// Describes what a change did to a container that was to be left alone. `None` if it did nothing to it.
+/// Describes how a change disrupted a protected container. Returns `None` if it did not.
 pub fn harm(original: &Instance, change: &Change) -> Option<String> {
     let other = &change.container;
     let is_same = other.id == original.id && other.node == original.node;
@@ -215,7 +213,7 @@ mod tests {
         hosts
     }
 
-    /// Compares the second from which `work` on n1 may be restarted.
+    /// Asserts the second from which `work` on n1 may be restarted.
     #[track_caller]
     fn check_that(count: usize, work: &str, outages: &str, expected: Option<u64>) {
         let failed = hosts(count, outages).failed_at(&instance(work, "1", "n1"));

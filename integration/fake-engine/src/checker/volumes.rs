@@ -1,7 +1,5 @@
-//! Compares the volumes of a cluster with the answers to clients and the engines. A volume is known by its name, which another
-//! one can have once it is gone.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks the cluster's volumes against the history and the engines. A volume is identified by its name, which can be
+//! reused after its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +8,19 @@ use super::{Action, Contents, Operation, containers};
 /// A client's request about a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// A new one, unless there is one of that name.
+    /// Creates a volume unless it exists.
     Create {
         /// Its name.
         name: String,
     },
-    /// A removal.
+    /// Removes a volume.
     Remove {
         /// Its name.
         name: String,
     },
 }
 
-/// A volume as the cluster knows it.
+/// A volume in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
     /// Its name.
@@ -40,23 +38,24 @@ pub struct Known {
 pub struct Made {
     /// Its name.
     pub name: String,
-    /// Set if the cluster ever meant this very volume by the name.
+    /// True if the cluster state ever resolved the name to this instance.
     pub is_meant: bool,
-    /// Set if a client was told that this very volume is removed.
+    /// True if the removal of this instance was acknowledged.
     pub is_removed: bool,
-    /// Set if a container has run with it, or was renamed with it. Either makes the container of an abandoned create a user's.
+    /// True if a container that mounts it has run or was renamed. Either turns the container of an abandoned create
+    /// into a user's container.
     pub was_used: bool,
-    /// The position in the history at which this very volume was first seen. Removals that began later did not precede it.
+    /// The position in the history at which this instance was first seen. Removals that began later did not precede it.
     pub first_seen: u64,
 }
 
-/// Lists what is wrong, in sentences; nothing if all is well.
+/// Returns the violations of the volume invariants.
 pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut taken_into_use = BTreeSet::new();
     let mut leaked = Vec::new();
     for engine in engines {
-        // Those without a name of their own are their containers'.
+        // Anonymous volumes belong to their containers.
         for volume in engine.volumes.iter().filter(|it| it.name.len() < 64) {
             let (name, node) = (volume.name.as_str(), engine.node.as_str());
             nodes.entry(name).or_default().insert(node);
@@ -139,9 +138,8 @@ fn took_over_record(history: &[Operation], known: &[Known], node: &str, volume: 
     })
 }
 
-/// Checks that each volume is there until a client removes it, and not after that. `taken_into_use` names the volumes of late
-/// creates whose containers a client has used. These are new volumes with that client's data, which an earlier removal does not
-/// cover.
+/// Checks that each volume exists until a client removes it, and no longer. `taken_into_use` names the volumes of late
+/// creates whose containers a client has used. These hold new data, which an earlier removal does not cover.
 fn acknowledged(
     history: &[Operation],
     known: &[Known],
@@ -165,7 +163,7 @@ fn acknowledged(
     for name in names.collect::<BTreeSet<_>>() {
         let is_known = known.iter().any(|volume| volume.name == *name);
         let is_there = is_known || nodes.contains_key(name.as_str());
-        // Nothing that began or ended later may have undone it.
+        // An operation is final if no concurrent or later one may have undone it.
         let is_final = |done: &Operation, undoes: &dyn Fn(&Operation) -> bool| {
             let is_later = |other: &Operation| other.may_be_done_until() > done.begun;
             done.is_done() && !history.iter().any(|other| undoes(other) && is_later(other))
@@ -199,10 +197,10 @@ mod tests {
     use super::*;
     use crate::checker::{Existing, Outcome, With};
 
-    /// `history`: `create data`, `remove data`, `run web data`, followed by `?` if it was not answered and `5` if it failed; all at once if they are
-    /// joined by `&`. `known`: `data@n1`, `data@-`, or with `?` if it is not made. `engines`: `n1: data web+data`, with `data!` for one
-    /// that the cluster never meant, `data*` for such a one that a container has run with, and `data-` for one that was removed.
-    /// Records are confirmed by the first step of the history that is a `run`, and volumes appear after the second step.
+    /// `history`: `create data`, `remove data`, `run web data`; `?` marks a missing response, `5` a server error, and
+    /// `&` joins concurrent requests. `known`: `data@n1`, `data@-`, with `?` if not created yet. `engines`: `n1: data
+    /// web+data`, with `data!` for an untracked volume, `data*` for an untracked one that was used, and `data-` for a
+    /// removed one. The first `run` confirms the records, and volumes appear after the second step.
     fn check_that(history: &str, known: &str, engines: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();

@@ -1,4 +1,4 @@
-//! What a client asks of images.
+//! Image requests.
 
 use fake_engine::checker::Action;
 use fake_engine::checker::images::Asked;
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{Answer, Client, id};
 
 impl Client {
-    /// Has `name` mean what `source` means, which is the image with this id.
+    /// Tags `source`, whose image ID is `image`, as `name`.
     pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Answer {
         let action = Action::Image(Asked::Tag {
             name: name.to_owned(),
@@ -21,7 +21,7 @@ impl Client {
             .await
     }
 
-    /// Removes a name, and with its last one the image.
+    /// Removes a tag, and the image if that was its last tag.
     pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Answer {
         let target = format!("/images/{name}?force={force}");
         let what = format!("rmi {name}");
@@ -31,7 +31,7 @@ impl Client {
             .await
     }
 
-    /// The id of the image that this name means, if the manager knows one.
+    /// Resolves an image name to its ID.
     pub(crate) async fn find_image(&self, name: &str) -> Option<String> {
         let target = format!("/images/{name}/json");
         match self.ask(Method::GET, &target, Value::Null).await {

@@ -1,6 +1,6 @@
-//! A client of the simulated manager: asks over HTTP, as a command line does, and keeps what it was told.
+//! An HTTP client of the simulated managers that records its operations in the history.
 //!
-//! **Invariant**: a request is recorded before it is sent, and what was not answered is recorded as unknown.
+//! **Invariant**: a request is recorded before it is sent. Without a response, its outcome stays unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,20 @@ mod volumes;
 
 pub(super) use services::{Kind, ServiceWanted};
 
-/// A client that waits longer for an answer gives up: longer than a manager ever needs.
+/// The response timeout, longer than a manager ever needs.
 const PATIENCE: Duration = Duration::from_secs(400);
 
-/// Begins the network mode of a container that has no network of its own.
+/// The prefix of the network mode that shares another container's network namespace.
 const OF_ANOTHER: &str = "container:";
 
-/// What was answered; nothing if the connection broke, or nobody serves.
+/// The result of a request.
 #[derive(Debug, Clone)]
 pub(super) enum Answer {
-    /// Nobody served, so nothing was sent.
+    /// No manager was serving, so nothing was sent.
     Nobody,
-    /// It broke off before an answer was there.
+    /// The connection failed before the response arrived.
     Broken,
-    /// An answer.
+    /// A complete response.
     Given(StatusCode, Bytes),
 }
 
@@ -43,7 +43,7 @@ impl Answer {
         matches!(self, Self::Given(status, _) if status.as_u16() == wanted)
     }
 
-    /// In a few words: the status, and why if it failed.
+    /// Returns the status and, for an error, its message.
     pub(super) fn in_words(&self) -> String {
         match self {
             Self::Nobody => "nobody serves".to_owned(),
@@ -66,7 +66,7 @@ impl Answer {
         }
     }
 
-    /// What came of looking for a name. If nobody has it, it may be the beginning of an id.
+    /// Returns the outcome of a lookup by name. A match by ID prefix counts as not found.
     fn found(&self, name: &str) -> Outcome {
         match self {
             Self::Given(StatusCode::OK, body) if !has_name(body, name) => Outcome::Refused {
@@ -89,7 +89,7 @@ fn message(body: &[u8]) -> String {
     parsed["message"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Leaves out whole ids, which tell readers nothing.
+/// Elides full IDs for readability.
 fn without_ids(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let digits = word.chars().filter(char::is_ascii_hexdigit).count();
@@ -104,36 +104,36 @@ fn id(body: &[u8]) -> Option<String> {
     id.map(str::to_owned)
 }
 
-/// A container as a client wants it.
+/// The options of a container create.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wanted {
     pub(super) name: Option<String>,
     /// How long it runs once started.
     pub(super) seconds: f64,
     pub(super) auto_remove: bool,
-    /// It starts again with its engine, and elsewhere if its node is lost.
+    /// Restart with the engine, and reschedule if the node is lost.
     pub(super) restarts: bool,
-    /// It must not run twice.
+    /// Never run two instances at once.
     pub(super) exclusive: bool,
-    /// It leaves a lost node even if it has data there.
+    /// Reschedule from a lost node even if its volumes stay behind.
     pub(super) leaves_data: bool,
     pub(super) cpus: f64,
-    /// So much memory is claimed, on the first node.
+    /// The memory request. A nonzero value also pins the container to the first node.
     pub(super) memory_gib: u64,
-    /// So many GPUs are claimed.
+    /// The number of requested GPUs.
     pub(super) gpus: u64,
-    /// What it is made of; busybox if nothing is said.
+    /// The image, by default busybox.
     pub(super) image: Option<String>,
-    /// The networks that it joins, the default one if there are none. `container:web` is the one of another container.
+    /// The networks to join, or empty for the default one. `container:web` shares another container's namespace.
     pub(super) networks: Vec<String>,
     /// The volumes that it mounts.
     pub(super) volumes: Vec<String>,
-    /// The ports of its host that it has; 0 is any.
+    /// The host ports to publish; 0 requests an ephemeral port.
     pub(super) ports: Vec<u16>,
 }
 
 impl Wanted {
-    /// As the body of a request.
+    /// Returns the body of the create request.
     fn body(&self) -> Value {
         let mut labels = json!({});
         if self.gpus > 0 {
@@ -184,7 +184,7 @@ impl Wanted {
         body
     }
 
-    /// The networks of its own.
+    /// Returns the networks, without `container:` modes.
     fn joined(&self) -> impl Iterator<Item = &String> {
         let networks = self.networks.iter();
         networks.filter(|name| !name.starts_with(OF_ANOTHER))
@@ -203,7 +203,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Creates a container; its id if it was made.
+    /// Creates a container. Also returns its ID on success.
     pub(super) async fn create(&self, wanted: &Wanted) -> (Answer, Option<String>) {
         let action = Action::Create {
             name: wanted.name.clone(),
@@ -233,7 +233,7 @@ impl Client {
         (answer, made)
     }
 
-    /// Starts (`start`), stops … a container: whatever needs no more than a verb. `id` is what it is known by in the history.
+    /// Sends a container action without parameters, such as `start`. `id` identifies the container in the history.
     pub(super) async fn verb(&self, verb: &str, reference: &str, id: &str) -> Answer {
         let container = id.to_owned();
         let action = match verb {
@@ -247,7 +247,7 @@ impl Client {
             .await
     }
 
-    /// Removes a container; `id` is what it is known by in the history.
+    /// Removes a container. `id` identifies it in the history.
     pub(super) async fn remove(&self, reference: &str, id: &str, force: bool) -> Answer {
         let action = Action::Remove {
             container: id.to_owned(),
@@ -258,7 +258,7 @@ impl Client {
             .await
     }
 
-    /// Renames a container; `id` is what it is known by in the history.
+    /// Renames a container. `id` identifies it in the history.
     pub(super) async fn rename(&self, reference: &str, id: &str, new_name: &str) -> Answer {
         let action = Action::Rename {
             container: id.to_owned(),
@@ -270,7 +270,7 @@ impl Client {
             .await
     }
 
-    /// Changes what a container may use.
+    /// Updates a container's CPU limit.
     pub(super) async fn update(&self, reference: &str, cpus: f64) -> Answer {
         let target = format!("/containers/{reference}/update");
         let what = format!("update {}", short(reference));
@@ -279,20 +279,20 @@ impl Client {
             .await
     }
 
-    /// Takes a node out of the cluster, whatever it has.
+    /// Removes a node by force.
     pub(super) async fn remove_node(&self, node: &str) -> Answer {
         let target = format!("/flotilla/v1/nodes/{node}?force=1");
         self.ask(Method::DELETE, &target, Value::Null).await
     }
 
-    /// Has a node take containers (`active`), or give them away (`drain`).
+    /// Sets a node's availability to `active` or `drain`.
     pub(super) async fn set_availability(&self, node: &str, availability: &str) -> Answer {
         let target = format!("/flotilla/v1/nodes/{node}/update");
         let body = json!({ "Availability": availability });
         self.ask(Method::POST, &target, body).await
     }
 
-    /// Has new networks cross hosts, and says by which addresses these reach each other. False if the manager does not take it.
+    /// Sets the nodes' addresses and makes `overlay` the default network driver. Returns false on failure.
     pub(super) async fn cross_hosts(&self) -> bool {
         for (host, number) in self.world.hosts.iter().zip(1..) {
             let target = format!("/flotilla/v1/nodes/{}/update", host.name);
@@ -305,14 +305,14 @@ impl Client {
         self.set("default-network-driver", "overlay").await
     }
 
-    /// Changes a setting of the cluster. False if the manager does not take it.
+    /// Changes a cluster setting. Returns false on failure.
     pub(super) async fn set(&self, name: &str, value: &str) -> bool {
         let body = json!({ name: value });
         let set = self.ask(Method::POST, "/flotilla/v1/settings", body);
         set.await.is(200)
     }
 
-    /// Says that a node's machine is off.
+    /// Confirms that a node is powered off.
     pub(super) async fn confirm_lost(&self, node: &str) -> Answer {
         let lives = self.world.host(node).is_some_and(|host| host.runs());
         let target = format!("/flotilla/v1/nodes/{node}/confirm-lost");
@@ -323,20 +323,20 @@ impl Client {
         answer
     }
 
-    /// Gives a node another endpoint.
+    /// Changes a node's endpoint.
     pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Answer {
         let target = format!("/flotilla/v1/nodes/{node}/endpoint");
         let body = json!({ "Endpoint": endpoint });
         self.ask(Method::POST, &target, body).await
     }
 
-    /// Takes an engine into the cluster.
+    /// Adds an engine to the cluster.
     pub(super) async fn add_node(&self, endpoint: &str) -> Answer {
         let body = json!({ "Endpoint": endpoint });
         self.ask(Method::POST, "/flotilla/v1/nodes", body).await
     }
 
-    /// All containers as the manager lists them: ids and names.
+    /// Lists the IDs and names of all containers.
     pub(super) async fn list(&self) -> Option<Vec<(String, String)>> {
         let answer = self.ask(Method::GET, "/containers/json?all=1", Value::Null);
         let Answer::Given(StatusCode::OK, body) = answer.await else {
@@ -350,7 +350,7 @@ impl Client {
         items.as_array()?.iter().map(read).collect()
     }
 
-    /// The id of the container that this name or id means, if the manager knows one.
+    /// Resolves a container reference to its ID.
     pub(super) async fn find(&self, reference: &str) -> Option<String> {
         match self.inspect(reference).await {
             Answer::Given(StatusCode::OK, body) => id(&body),
@@ -363,7 +363,7 @@ impl Client {
         self.ask(Method::GET, &target, Value::Null).await
     }
 
-    /// Looks at the container that has a name.
+    /// Inspects a container by name and records the result in the history.
     pub(super) async fn look_up(&self, name: &str) {
         let action = Action::LookUp {
             name: name.to_owned(),
@@ -378,7 +378,7 @@ impl Client {
             .tell(format!("{}: look at {name}: {words}", self.name));
     }
 
-    /// Waits until a container is gone.
+    /// Waits until a container is removed.
     pub(super) async fn wait_removed(&self, reference: &str) -> Answer {
         let target = format!("/containers/{reference}/wait?condition=removed");
         self.ask(Method::POST, &target, Value::Null).await
@@ -402,7 +402,7 @@ impl Client {
         let place = history.begin(action);
         self.world.steps.take(format!("{} asks: {what}", self.name));
         let answer = self.ask(method, target, body).await;
-        // An answer about a kept container says nothing about its replacement.
+        // A response about a retained container does not apply to its replacement.
         let outcome = match self.world.reaches_kept(&request, takes_over) || was_kept {
             true => Outcome::Unknown,
             false => answer.outcome(),
@@ -415,7 +415,7 @@ impl Client {
         answer
     }
 
-    /// Sends any request. What it does is not in the history that the checker reads.
+    /// Sends a request without recording it in the history.
     pub(super) async fn ask(&self, method: Method, target: &str, body: Value) -> Answer {
         let Some(end) = self.world.enter(&self.name) else {
             return Answer::Nobody;
@@ -424,7 +424,7 @@ impl Client {
             let io = TokioIo::new(end);
             let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.ok()?;
             self.world.spawn(async move {
-                // What breaks is seen by whoever waits for the answer.
+                // Connection errors also surface in the response future.
                 let _ = connection.await;
             });
             let body = match body {

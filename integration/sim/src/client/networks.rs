@@ -1,4 +1,4 @@
-//! What a client asks of networks.
+//! Network requests.
 
 use fake_engine::checker::Action;
 use fake_engine::checker::networks::Asked;
@@ -18,7 +18,7 @@ impl Client {
             .await
     }
 
-    /// Removes the network that has this name now, by its id. Nothing if there is none.
+    /// Resolves a network name and removes the network by ID. Returns `None` if it is not found.
     pub(crate) async fn remove_network(&self, name: &str) -> Option<Answer> {
         let network = self.find_network(name).await?;
         let target = format!("/networks/{network}");
@@ -37,7 +37,7 @@ impl Client {
             .await
     }
 
-    /// Cuts a container off from a network; `id` is what it is known by in the history.
+    /// Disconnects a container from a network. `id` identifies the container in the history.
     pub(crate) async fn disconnect(
         &self,
         network: &str,
@@ -55,7 +55,7 @@ impl Client {
         self.act(action, &what, Method::POST, &target, body).await
     }
 
-    /// The id of the network that this name means, if the manager knows one.
+    /// Resolves a network name to its ID.
     pub(crate) async fn find_network(&self, name: &str) -> Option<String> {
         let target = format!("/networks/{name}");
         match self.ask(Method::GET, &target, Value::Null).await {

@@ -1,4 +1,4 @@
-//! What a client asks of services, and what it is shown of them.
+//! Service requests, and the parsing of service and task lists.
 
 use std::time::Duration;
 
@@ -13,29 +13,29 @@ use serde_json::{Value, json};
 
 use super::{Answer, Client, nanos};
 
-/// What swarm mode keeps of each place if nobody says another number.
+/// Swarm mode's default task history limit per slot.
 const HISTORY: u64 = 5;
 
-/// A service as a client wants it.
+/// The options of a service create or update.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceWanted {
     pub(crate) name: String,
     pub(crate) kind: Kind,
     pub(crate) image: String,
-    /// Its tasks end by themselves after so many seconds.
+    /// The run time of each task.
     pub(crate) seconds: f64,
-    /// They end with an error.
+    /// True if the tasks exit with an error.
     pub(crate) fails: bool,
     /// Whether their health check passes, if they have one.
     pub(crate) healthy: Option<bool>,
     pub(crate) cpus: f64,
-    /// The port of its own host that each task has.
+    /// The host-mode port that each task publishes.
     pub(crate) port: Option<u16>,
     pub(crate) networks: Vec<String>,
     /// `any`, `on-failure` or `none`.
     pub(crate) restart: String,
     pub(crate) restart_delay: Duration,
-    /// 0 for any number.
+    /// The maximum number of restart attempts; 0 is unlimited.
     pub(crate) attempts: u64,
     /// `stop-first` or `start-first`.
     pub(crate) order: String,
@@ -43,18 +43,18 @@ pub(crate) struct ServiceWanted {
     pub(crate) delay: Duration,
     /// `pause`, `continue` or `rollback`.
     pub(crate) on_failure: String,
-    /// A job runs every so many minutes.
+    /// The interval of a scheduled job, in minutes.
     pub(crate) every: Option<u8>,
     /// A slot never runs two tasks at once.
     pub(crate) exclusive: bool,
 }
 
-/// The number of tasks of a service.
+/// The mode of a service.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Replicas(u64),
     Global,
-    /// So many at once, and so many in all.
+    /// A replicated job: maximum concurrency and total completions.
     Job(u64, u64),
     GlobalJob,
 }
@@ -83,7 +83,7 @@ impl ServiceWanted {
         }
     }
 
-    /// As the body of a request. The mark tells it from other specs.
+    /// Returns the request body. `mark` identifies this spec.
     fn body(&self, mark: &str) -> Value {
         let mode = match self.kind {
             Kind::Replicas(replicas) => json!({"Replicated": {"Replicas": replicas}}),
@@ -154,7 +154,7 @@ fn whole(time: Duration) -> u64 {
 }
 
 impl Client {
-    /// Has the cluster take services. Each place keeps so many ended tasks.
+    /// Enables swarm mode with the given task history limit.
     pub(crate) async fn init_swarm(&self, history: u64) -> Answer {
         let body = json!({"Spec": {"Orchestration": {"TaskHistoryRetentionLimit": history}}});
         self.act(
@@ -167,7 +167,7 @@ impl Client {
         .await
     }
 
-    /// Removes all services, and has the cluster take no more.
+    /// Leaves swarm mode, which removes all services.
     pub(crate) async fn leave_swarm(&self) -> Answer {
         let action = Action::Service(Asked::Leave);
         let target = "/swarm/leave?force=1";
@@ -184,7 +184,7 @@ impl Client {
             .await
     }
 
-    /// Gives the service that has this name another spec. Nothing if there is none.
+    /// Updates a service by name. Returns `None` if it is not found.
     pub(crate) async fn update_service(&self, wanted: &ServiceWanted) -> Option<Answer> {
         let known = self.find_service(&wanted.name).await?;
         let (mark, what) = (self.mark(), format!("update {}", wanted.name));
@@ -211,7 +211,7 @@ impl Client {
         self.act(action, &what, Method::POST, &target, body).await
     }
 
-    /// Has a service go back to its previous spec.
+    /// Rolls a service back to its previous spec.
     pub(crate) async fn roll_back_service(&self, name: &str) -> Option<Answer> {
         let known = self.find_service(name).await?;
         let (service, version) = (text(&known["ID"]), &known["Version"]["Index"]);
@@ -222,7 +222,7 @@ impl Client {
         Some(self.act(action, &what, Method::POST, &target, body).await)
     }
 
-    /// Removes the service that has this name now, by its id. Nothing if there is none.
+    /// Resolves a service name and removes the service by ID. Returns `None` if it is not found.
     pub(crate) async fn remove_service(&self, name: &str) -> Option<Answer> {
         let service = text(&self.find_service(name).await?["ID"]);
         let target = format!("/services/{service}");
@@ -232,12 +232,12 @@ impl Client {
         Some(removed.await)
     }
 
-    /// The service that has this name, as the manager shows it.
+    /// Inspects a service by name.
     pub(crate) async fn find_service(&self, name: &str) -> Option<Value> {
         self.read(&format!("/services/{name}")).await
     }
 
-    /// All services and tasks. Nothing if they cannot be read; no services if the cluster takes none.
+    /// Lists all services and tasks. Returns `None` on failure, and empty lists if swarm mode is off.
     pub(crate) async fn services(&self) -> Option<Listed> {
         let Some(swarm) = self.read("/swarm").await else {
             let answer = self.ask(Method::GET, "/swarm", Value::Null).await;
@@ -287,7 +287,7 @@ impl Client {
         }
     }
 
-    /// Tells a spec from all others.
+    /// Returns a unique marker for a spec.
     fn mark(&self) -> String {
         format!("{}-{}", self.name, self.world.steps.taken())
     }
@@ -297,7 +297,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// Returns false for a task of a job's former run. That has the spec of now, too, after a rollback.
+/// Returns false for a task of an earlier job iteration, which can have the current spec after a rollback.
 fn is_of_latest_run(task: &Value, services: &[Value]) -> bool {
     let run = |iteration: &Value| iteration["Index"].as_u64().unwrap_or_default();
     let mut own = services.iter().filter(|one| one["ID"] == task["ServiceID"]);
@@ -312,7 +312,7 @@ fn read_service(shown: &Value) -> Option<Service> {
     })
 }
 
-/// Reads a task. Clients are not told the number of the first task of a job, which is 0.
+/// Parses a task. The API omits the slot of a job's first task, which is 0.
 fn read_task(
     shown: &Value,
     current: &[String],

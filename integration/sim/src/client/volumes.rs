@@ -1,4 +1,4 @@
-//! What a client asks of volumes.
+//! Volume requests.
 
 use fake_engine::checker::Action;
 use fake_engine::checker::volumes::Asked;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{Answer, Client};
 
 impl Client {
-    /// Creates a volume, or is told of the one that there is.
+    /// Creates a volume unless it exists.
     pub(crate) async fn create_volume(&self, name: &str) -> Answer {
         let (body, what) = (json!({ "Name": name }), format!("volume create {name}"));
         let name = name.to_owned();

@@ -1,7 +1,7 @@
-//! A simulated machine with an engine on it: its network, its connections, and what goes wrong with them.
+//! A simulated host: a fake engine, its connections and their injected faults.
 //!
-//! **Invariant**: an engine that has read a request does what it asks, whether or not anybody still waits for the answer;
-//! what is on its way when the engine is killed is lost.
+//! **Invariant**: an engine executes a request that it has read even if the client has disconnected. Requests in
+//! progress are lost when the engine is killed.
 
 mod ssh;
 mod work;
@@ -40,23 +40,23 @@ use crate::link::{Condition, Link};
 use crate::network::{End, Handle, connect_over};
 use crate::steps::{Life, Steps};
 
-/// As long as the transports of a real manager wait for a connection.
+/// The connect timeout of the real transports.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
-/// The end of the path by which somebody talks to a container.
+/// The path suffix of an attach request.
 const ATTACH: &str = "/attach";
 
-/// What goes wrong with one request.
+/// A fault injected into one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It takes so long before anything is done, and so long again before the answer is sent.
+    /// Delays execution by the first duration, and then the response by the second.
     Slow(Duration, Duration),
-    /// The connection is reset, and nothing is done.
+    /// Resets the connection without executing the request.
     ResetBefore,
-    /// It is done, and then the connection is reset.
+    /// Executes the request, then resets the connection.
     ReplyLost,
-    /// The connection is reset, and it is done so much later.
+    /// Resets the connection, and executes the request after this delay.
     Late(Duration),
-    /// Of a removal: it begins, and is done so much later. Meanwhile another is refused.
+    /// Keeps a removal in progress for this long. Other removals of the container are rejected meanwhile.
     Long(Duration),
 }
 
@@ -71,25 +71,24 @@ impl Fault {
     }
 }
 
-/// How often things go wrong: so many of a thousand requests that change something, in the order of [`Fault`]; and so
-/// many of a thousand reads that are slow or reset, and events that do not come as they should.
+/// Fault rates, per thousand requests or events. See [`Fault`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rates {
-    /// Slow changes.
+    /// Slow writes.
     pub slow: u64,
-    /// Changes whose connection is reset before anything is done.
+    /// Writes whose connection is reset before execution.
     pub reset_before: u64,
-    /// Changes whose answer is lost.
+    /// Writes whose response is lost.
     pub reply_lost: u64,
-    /// Changes that come late.
+    /// Writes that are executed after a reset.
     pub late: u64,
-    /// Reads that go wrong.
+    /// Reads that are slow or reset.
     pub reads: u64,
-    /// Events that are late, or never told though the stream goes on.
+    /// Events that are delayed, or dropped from an open stream.
     pub events: u64,
 }
 
-/// What becomes of one event.
+/// How an event is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Telling {
     AtOnce,
@@ -97,7 +96,7 @@ enum Telling {
     Never,
 }
 
-/// A fault that waits for the next request like this.
+/// A fault scheduled for the next matching request.
 #[derive(Debug, Clone)]
 struct Planned {
     what: String,
@@ -106,16 +105,16 @@ struct Planned {
 
 #[derive(Debug)]
 struct State {
-    /// Whether the engine runs. Counts its runs: what was asked of an earlier one is lost.
+    /// True while the engine runs. `run` counts its restarts; requests to an earlier run are lost.
     up: bool,
     run: u64,
-    /// Nothing reaches the machine, nothing leaves it.
+    /// True if the host is partitioned from the network.
     cut: bool,
-    /// Only its second endpoint leads to it.
+    /// True if only the second endpoint is reachable.
     is_renumbered: bool,
     /// Managers reach it by ssh.
     is_ssh: bool,
-    /// Event streams are open, and tell nothing.
+    /// True if event streams stay open but drop all events.
     silent: bool,
     wires: Vec<Handle>,
     rates: Rates,
@@ -129,7 +128,7 @@ pub(super) struct Host {
     pub(super) name: String,
     pub(super) engine: Engine,
     state: Mutex<State>,
-    /// Whether the engine does nothing, though its machine takes connections.
+    /// True while the engine hangs. The host still accepts connections.
     hung: watch::Sender<bool>,
     reachable: watch::Sender<bool>,
     /// While set, no container exits or changes its health by itself.
@@ -188,7 +187,7 @@ impl Host {
         text.parse().expect("a host's name makes an endpoint")
     }
 
-    /// Takes the address of its first endpoint away. Packets to that vanish from now on.
+    /// Removes the address of the first endpoint. Packets to it are dropped from now on.
     pub(super) fn renumber(&self) {
         let mut state = self.lock();
         state.is_renumbered = true;
@@ -197,12 +196,12 @@ impl Host {
         self.steps.tell(format!("{}: has a new address", self.name));
     }
 
-    /// How often things go wrong from now on.
+    /// Sets the fault rates.
     pub(super) fn set_rates(&self, rates: Rates) {
         self.lock().rates = rates;
     }
 
-    /// The next request that changes something in this way (`create`, `start` …) meets this fault.
+    /// Schedules a fault for the next request with this verb, such as `create` or `start`.
     pub(super) fn plan(&self, what: &str, fault: Fault) {
         let what = what.to_owned();
         self.lock().planned.push_back(Planned { what, fault });
@@ -215,7 +214,7 @@ impl Host {
         state.up && !state.cut && !is_cut && !*self.hung.borrow()
     }
 
-    /// Its link to the manager with this number.
+    /// Returns the link to the manager with this number.
     pub(super) fn link(&self, manager: usize) -> &Arc<Link> {
         &self.links[manager]
     }
@@ -232,7 +231,7 @@ impl Host {
         self.frozen.send_replace(frozen);
     }
 
-    /// The host loses power. Unlike a killed engine it closes no connection.
+    /// Cuts the power. Unlike killing the engine, this closes no connection.
     pub(super) fn power_off(&self) {
         self.cut(true);
         let open = std::mem::take(&mut self.lock().wires);
@@ -240,7 +239,7 @@ impl Host {
         self.lock().wires = open;
     }
 
-    /// The host boots, and its engine with it.
+    /// Boots the host and starts its engine.
     pub(super) fn boot(&self) {
         self.start();
         self.cut(false);
@@ -265,7 +264,7 @@ impl Host {
         self.steps.tell(format!("{}: engine ends", self.name));
     }
 
-    /// Shuts the engine down in good order. Like a real one, it answers no request once it stops its containers.
+    /// Shuts the engine down gracefully. Like a real one, it serves no requests while it stops its containers.
     pub(super) fn shut_down(&self) {
         self.engine.stop_all();
         self.stop();
@@ -286,7 +285,7 @@ impl Host {
         }
     }
 
-    /// Lets nothing to the machine and nothing from it, or lets it again.
+    /// Partitions the host from the network, or reconnects it.
     pub(super) fn cut(&self, cut: bool) {
         let mut state = self.lock();
         if std::mem::replace(&mut state.cut, cut) == cut {
@@ -301,7 +300,7 @@ impl Host {
         self.steps.tell(format!("{}: {what}", self.name));
     }
 
-    /// Stops the engine's threads, or lets them go on.
+    /// Suspends or resumes the engine.
     pub(super) fn hang(&self, hung: bool) {
         if *self.hung.send_replace(hung) != hung {
             self.note_outage(Cause::EngineHung, hung);
@@ -310,7 +309,7 @@ impl Host {
         }
     }
 
-    /// Has the engine tell of no events though their streams are open, or tell of them again.
+    /// Starts or stops dropping all events. The streams stay open.
     pub(super) fn silence_events(&self, silent: bool) {
         if std::mem::replace(&mut self.lock().silent, silent) != silent {
             let what = if silent { "no events" } else { "events" };
@@ -318,7 +317,7 @@ impl Host {
         }
     }
 
-    /// Breaks all event streams off.
+    /// Closes all event streams.
     pub(super) fn break_events(&self) {
         if self.engine.has_followers() {
             self.steps.faults.count(Effect::BrokenEventStream);
@@ -332,7 +331,7 @@ impl Host {
         self.steps.faults.set_outage(&self.name, cause, is_out);
     }
 
-    /// A connection from the manager with this number, if one comes about.
+    /// Opens a connection from the manager with this number.
     async fn dial(self: Arc<Self>, manager: usize) -> io::Result<End> {
         let link = Arc::clone(self.link(manager));
         if self.lock().is_ssh {
@@ -360,7 +359,7 @@ impl Host {
         reached.map_err(|_| io::ErrorKind::TimedOut.into())
     }
 
-    /// Has the engine serve a new connection. Returns false if it does not run.
+    /// Serves a new connection. Returns false if the engine is stopped.
     fn accept(self: &Arc<Self>, end: End, handle: &Handle) -> bool {
         let mut state = self.lock();
         if !state.up {
@@ -407,14 +406,14 @@ impl Host {
             let (host, handle) = (Arc::clone(&self), handle.clone());
             async move { Ok::<_, Infallible>(host.take(request, handle, run).await) }
         });
-        // What breaks off here is noticed at the other end.
+        // The client sees connection errors at its own end.
         let _ = hyper::server::conn::http1::Builder::new()
             .serve_connection(TokioIo::new(end), service)
             .with_upgrades()
             .await;
     }
 
-    /// Connects whoever asks with the input and output of a switch.
+    /// Attaches the client to the standard input and output of a switch.
     fn attach(self: &Arc<Self>, request: Request<Incoming>, run: u64) -> Response<Told> {
         let path = unversioned(request.uri().path());
         let id = path.trim_start_matches("/containers/");
@@ -422,7 +421,7 @@ impl Host {
         let host = Arc::clone(self);
         self.world.spawn(async move {
             if let Ok(stream) = hyper::upgrade::on(request).await {
-                // Who has left needs no answer.
+                // The client may have disconnected.
                 let _ = host.talk(TokioIo::new(stream), &id, run).await;
             }
         });
@@ -471,7 +470,7 @@ impl Host {
         Ok(())
     }
 
-    /// Reads a request and has it done, come what may of the connection.
+    /// Reads a request and executes it, even if the connection fails meanwhile.
     async fn take(
         self: Arc<Self>,
         request: Request<Incoming>,
@@ -505,7 +504,7 @@ impl Host {
             });
             answered.await.ok().flatten()
         };
-        // Nothing comes if the connection was reset, or the engine has ended.
+        // There is no response if the connection was reset or the engine has stopped.
         let Some(reply) = reply else {
             return std::future::pending().await;
         };
@@ -530,7 +529,7 @@ impl Host {
         if let Some(Fault::Late(_)) = fault
             && what.is_by_name()
         {
-            // Late, it would remove another one that has the name by then, and nobody could tell.
+            // A late removal by name could hit a new object with that name, which no manager could detect.
             fault = Some(Fault::ReplyLost);
         }
         if let Some(fault) = fault {
@@ -575,7 +574,7 @@ impl Host {
         self.runs_still(run).then_some(reply)
     }
 
-    /// Returns when a removal may be done that takes so long; at once if another is under way.
+    /// Keeps a removal in progress for `until_done`. Returns immediately if another one is in progress.
     async fn drag_removal_out(&self, asked: &Asked, until_done: Duration) {
         let path = unversioned(&asked.path);
         let reference = path.strip_prefix("/containers/").unwrap_or_default();
@@ -585,7 +584,7 @@ impl Host {
         }
     }
 
-    /// Tells of what was done, and has started containers end by themselves when their time has come.
+    /// Traces an executed request. After a start, schedules the container's health check and exit.
     fn done(self: &Arc<Self>, what: &Work, asked: &Asked, reply: &Response<Said>) {
         let status = reply.status();
         let text = format!("{}: {what} {}", self.name, status.as_u16());
@@ -645,7 +644,7 @@ impl Host {
         state.up && state.run == run
     }
 
-    /// What goes wrong with this one, and how long an engine thinks about it.
+    /// Draws the fault and the processing time of a request.
     fn draw(&self, what: &Work) -> (Option<Fault>, Duration) {
         let mut state = self.lock();
         let pause = Duration::from_millis(state.dice.below(4));
@@ -695,7 +694,7 @@ impl Host {
         (fault, pause)
     }
 
-    /// What becomes of the next event.
+    /// Draws the delivery of the next event.
     fn draw_event(&self) -> Telling {
         let mut state = self.lock();
         if state.silent {
@@ -716,12 +715,12 @@ impl Host {
     }
 }
 
-/// What an engine says; each line of a stream is a step.
+/// A response body that injects event faults. Each streamed line is a step.
 struct Told {
     said: Said,
     host: Arc<Host>,
     is_of_events: bool,
-    /// An event that is told later, and all others after it.
+    /// A delayed event, which also holds back all later ones.
     late: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
 }
 
@@ -784,7 +783,7 @@ impl Body for Told {
     }
 }
 
-/// How one life of a manager reaches one host.
+/// Dials one host for one incarnation of a manager.
 #[derive(Debug)]
 pub(super) struct DialHost {
     /// `None` for an endpoint where nothing listens.

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// The image from which switches are created.
 const SWITCHES: &str = "flotilla-switch";
 
-/// What a request asks for.
+/// The classification of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Work {
     Read { verb: &'static str, text: String },
@@ -53,7 +53,7 @@ impl Work {
             (&Method::POST, ["volumes", "create"]) => ("create-volume", in_body("Name")),
             (&Method::DELETE, ["volumes", name]) => ("remove-volume", short(name)),
             (&Method::POST, ["images", "load"]) => ("load", "an image".to_owned()),
-            // Its tag follows from the program in it.
+            // The tag is omitted because it depends on the switch binary.
             (&Method::POST, ["images", "create"]) if in_query("repo") == SWITCHES => {
                 ("import", in_query("repo"))
             }
@@ -80,7 +80,7 @@ impl Work {
     }
 }
 
-/// Whole ids tell readers nothing that their beginnings do not.
+/// Truncates a full ID to 12 digits. Names are unchanged.
 pub(super) fn short(name: &str) -> String {
     let digits = name.strip_prefix("sha256:").unwrap_or(name);
     let is_id = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());

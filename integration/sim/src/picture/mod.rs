@@ -1,6 +1,6 @@
-//! The state and the engines as the checker takes them.
+//! Converts the cluster state and the engines into the checker's input.
 //!
-//! **Invariant**: engines are shown as they are, not as a manager sees them.
+//! **Invariant**: engines are read directly, not through a manager's inventory.
 
 pub(super) mod services;
 
@@ -17,7 +17,7 @@ use crate::watching;
 use crate::world::{MEMORY_GIB, World};
 
 impl World {
-    /// Everything that is wrong once nothing happens any more.
+    /// Returns the violations of a settled cluster.
     pub(super) fn wrong(&self) -> Vec<String> {
         let (history, placements) = (self.history(), self.placements());
         let (contents, seen) = (self.contents(), self.seen());
@@ -54,7 +54,7 @@ impl World {
         history
     }
 
-    /// The volumes that were left behind for their users, and are gone.
+    /// Reports superseded volumes that should have been retained but are missing.
     fn lost_data(&self, seen: &Cluster) -> Vec<String> {
         let mut lost = Vec::new();
         for node in seen.nodes() {
@@ -69,7 +69,7 @@ impl World {
         lost
     }
 
-    /// What clients asked for. A container that was made anew has the id that it had first, here and everywhere below.
+    /// Returns the history. Here and below, a rescheduled container is identified by its original ID.
     fn history(&self) -> Vec<Operation> {
         let mut history = self.history.all();
         for operation in &mut history {
@@ -116,12 +116,12 @@ impl World {
         let is_switch = |made: &Made| self.label(&made.labels, labels::SWITCH).is_some();
         let (switches, mut containers): (Vec<_>, Vec<_>) =
             engine.containers().into_iter().partition(is_switch);
-        // Kept containers have rules of their own.
+        // Retained containers are checked separately.
         containers.retain(|made| !self.is_kept(made, seen));
         let node = seen
             .nodes()
             .find(|node| node.name.to_string() == engine.name());
-        // What was left behind by a container that moved is called `NODE/NAME`, and in nobody's way.
+        // A superseded volume is named `NODE/NAME`, so it conflicts with no other.
         let is_left =
             |name: &str| node.is_some_and(|node| seen.is_superseded_volume(node.id, name));
         let volumes = engine.volumes().into_iter();
@@ -155,14 +155,14 @@ impl World {
         }
     }
 
-    /// The request that a container was made for.
+    /// Returns the request ID of a managed container.
     fn request(&self, made: &Made, seen: &Cluster) -> Option<String> {
         let request = self.label(&made.labels, labels::ID)?;
         let stone = request
             .parse()
             .ok()
             .and_then(|request| seen.tombstone(request));
-        // One that came too late and that somebody started or renamed before it was removed is a stranger's.
+        // A container that was created late becomes unmanaged if a client starts or renames it before its removal.
         let is_taken = stone.is_some_and(|stone| {
             let is_used = made.phase != Phase::Created || *made.name != *stone.name;
             is_used && stone.cause == Cause::Released
@@ -170,7 +170,8 @@ impl World {
         (!is_taken).then(|| request.to_owned())
     }
 
-    /// A network that a container joins, unless it is gone or every engine has it. One that never ran knows the name only.
+    /// Resolves an attachment, unless its network is missing or predefined. A container that never ran has only the
+    /// name.
     fn joined(&self, joined: &Joined, networks: &[Network]) -> Option<networks::Made> {
         let mut networks = networks.iter();
         let found = networks.find(|network| match &*joined.id {
@@ -192,7 +193,7 @@ impl World {
         }
     }
 
-    /// The places of a running container in networks that cross hosts.
+    /// Returns the overlay endpoints of a running container.
     fn crossing(&self, made: &Made, networks: &[Network]) -> Vec<crossing::Member> {
         let joined = made.networks.iter().filter(|_| made.phase.is_up());
         let members = joined.filter_map(|joined| {
@@ -224,7 +225,7 @@ impl World {
         })
     }
 
-    /// A label of what was made for this cluster.
+    /// Returns a label's value, if the object belongs to this cluster.
     fn label<'a>(&self, labels: &'a [(String, String)], key: &str) -> Option<&'a str> {
         let value = |key: &str| labels.iter().find(|(label, _)| label == key);
         let ours = value(labels::CLUSTER).is_some_and(|(_, id)| *id == self.cluster.to_string());

@@ -1,6 +1,6 @@
-//! What the checker of services needs of the state and the engines.
+//! Builds the input of the service checks.
 //!
-//! **Invariant**: a task is known by the labels of its container, as any client could know it.
+//! **Invariant**: a container's task is identified by its labels, which any client can read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::World;
 /// The label that swarm mode puts on the container of a task.
 const TASK: &str = "com.docker.swarm.task.id";
 
-/// The task that a container was made for.
+/// Returns the task that a container belongs to.
 pub(super) fn run(made: &Made) -> Option<Run> {
     let label = |key: &str| {
         let mut labels = made.labels.iter();
@@ -35,12 +35,12 @@ pub(super) fn run(made: &Made) -> Option<Run> {
 }
 
 impl World {
-    /// What is wrong with services once nothing happens any more.
+    /// Returns the service violations of a settled cluster.
     pub(crate) fn wrong_services(&self, listed: &Listed) -> Vec<String> {
         services::check(&self.history(), listed, &self.rooms(), &self.contents())
     }
 
-    /// What nodes have left for tasks. Running unmanaged containers use CPUs and ports without a reservation.
+    /// Returns each node's free capacity. Running unmanaged containers use CPUs and ports without a reservation.
     fn rooms(&self) -> Vec<Room> {
         let seen = self.seen();
         let rooms = seen.nodes().map(|node| {
@@ -68,7 +68,7 @@ impl World {
         rooms.collect()
     }
 
-    /// The tasks that run on nodes that answer, of services whose tasks take turns.
+    /// Returns the running stop-first tasks on ready nodes that share their slot with another running task.
     pub(crate) fn running(&self, now: &Cluster, engines: &[Contents]) -> Vec<Running> {
         if now.services().next().is_none() {
             return Vec::new();
@@ -87,7 +87,7 @@ impl World {
                 .filter(|(.., one)| (one.service, one.slot) == place);
             same.count() == 1
         };
-        // Hardly any are not, and whatever is asked of them takes time.
+        // Few tasks share a slot, and the checks below are expensive.
         let others = tasks.iter().filter(|(.., task)| !is_alone(task));
         let running = others.filter_map(|(node, one, task)| {
             let service = now
@@ -119,7 +119,7 @@ impl World {
     }
 }
 
-/// The services whose tasks may overlap now, each with the number of tasks that it has made.
+/// Returns the changed services whose tasks may overlap, each with the number of tasks that it has created.
 pub(crate) fn overlapping<'a>(
     before: &'a Cluster,
     now: &'a Cluster,
@@ -128,7 +128,7 @@ pub(crate) fn overlapping<'a>(
     overlapping.map(|service| (service.id, service.tasks_made))
 }
 
-/// Returns true if no task of the service starts before its predecessor has stopped, by the spec of now and that of before.
+/// Returns true if both the current and the previous spec stop a task before starting its successor.
 fn take_turns(service: &Arc<Service>) -> bool {
     let is_in_turn = |spec: ServiceSpec| {
         let orders = [spec.update.order, spec.rollback.order];

@@ -63,7 +63,7 @@ use crate::steps::Crash;
 use crate::told;
 use crate::world::{Shape, World};
 
-/// What of a filter's JSON may not stand in an address.
+/// The JSON characters that must be percent-encoded in a query.
 const JSON_IN_A_QUERY: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -71,12 +71,13 @@ const JSON_IN_A_QUERY: &AsciiSet = &CONTROLS
     .add(b']')
     .add(b'{')
     .add(b'}');
-/// How long the manager of a scenario is away.
+/// The manager's downtime after a crash.
 const AWAY: Duration = Duration::from_secs(2);
-/// Until nothing is under way any more.
+/// The time allowed for all operations in progress to finish.
 const SETTLING: Duration = Duration::from_secs(150);
 
-/// Plays a script. Returns it with what happened, or why it makes no sense. Needs what [`run`](crate::run) needs.
+/// Runs a script and returns it with the actual output, or an error if it is invalid. Requires the same runtime as
+/// [`run`](crate::run).
 pub fn play(script: &str) -> LocalBoxFuture<'_, Result<String, String>> {
     Box::pin(play_script(script))
 }
@@ -126,7 +127,7 @@ async fn play_script(script: &str) -> Result<String, String> {
     Ok(played.join("\n"))
 }
 
-/// What happens to one create if the manager dies at each of its steps in turn, a line each for those that end alike.
+/// Crashes the manager at each step of a create. Returns one entry per range of steps with the same outcome.
 pub fn create_cut_short(crash: Crash) -> LocalBoxFuture<'static, String> {
     Box::pin(crash_at_each_step(crash))
 }
@@ -159,7 +160,8 @@ async fn crash_at_each_step(crash: Crash) -> String {
     lines.iter().map(line).collect()
 }
 
-/// One create whose manager dies at this step of it, and what is there in the end. Nothing if it has not so many.
+/// Runs a create with a crash at `step`. Returns the step's description and the outcome, or `None` if the create has
+/// fewer steps.
 async fn cut_short(world: &Arc<World>, step: u64, crash: Crash) -> Option<(String, String)> {
     let client = Client {
         name: "client".to_owned(),
@@ -174,12 +176,12 @@ async fn cut_short(world: &Arc<World>, step: u64, crash: Crash) -> Option<(Strin
     tokio::time::sleep(Duration::from_secs(2)).await;
     world.steps.crash_at(world.steps.taken() + step, crash, 0);
     let (answer, _) = client.create(&wanted).await;
-    // What the binding behind the answer needs is a step of the create too.
+    // The binding is committed after the response, and its steps count too.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let died_at = world.steps.died_at();
     heal(world);
     serving(world).await;
-    // Nothing is slow here.
+    // No delays are injected, so a short wait is enough.
     tokio::time::sleep(Duration::from_secs(15)).await;
     let found = client.find("web").await;
     let (again, _) = client.create(&wanted).await;
@@ -204,7 +206,7 @@ async fn cut_short(world: &Arc<World>, step: u64, crash: Crash) -> Option<(Strin
     Some((died_at?, outcome))
 }
 
-/// The lines of a block before what happened; what happened is forgotten.
+/// Returns the commands of a block, without its expected output.
 fn commands(block: &str) -> Vec<String> {
     let lines = block.lines().map(str::trim_end);
     let lines = lines.skip_while(|line| line.is_empty());
@@ -224,11 +226,11 @@ fn shown(commands: &[String], story: &[String]) -> String {
     text
 }
 
-/// Where a scenario is played.
+/// Executes the commands of a script.
 #[derive(Clone)]
 struct Stage {
     client: Client,
-    /// The containers that names last meant.
+    /// The latest container ID for each name.
     known: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
@@ -259,7 +261,7 @@ impl Stage {
             ["begin", rest @ ..] => {
                 rest.split(|word| *word == "&")
                     .for_each(|request| self.begin(request));
-                // It gets as far as it gets without time passing.
+                // Let the request run until it has to wait for time to pass.
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             ["as", name, rest @ ..] => {
@@ -447,7 +449,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Sends `METHOD /path {body} -> fields`, and tells the answer.
+    /// Sends `METHOD /path {body} -> fields` and prints the response.
     async fn request(&self, line: &str) -> Result<(), String> {
         let (asked, fields) = line.split_once(" -> ").unwrap_or((line, ""));
         let (head, body) = match asked.find(" {") {
@@ -457,7 +459,7 @@ impl Stage {
         let body = serde_json::from_str(body).map_err(|error| format!("{body}: {error}"))?;
         let (method, target) = head.split_once(' ').ok_or("no path")?;
         let method = method.parse().map_err(|_| format!("no method: {method}"))?;
-        // Filters are written as the JSON they are.
+        // Scripts write filters as plain JSON.
         let target = utf8_percent_encode(target.trim(), JSON_IN_A_QUERY).to_string();
         let answer = self.client.ask(method, &target, body).await;
         let fields: Vec<_> = fields.split_whitespace().collect();

@@ -1,6 +1,4 @@
-//! The commands of scenarios about services.
-//!
-//! **Invariant**: each does what the command line of the same name does.
+//! The `service` commands of scripts. Each behaves like the Docker CLI command of the same name.
 
 use std::time::Duration;
 
@@ -30,7 +28,7 @@ pub(super) async fn perform(client: &Client, words: &[&str]) -> Result<(), Strin
     Ok(())
 }
 
-/// Tells the state of the service's update and of all its tasks.
+/// Prints the service's update state and its tasks.
 async fn ps(client: &Client, name: &str) {
     let listed = client.services().await.unwrap_or_default();
     let steps = &client.world.steps;

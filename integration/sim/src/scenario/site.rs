@@ -1,6 +1,4 @@
-//! The commands of scenarios about the network between managers and hosts, and about power.
-//!
-//! **Invariant**: a command without host names applies to all hosts.
+//! The script commands for network and power faults. A command without host names applies to all hosts.
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
-//! What happens in the world of one seed: who does what when, what goes wrong, and what must hold in the end.
+//! Runs one seed: generates the workload and the faults, then checks the result.
 //!
-//! **Invariant**: everything is drawn from the seed; in the end all faults are over, and nothing may be stuck.
+//! **Invariant**: every choice derives from the seed. All faults end before the final checks, and nothing may be stuck
+//! then.
 
 mod steady;
 
@@ -23,46 +24,45 @@ use crate::steps::Crash;
 use crate::user::{IMAGES, NAMES, NETWORKS, PORTS, User, VOLUMES};
 use crate::world::{Shape, World};
 
-/// As long as it takes until whatever was under way is known to be over, and everything was looked at.
+/// The time allowed for all operations in progress to finish and for everything to be reconciled.
 const SETTLING: Duration = Duration::from_secs(200);
-/// Engines have removed by then what they need no more.
+/// The time allowed for removing unused objects from the engines.
 const TIDYING: Duration = Duration::from_secs(15);
-/// No step of a task takes longer if nothing fails.
+/// The longest duration of a task transition without faults.
 const MOMENT: Duration = Duration::from_millis(500);
-/// Tasks that cannot exit have all been started by then, or wait for a restart delay.
+/// The time within which tasks that cannot exit have all started or entered a restart delay.
 const RESTING: Duration = Duration::from_secs(30);
-/// A manager that starts serves by then.
+/// The time within which a starting manager must serve.
 const STARTING: Duration = Duration::from_secs(60);
 
 /// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary seed
 /// rarely meets are much more frequent in them.
 const FIRST_DENSE_SEED: u64 = 1_000_000_000_000;
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct Report {
-    /// All that happened, a line each.
+    /// The full trace, one event per line.
     pub trace: String,
-    /// What must never be, and was.
+    /// The invariant violations.
     pub broken: Vec<String>,
-    /// How many steps there were at which a manager could die.
+    /// The number of steps at which a manager could have crashed.
     pub steps: u64,
-    /// How often one did.
+    /// The number of manager crashes.
     pub crashes: u64,
-    /// Why the log was refused, if a bit of it was flipped.
+    /// The error with which the log was rejected after a bit flip.
     pub refused: Option<String>,
     /// How often each kind of fault took effect.
     pub effects: BTreeMap<Effect, u64>,
 }
 
-/// When every world begins.
+/// Returns the time at which every simulation starts.
 pub(super) fn beginning() -> Timestamp {
     Timestamp::from_second(1_900_000_000).expect("a time in range")
 }
 
-/// Runs the world of one seed. Needs a runtime of one thread with a paused clock.
+/// Simulates one seed. Requires a single-threaded runtime with a paused clock.
 pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
-    // Boxed, so that the product is not compiled again in the test program.
     Box::pin(run_seed(seed, managers))
 }
 
@@ -80,7 +80,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
         cpus: 2 + dice.below(3),
         managers,
     });
-    // Each is on one engine at first.
+    // Each image starts out on one engine.
     for ((host, image), number) in world.hosts.iter().rev().cycle().zip(IMAGES).zip(1..) {
         host.engine.build(number, image);
     }
@@ -117,7 +117,7 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
     }
 }
 
-/// All faults are over.
+/// Clears all faults.
 pub(super) fn heal(world: &World) {
     world.steps.calm();
     world.ways.heal();
@@ -133,7 +133,7 @@ pub(super) fn heal(world: &World) {
     (0..world.managers()).for_each(|number| world.boot_manager(number));
 }
 
-/// Waits until a manager serves, or none ever will for a good reason. False if it takes too long.
+/// Waits until a manager serves or has failed permanently. Returns false on timeout.
 pub(super) async fn serving(world: &World) -> bool {
     let serving = async {
         while !world.serves() && world.refused().is_none() {
@@ -143,7 +143,7 @@ pub(super) async fn serving(world: &World) -> bool {
     tokio::time::timeout(STARTING, serving).await.is_ok()
 }
 
-/// What is wrong with services once nothing happens any more.
+/// Returns the service violations of a settled cluster.
 pub(super) async fn wrong_services(client: &Client) -> Vec<String> {
     let Some(listed) = client.services().await else {
         return vec!["services cannot be listed".to_owned()];
@@ -153,11 +153,11 @@ pub(super) async fn wrong_services(client: &Client) -> Vec<String> {
 
 struct Play {
     world: Arc<World>,
-    /// One world in eight has services. Their tasks go on by themselves, so it takes as long as four others.
+    /// One seed in eight has services. Their tasks keep changing, so it takes as long as four other seeds.
     has_services: bool,
     /// In one world of four, further clients compete for the memory of a node.
     has_rivals: bool,
-    /// In one world of eight networks cross hosts, and most containers are in some.
+    /// One seed in eight uses overlay networks for most containers.
     crosses_hosts: bool,
     /// In one world of eight the workload is [steady], and must not be restarted.
     is_steady: bool,
@@ -201,7 +201,7 @@ impl Play {
         self.judge().await;
     }
 
-    /// Clients change everything while anything may fail.
+    /// Runs random clients concurrently with all kinds of fault.
     async fn churn(&self, dice: &mut Dice) {
         let rates = match self.focus {
             Some(focus) => focus.raise(rates(dice, false), dice),
@@ -270,7 +270,7 @@ impl Play {
         tokio::time::sleep(millis(dice, limit)).await;
     }
 
-    /// The links of one manager or of all, to one host or to all, are cut, lose packets or are slow.
+    /// Injects cuts, packet loss or latency between one or all managers and one or all hosts.
     async fn network_faults(&self, dice: &mut Dice) {
         if !self.has_bad_network {
             return;
@@ -296,7 +296,8 @@ impl Play {
         }
     }
 
-    /// Three clients, each at another manager if there are several, want more memory than their node has.
+    /// Runs three clients that together request more memory than one node has, through different managers if there are
+    /// several.
     async fn rivals(&self, dice: &mut Dice) {
         if self.has_rivals {
             let rival = |name| User::new(self.client(name), Dice::new(dice.roll()), false, false);
@@ -304,7 +305,7 @@ impl Play {
         }
     }
 
-    /// In every third world of several managers, one is replaced at a time when the others can do without it.
+    /// In a third of the seeds with several managers, replaces one while the others can keep a quorum.
     async fn replacement(&self, dice: &mut Dice) {
         let managers = self.world.managers() as u64;
         if managers < 3 || dice.below(3) > 0 {
@@ -319,14 +320,14 @@ impl Play {
         }
     }
 
-    /// In every third world a second machine may fail while the first one is away.
+    /// In a third of the seeds, injects a second, concurrent series of host faults.
     async fn further(&self, dice: &mut Dice) {
         if dice.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
             self.mishaps(dice).await;
         }
     }
 
-    /// Has networks cross hosts in this world, before anything goes wrong.
+    /// Enables overlay networks before any fault is injected.
     async fn cross_hosts(&self) {
         let operator = self.client("operator");
         let wanted = async {
@@ -344,7 +345,7 @@ impl Play {
         }
     }
 
-    /// Sets the time for which replaced containers are kept, before anything goes wrong.
+    /// Sets the retention of replaced containers before any fault is injected.
     async fn keep_replaced_for(&self, time: &str) {
         let operator = self.client("operator");
         let set = async {
@@ -358,7 +359,7 @@ impl Play {
         }
     }
 
-    /// What happens to machines.
+    /// Injects host and engine faults.
     async fn mishaps(&self, dice: &mut Dice) {
         for _ in 0..self.count(dice, 5) {
             self.pause(dice, 8000).await;
@@ -406,7 +407,7 @@ impl Play {
         }
     }
 
-    /// An operator drains nodes, and has them take containers again.
+    /// Drains and reactivates nodes.
     async fn drains(&self, dice: &mut Dice) {
         let client = self.client("operator");
         for _ in 0..self.count(dice, 3) {
@@ -426,7 +427,7 @@ impl Play {
         }
     }
 
-    /// An operator gives nodes another endpoint, in worlds with services or overlay networks.
+    /// Changes node endpoints, in seeds with services or overlay networks.
     async fn endpoints(&self, dice: &mut Dice) {
         if !self.has_services && !self.crosses_hosts {
             return;
@@ -453,7 +454,7 @@ impl Play {
         }
     }
 
-    /// When terms of leadership end, notes of changes are lost, and the disk is full.
+    /// Injects new leadership terms, lost change notifications and a full disk.
     async fn terms(&self, dice: &mut Dice) {
         for _ in 0..self.count_of(Frequent::LeaderFaults, dice, 6) {
             self.pause(dice, 4000).await;
@@ -472,7 +473,7 @@ impl Play {
         }
     }
 
-    /// What happens between managers: messages are lost, and ways are cut in one direction or in both.
+    /// Injects message loss and one-way or two-way partitions between managers.
     async fn cuts(&self, dice: &mut Dice) {
         let managers = self.world.managers() as u64;
         if managers < 2 {
@@ -507,7 +508,7 @@ impl Play {
         }
     }
 
-    /// How a manager dies.
+    /// Injects manager crashes, and occasionally a bit flip in the log.
     async fn deaths(&self, dice: &mut Dice) {
         let flips = dice.below(25) == 0 && self.world.managers() == 1;
         for _ in 0..self.count_of(Frequent::ManagerCrashes, dice, 6) {
@@ -537,7 +538,7 @@ impl Play {
         }
     }
 
-    /// Waits until nothing is under way any more. False if there is no manager for a good reason.
+    /// Waits for the cluster to settle. Returns false if no manager can serve.
     async fn settle(&self) -> bool {
         if !serving(&self.world).await {
             self.world.steps.break_off("no manager serves".to_owned());
@@ -573,7 +574,7 @@ impl Play {
         true
     }
 
-    /// Reports everything that is wrong now.
+    /// Records all current violations.
     async fn judge(&self) {
         let wrong = match self.has_services {
             true => self.wrong_at_rest().await,
@@ -615,7 +616,7 @@ impl Play {
         wrong
     }
 
-    /// Each service can be removed, and nothing is left of it.
+    /// Removes all services and waits for the cleanup.
     async fn remove_services(&self) {
         let client = self.client("last");
         let Some(listed) = client.services().await.filter(|_| self.has_services) else {
@@ -643,7 +644,7 @@ impl Play {
         Some(format!("{}/{name}", node.name))
     }
 
-    /// Each name can be had: at once if nobody has it, else once its holder is removed. So can each port.
+    /// Checks that no name or port has leaked: each must be usable once its holder is removed.
     async fn try_all_names(&self) {
         let client = self.client("last");
         let stuck = |what: &str, answer: &Answer| {
@@ -711,7 +712,8 @@ impl Play {
     }
 }
 
-/// A third of all ordinary worlds have engines that never fail to answer; in a sixth hardly anything goes well.
+/// Draws the fault rates. A third of the ordinary seeds have no request faults, and a sixth have four times the usual
+/// rates.
 fn rates(dice: &mut Dice, is_dense: bool) -> Rates {
     let times = match dice.below(6) {
         0 | 1 if is_dense => 2,

@@ -19,14 +19,14 @@ use crate::user::{NETWORKS, VOLUMES};
 const FOR_EVER: f64 = 100_000.0;
 /// The plain containers that are rescheduled if their host is lost. The first one publishes a port.
 const MOVABLE: [&str; 3] = ["web", "job", "worker"];
-/// Elections and failovers are over this long after a change in the network.
+/// The time within which elections and failovers finish after a network change.
 const ELECTION: Duration = Duration::from_secs(8);
-/// The work of a lost host runs elsewhere by then.
+/// The time within which a lost host's containers must run elsewhere.
 const RESCHEDULING: Duration = Duration::from_secs(20);
 /// The latency of a slow network.
 pub(super) const LATENCY: Duration = Duration::from_millis(300);
 
-/// The course of such a world.
+/// Drives a seed with a steady workload.
 pub(super) struct Steady {
     pub(super) client: Client,
     pub(super) dice: Dice,

@@ -1,6 +1,6 @@
-//! A client that does this and that, as its dice have it.
+//! A user that performs random operations.
 //!
-//! **Invariant**: all that it does is drawn from its seed.
+//! **Invariant**: every choice derives from the seed.
 
 mod services;
 
@@ -19,26 +19,26 @@ pub(super) const NAMES: [&str; 4] = ["web", "db", "cache", "job"];
 pub(super) const NETWORKS: [&str; 2] = ["front", "back"];
 /// The names of volumes.
 pub(super) const VOLUMES: [&str; 2] = ["data", "logs"];
-/// The ports that they publish.
+/// The host ports that containers publish.
 pub(super) const PORTS: [u16; 2] = [8080, 8081];
-/// Images that some engines have from the beginning. These names never move.
+/// Images that some engines have initially. These tags never move.
 pub(super) const IMAGES: [&str; 2] = ["app:1", "app:2"];
-/// The name that means one of them, or none.
+/// The tag that users move between those images, or remove.
 const TAG: &str = "app:now";
 /// The actions with a lower number are about containers.
 const CONTAINER_ACTIONS: u64 = 16;
 
-/// Somebody who does this and that.
+/// A generator of random operations.
 pub(super) struct User {
     client: Client,
     dice: Dice,
-    /// What they made, as far as they know.
+    /// The IDs of this user's acknowledged containers.
     mine: Vec<String>,
-    /// Whether they use services, too.
+    /// True if the user also works with services.
     has_services: bool,
-    /// Whether each of their containers is to be in a network.
+    /// True if every container joins a network.
     has_networks: bool,
-    /// The focus of their world.
+    /// The focus of the seed.
     focus: Option<Focus>,
 }
 
@@ -54,7 +54,7 @@ impl User {
         }
     }
 
-    /// Has the user keep to the subject and the names of a focus.
+    /// Restricts the user to the subject and names of a focus.
     pub(super) fn with_focus(self, focus: Option<Focus>) -> Self {
         Self { focus, ..self }
     }
@@ -65,7 +65,7 @@ impl User {
 
     /// Carries out between 4 and 13 actions for each round.
     pub(super) async fn live(mut self, rounds: u64) {
-        // Services go on by themselves, which takes as long as some more actions.
+        // Services cause background work, so fewer actions take the same time.
         let most = if self.has_services { 6 } else { 10 };
         for _ in 0..rounds * (4 + self.dice.below(most)) {
             self.until_served().await;
@@ -78,7 +78,7 @@ impl User {
         }
     }
 
-    /// Competes with others for the memory of one node, which has room for two or three such containers.
+    /// Competes with other users for the memory of one node, which fits two or three such containers.
     pub(super) async fn compete(mut self) {
         for _ in 0..5 {
             self.until_served().await;
@@ -255,7 +255,7 @@ impl User {
         }
     }
 
-    /// What was acknowledged is listed, unless its node is lost, or it is gone already.
+    /// Checks that an acknowledged container is listed, unless its node is lost or it is already removed.
     async fn sees(&self, id: &str) {
         let world = &self.client.world;
         let Some(listed) = self.client.list().await else {
@@ -265,7 +265,7 @@ impl User {
             .iter()
             .any(|(listed, _)| world.first_id(listed) == world.first_id(id));
         if !is_listed && world.managers() > 1 {
-            // Another manager than the one that was asked before may list it a little later, but finds it at once.
+            // Another manager's list may lag, but an inspect must find the container immediately.
             is_listed = !self.client.inspect(id).await.is(404);
         }
         let exists = world.contents().into_iter().find_map(|engine| {
@@ -297,7 +297,7 @@ impl User {
         }
     }
 
-    /// A container: mostly one of mine, else any that is listed.
+    /// Picks a container: usually one of the user's own, otherwise any listed one.
     async fn pick(&mut self) -> Option<String> {
         if self.dice.below(3) > 0 && !self.mine.is_empty() {
             let number = self.dice.below(self.mine.len() as u64);
@@ -305,7 +305,7 @@ impl User {
             return Some(id.clone());
         }
         let mut listed = self.client.list().await?;
-        // The cluster removes those of services by itself, and the history would not know.
+        // Skip task containers: the cluster removes them without an entry in the history.
         listed.retain(|(_, name)| !name.contains('.'));
         let number = self.dice.below(listed.len().max(1) as u64);
         let (id, _) = listed.get(usize::try_from(number).ok()?)?;
@@ -320,7 +320,7 @@ impl User {
         self.one_of(&[0.0, 0.5, 1.0])
     }
 
-    /// Mostly none, else one or two of them. If they are the focus's subject, it is mostly the one in focus.
+    /// Picks zero (most likely), one or both names. For the focused subject, usually picks the focused name.
     fn some_of(&mut self, names: &[&'static str; 2], subject: Subject) -> Vec<String> {
         let some = match self.dice.below(8) {
             0..6 if self.is_about(subject) => &[self.one_name(names)],
@@ -336,7 +336,7 @@ impl User {
         focus::one_of(&mut self.dice, all)
     }
 
-    /// One of these names. Under a focus it is one of a few.
+    /// Picks a name, from a smaller subset if there is a focus.
     fn one_name(&mut self, all: &[&'static str]) -> &'static str {
         match self.focus {
             Some(focus) => self.one_of(&all[focus.names(all.len())]),

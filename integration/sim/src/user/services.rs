@@ -1,13 +1,13 @@
-//! What a client does with services, as its dice have it.
+//! Random service operations.
 //!
-//! **Invariant**: no task waits for what no node can ever give it, so that each can run in the end.
+//! **Invariant**: no task requests more than a node can provide, so each can eventually run.
 
 use std::time::Duration;
 
 use super::{IMAGES, PORTS, User};
 use crate::client::{Kind, ServiceWanted};
 
-/// The names of services: few, so that clients meet. The name says the mode, which no update changes.
+/// The service names: few, so that they collide. The name determines the mode, which updates cannot change.
 const SERVICES: [&str; 7] = ["api", "api", "web", "db", "log", "batch", "tidy"];
 
 impl User {
@@ -42,7 +42,7 @@ impl User {
         }
     }
 
-    /// Ends the container of a task behind the cluster's back.
+    /// Stops or removes a task's container, bypassing the service API.
     async fn hurt_a_task(&mut self) {
         let listed = self.client.list().await.unwrap_or_default();
         let is_task = |name: &str| name.contains('.');

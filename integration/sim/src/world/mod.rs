@@ -1,6 +1,6 @@
-//! The world of one seed: hosts, a disk, a manager that lives and dies, and what is looked at after each step.
+//! The simulated cluster: its hosts, its managers and their disks, and the supervision of crashes and restarts.
 //!
-//! **Invariant**: whatever must always hold is looked at after every change of the state and of an engine.
+//! **Invariant**: the safety invariants of the state and the engines are checked whenever the state changes.
 
 mod reach;
 mod site;
@@ -41,31 +41,31 @@ use crate::replaced::Lineage;
 use crate::steps::{Crash, Life, Steps};
 use crate::{picture, watching};
 
-/// The log hears less often that time passes than it would in earnest: there is one member, which waits for nobody.
+/// The Raft tick, slower than in production because a single member waits for no peer.
 const TICK: Duration = Duration::from_millis(250);
-/// Several members must notice within seconds that one is gone.
+/// The Raft tick with several members, which must detect a failure within seconds.
 const TICK_OF_SEVERAL: Duration = Duration::from_millis(50);
-/// Whole snapshots come often, so that crashes meet them.
+/// Snapshots are frequent, so that crashes interrupt them.
 const SNAPSHOT_ENTRIES: u64 = 40;
 
 /// The memory of each engine.
 pub(super) const MEMORY_GIB: u64 = 16;
 
-/// Tells one volume from another of its name: node, name and time of its making.
+/// Identifies a volume instance by node, name and creation time.
 pub(super) type VolumeKey = (String, String, i64);
 
-/// Who is in a world.
+/// The seed and size of a cluster.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shape {
     pub(super) seed: u64,
     pub(super) engines: u64,
-    /// Each engine has so many.
+    /// The number of CPUs per engine.
     pub(super) cpus: u64,
-    /// The cluster has so many managers.
+    /// The number of managers.
     pub(super) managers: usize,
 }
 
-/// What clients meet when a manager serves.
+/// The components of a serving manager.
 struct Door {
     proxy: Arc<Proxy>,
     fleet: Arc<Fleet>,
@@ -83,16 +83,16 @@ struct Machine {
 
 #[derive(Default)]
 struct MachineState {
-    /// The log, once it is made.
+    /// The log file, once created.
     file: Option<Arc<SimulatedFile>>,
-    /// Whether a bit of it was flipped: it may be refused.
+    /// True if a bit of the log was flipped, so that it may be rejected.
     flipped: bool,
     disk_is_full: bool,
     /// It has lost power and was not booted yet.
     is_off: bool,
-    /// Its manager does not come back from its next end: a new one joins in its place.
+    /// True if a new manager replaces the current one when that stops.
     is_given_up: bool,
-    /// It has had another manager before.
+    /// True if the machine's original manager was replaced.
     is_reused: bool,
     life: Arc<Life>,
     store: Option<Store<Cluster>>,
@@ -102,11 +102,11 @@ struct MachineState {
 #[derive(Default)]
 struct State {
     seen: Arc<Cluster>,
-    /// The index of the log that `seen` shows at least.
+    /// The log index that `seen` includes at least.
     seen_at: u64,
-    /// The volumes of engines that the state has ever meant by their names.
+    /// The volume instances that the state has ever resolved a name to.
     meant: BTreeSet<VolumeKey>,
-    /// The volumes of engines that were removed, as clients were told.
+    /// The volume instances whose removal was acknowledged.
     removed: BTreeSet<VolumeKey>,
     /// The position in the history at which each volume of an engine was first seen.
     first_seen: BTreeMap<VolumeKey, u64>,
@@ -116,13 +116,13 @@ struct State {
     first_down: Option<u64>,
     /// The containers that must not be restarted unless their hosts fail.
     protected: Vec<Instance>,
-    /// An operator said of a machine that runs that it is off.
+    /// True if an operator confirmed the loss of a host that was still running.
     was_misled: bool,
     /// The last task of each service that was created while the service was not exclusive.
     last_not_exclusive: BTreeMap<ServiceId, u64>,
-    /// The last task of each service that was made while its tasks could overlap.
+    /// The last task of each service that was created while its tasks could overlap.
     last_overlapping: BTreeMap<ServiceId, u64>,
-    /// How long the manager is away after a crash.
+    /// The delay before a crashed manager restarts.
     downtime: Duration,
     refused: Option<String>,
     crashes: u64,
@@ -130,7 +130,7 @@ struct State {
     is_calm: bool,
 }
 
-/// A world. Cheap to share.
+/// A simulated cluster.
 pub(super) struct World {
     pub(super) steps: Arc<Steps>,
     pub(super) hosts: Vec<Arc<Host>>,
@@ -151,7 +151,7 @@ impl fmt::Debug for World {
 }
 
 impl World {
-    /// A world in which nothing happens yet.
+    /// Creates a cluster whose managers are not started yet.
     pub(super) fn new(shape: Shape) -> Arc<Self> {
         let steps = Arc::new(Steps::new());
         let process = Process::new();
@@ -201,12 +201,12 @@ impl World {
         })
     }
 
-    /// Starts something that is not part of a manager.
+    /// Spawns a task that belongs to no manager.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.process.spawn(task);
     }
 
-    /// Ends all that is left.
+    /// Stops all remaining tasks.
     pub(super) async fn end(&self) {
         for machine in &self.machines {
             *lock(&machine.state) = MachineState::default();
@@ -215,7 +215,7 @@ impl World {
         self.note_panics(&self.process);
     }
 
-    /// Managers live, die when they are told to, and are started again, until a log is refused.
+    /// Runs the managers and restarts them after crashes, until a log is rejected.
     pub(super) async fn supervise(self: Arc<Self>) {
         let all = (0..self.machines.len()).map(|number| self.supervise_one(number));
         futures_util::future::join_all(all).await;
@@ -224,7 +224,7 @@ impl World {
     async fn supervise_one(self: &Arc<Self>, number: usize) {
         let machine = &self.machines[number];
         while self.lock().refused.is_none() {
-            // With a full disk no manager starts: it says so, and somebody makes room.
+            // A manager cannot start on a full disk or without power.
             while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// Prepares a machine for the next life of a manager. After one that was given up, that is a new manager with an empty disk.
+    /// Prepares a machine for the next incarnation. A retired manager is replaced by a new one with an empty disk.
     fn prepare(&self, number: usize, life: &Arc<Life>) {
         let machine = &self.machines[number];
         let mut state = lock(&machine.state);
@@ -278,7 +278,7 @@ impl World {
         }
     }
 
-    /// Has a new manager take the place of this one once its life, which is returned, is over.
+    /// Marks a manager for replacement once its current incarnation ends. Returns that incarnation.
     pub(super) fn give_up(&self, number: usize) -> Arc<Life> {
         let mut state = lock(&self.machines[number].state);
         state.is_given_up = true;
@@ -289,7 +289,7 @@ impl World {
         number == 0 && !lock(&self.machines[number].state).is_reused
     }
 
-    /// What the story calls a manager.
+    /// Returns a manager's name in the output.
     fn name_of(&self, number: usize) -> String {
         match self.machines.len() {
             1 => "manager".to_owned(),
@@ -297,12 +297,12 @@ impl World {
         }
     }
 
-    /// How often a manager died.
+    /// Returns the number of manager crashes.
     pub(super) fn crashes(&self) -> u64 {
         self.lock().crashes
     }
 
-    /// Why no manager can live any more: its log was damaged, and that was noticed.
+    /// Returns the error that stopped the managers permanently, such as a corrupt log.
     pub(super) fn refused(&self) -> Option<String> {
         self.lock().refused.clone()
     }
@@ -313,7 +313,7 @@ impl World {
         self.steps.take("the end");
     }
 
-    /// How long the manager is away after its next crashes.
+    /// Sets the restart delay for future crashes.
     pub(super) fn set_downtime(&self, downtime: Duration) {
         self.lock().downtime = downtime;
     }
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// The panics so far, of the hosts and of the manager that leads.
+    /// Returns the panics of the hosts and the leader so far.
     pub(super) fn panics(&self) -> Vec<String> {
         let of_manager = self.at_the_door(|door| door.process.panics());
         [self.process.panics(), of_manager.unwrap_or_default()].concat()
@@ -375,7 +375,7 @@ impl World {
         }
     }
 
-    /// One life of a manager, from its start on; wired as `app` wires it.
+    /// Runs one incarnation of a manager, wired as in `flotilla-app`.
     async fn live(
         self: &Arc<Self>,
         number: usize,
@@ -396,7 +396,7 @@ impl World {
         let (world, living) = (Arc::clone(self), Arc::clone(life));
         let driven = store.clone();
         process.spawn(async move { world.drive(number, driven, stepper, living).await });
-        // The first manager founds the cluster, and the others wait for its state.
+        // The first manager bootstraps the cluster, and the others wait for its state.
         while !self.is_founder(number) && store.view().id().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -446,7 +446,7 @@ impl World {
             socket: None,
             keeps_services: false,
         };
-        // No real sockets here.
+        // Ingress is off because it would open real sockets.
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
         let entry = EntryPoint::new(Scope::Off, None, cluster, hosts, tasks.clone());
         let proxy = Proxy::new(Arc::clone(&manager), Arc::clone(&fleet), entry, settings);
@@ -484,7 +484,7 @@ impl World {
         let before = file.bytes();
         let opened = match known {
             Some(_) => DurableDisk::open_on(open, name),
-            // It gets its name only once all of it is written.
+            // A new log becomes visible only once it is completely written.
             None if self.is_founder(number) => DurableDisk::create_on(open, name, identity),
             None => DurableDisk::create_joining_on(open, name, identity),
         };
@@ -541,12 +541,12 @@ impl World {
         self.lock().is_calm = is_calm;
     }
 
-    /// Looks at the state as it is now, and tells what became of it.
+    /// Prints the changes since the last observed state and checks the safety invariants.
     fn look(&self, store: &Store<Cluster>) {
         let (applied, now) = (store.applied(), &store.view());
         let before = {
             let mut state = self.lock();
-            // Another manager may be as far, or ahead.
+            // Another manager may already have applied this index.
             if applied <= state.seen_at {
                 return;
             }
@@ -594,7 +594,7 @@ impl World {
         }
     }
 
-    /// Notes which volumes of engines the state means now.
+    /// Records which volume instances the state now refers to.
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
         let is_made = |name: &str| {
             now.volume(Realm::DEFAULT, name)
@@ -624,13 +624,13 @@ impl World {
         }
     }
 
-    /// The position in the history at which a removal first found this very volume, or the end of the history.
+    /// Returns the position in the history at which a removal first found this instance, or `u64::MAX`.
     pub(super) fn volume_first_seen(&self, volume: &VolumeKey) -> u64 {
         let seen = self.lock().first_seen.get(volume).copied();
         seen.unwrap_or(u64::MAX)
     }
 
-    /// Says whether the state ever meant this very volume, and whether a client was told that it is removed.
+    /// Returns whether the state ever referred to this instance, and whether its removal was acknowledged.
     pub(super) fn was_meant_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
         let state = self.lock();
         let (meant, removed) = (&state.meant, &state.removed);
@@ -648,13 +648,13 @@ impl World {
         last.unwrap_or_default()
     }
 
-    /// Returns true if the task was made by a spec that has it wait for its predecessor's end.
+    /// Returns true if the task was created from a stop-first spec.
     pub(super) fn takes_turns(&self, task: &Task) -> bool {
         let last = self.lock().last_overlapping.get(&task.service).copied();
         last.is_none_or(|last| task.number > last)
     }
 
-    /// Notes that an operator was wrong about a machine. What must not run twice may do so then.
+    /// Records that an operator wrongly confirmed a host's loss. Exclusive containers may then run twice.
     pub(super) fn note_misled(&self) {
         self.lock().was_misled = true;
     }
@@ -669,14 +669,14 @@ impl World {
         self.hosts.iter().filter_map(key).collect()
     }
 
-    /// Notes that a client was told of a removal. It was about the volumes that the state meant by the name.
+    /// Records an acknowledged removal. It covers only the instances that the state referred to.
     pub(super) fn note_removed(&self, volumes: Vec<VolumeKey>) {
         let mut state = self.lock();
         let State { meant, removed, .. } = &mut *state;
         removed.extend(volumes.into_iter().filter(|volume| meant.contains(volume)));
     }
 
-    /// A connection to the client's manager, or to another one if that one does not serve.
+    /// Connects to the client's manager, or to the next one that is serving.
     pub(super) fn enter(&self, client: &str) -> Option<End> {
         let own = client.bytes().map(usize::from).sum::<usize>() % self.machines.len();
         let (before, after) = self.machines.split_at(own);
@@ -692,7 +692,7 @@ impl World {
         })
     }
 
-    /// A connection from one manager to another, which takes its requests.
+    /// Opens a connection for forwarding requests from one manager to another.
     pub(super) fn enter_as_manager(&self, from: ManagerId, to: ManagerId) -> Option<End> {
         let machine = self
             .machines
@@ -708,7 +708,7 @@ impl World {
         })
     }
 
-    /// What the manager that leads has behind its door, if it serves.
+    /// Applies `take` to the leader's components, if a leader is serving.
     fn at_the_door<T>(&self, take: impl Fn(&Door) -> T) -> Option<T> {
         self.machines.iter().find_map(|machine| {
             let state = lock(&machine.state);
@@ -718,7 +718,7 @@ impl World {
         })
     }
 
-    /// The manager that leads loses what it has for its term of leadership, and begins the next one.
+    /// Discards the leader's per-term state and begins a new term.
     pub(super) async fn begin_term(&self) {
         let door = self.at_the_door(|door| (Arc::clone(&door.manager), door.process.clone()));
         if let Some((manager, process)) = door {
@@ -737,7 +737,7 @@ impl World {
         self.steps.tell(format!("{name} begins to shut down"));
     }
 
-    /// The disk of the first manager's log takes no writes, or takes them again.
+    /// Fills or frees the first manager's disk.
     pub(super) fn fill_disk(&self, is_full: bool) {
         let mut state = lock(&self.machines[0].state);
         state.disk_is_full = is_full;
@@ -746,8 +746,8 @@ impl World {
         }
     }
 
-    /// The leader's next change notification is lost, if one comes soon. Its reconciler takes each at once, so there is hardly
-    /// ever one waiting.
+    /// Drops the leader's next change notification, if one arrives soon. This has to wait, because the reconciler
+    /// consumes notifications immediately.
     pub(super) async fn lose_notes(&self) {
         let Some(fleet) = self.at_the_door(|door| Arc::clone(&door.fleet)) else {
             return;
@@ -760,12 +760,12 @@ impl World {
         }
     }
 
-    /// Whether a manager serves, and one leads.
+    /// Returns true if a leader is serving.
     pub(super) fn serves(&self) -> bool {
         self.at_the_door(|_| ()).is_some()
     }
 
-    /// How many managers there are.
+    /// Returns the number of managers.
     pub(super) fn managers(&self) -> usize {
         self.machines.len()
     }
@@ -775,7 +775,7 @@ impl World {
         self.machines[number].member()
     }
 
-    /// The log of a manager while it lives.
+    /// Returns the store of a running manager.
     pub(super) fn store_of(&self, member: ManagerId) -> Option<Store<Cluster>> {
         let machine = self
             .machines
@@ -784,7 +784,7 @@ impl World {
         lock(&machine.state).store.clone()
     }
 
-    /// Returns true if the node is ready, by the state and in truth, and every manager reaches it.
+    /// Returns true if the node is ready in the state, its engine responds, and every manager reaches it.
     pub(super) fn is_ready(&self, node: &str) -> bool {
         let is_missed = |machine: &Machine| {
             let state = lock(&machine.state);
@@ -807,7 +807,7 @@ impl World {
         self.hosts.iter().find(|host| host.name == name)
     }
 
-    /// The state as it was last seen.
+    /// Returns the last observed state.
     pub(super) fn seen(&self) -> Arc<Cluster> {
         Arc::clone(&self.lock().seen)
     }
@@ -850,10 +850,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why a manager cannot live.
+/// The reason why a manager cannot run.
 enum Unlivable {
-    /// Its log is not what was written.
+    /// Its log is corrupt.
     Refused(String),
-    /// Something that should not fail did.
+    /// An unexpected error.
     Failed(String),
 }

@@ -11,7 +11,7 @@ use flotilla_transport::{Dial, Dials, Knock, Knocking};
 use crate::host::{DialHost, Host};
 use crate::steps::Life;
 
-/// How one life of a manager reaches the hosts.
+/// The dialers of one manager incarnation.
 #[derive(Debug)]
 pub(super) struct Reach {
     pub(super) hosts: Vec<Arc<Host>>,

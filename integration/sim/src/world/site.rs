@@ -1,7 +1,6 @@
-//! What happens to a whole site: network faults between managers and hosts, and power cuts. And the check that these leave
-//! healthy work alone.
+//! Site-wide network faults and power cuts, and the check that they restart no healthy container.
 //!
-//! **Invariant**: the check reads what happened to hosts and engines, never the state of a manager.
+//! **Invariant**: the check reads the records of hosts and engines, never a manager's state.
 
 use std::sync::Arc;
 
@@ -33,14 +32,14 @@ impl World {
         (0..self.machines.len()).collect()
     }
 
-    /// The number of the manager that leads.
+    /// Returns the leader's number.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leader = self.at_the_door(|door| Arc::clone(&door.life))?;
         let mut machines = self.machines.iter();
         machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).life, &leader))
     }
 
-    /// All hosts and managers lose power, and stay off until each is booted.
+    /// Powers off all hosts and managers until each is booted.
     pub(crate) fn black_out(&self) {
         self.steps.tell("the site loses power".to_owned());
         self.steps.faults.note_blackout();
@@ -59,7 +58,7 @@ impl World {
         }
     }
 
-    /// From now on the running containers must be left alone unless their hosts fail. Returns them.
+    /// Protects the running containers, which must not be restarted unless their hosts fail, and returns them.
     pub(crate) fn protect_work(&self) -> Vec<Instance> {
         let engines = self.hosts.iter().map(|host| &host.engine);
         let running: Vec<_> = engines.flat_map(|it| it.start_journal()).collect();
@@ -67,12 +66,12 @@ impl World {
         running
     }
 
-    /// Clients may change containers again.
+    /// Ends the protection, so that clients may change containers again.
     pub(crate) fn release_work(&self) {
         self.lock().protected.clear();
     }
 
-    /// What engines have done to containers since [`Self::protect_work`], in the order of time.
+    /// Returns the container changes since [`Self::protect_work`], in chronological order.
     pub(crate) fn container_changes(&self) -> Vec<Change> {
         let engines = self.hosts.iter().map(|host| &host.engine);
         let mut changes: Vec<_> = engines.flat_map(|it| it.journal()).collect();

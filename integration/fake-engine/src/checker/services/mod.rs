@@ -1,6 +1,4 @@
-//! Compares the services of a cluster and their tasks, as clients see them, with what engines run.
-//!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Checks the services and tasks that the API reports against the containers on the engines.
 
 #[cfg(test)]
 mod tests;
@@ -14,54 +12,54 @@ use api_compat::swarm::task_state::TaskState;
 
 use super::{Action, Contents, Existing, Operation, Outcome, containers};
 
-/// The label by which a client knows its own specs again.
+/// The label by which a client identifies each spec that it submits.
 pub const MARK: &str = "mark";
-/// What is under way for longer is stuck.
+/// A transition that takes longer is considered stuck.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// The longest pause before a task that takes the place of one that has ended.
+/// The maximum restart backoff of a task.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// A cluster knows by then that a container runs.
+/// The time within which the cluster observes that a container is running.
 const UNTIL_SEEN: Duration = Duration::from_secs(10);
-/// After that an engine that does not manage to stop a container is not waited for.
+/// The time after which the cluster no longer waits for an engine to stop a container.
 const STOPS_WITHIN: Duration = Duration::from_secs(60);
 
 /// A client's request about a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// A new one.
+    /// Creates a service.
     Create {
-        /// The mark of its spec.
+        /// The spec's [`MARK`] label.
         mark: String,
     },
-    /// Another spec.
+    /// Updates a service.
     Update {
         /// The service's id.
         service: String,
-        /// The mark of the spec.
+        /// The spec's [`MARK`] label.
         mark: String,
     },
-    /// The spec of before.
+    /// Rolls back to the previous spec.
     Rollback {
         /// The service's id.
         service: String,
     },
-    /// A removal.
+    /// Removes a service.
     Remove {
         /// The service's id.
         service: String,
     },
-    /// The removal of all services.
+    /// Leaves the swarm, which removes all services.
     Leave,
 }
 
 /// The services of a cluster as clients see them.
 #[derive(Debug, Clone, Default)]
 pub struct Listed {
-    /// All of them.
+    /// All services.
     pub services: Vec<Service>,
     /// Their tasks, and those of removed services, the oldest first.
     pub tasks: Vec<Task>,
-    /// The number of ended tasks that each place of a service keeps.
+    /// The number of finished tasks retained per slot.
     pub history: usize,
 }
 
@@ -70,7 +68,7 @@ pub struct Listed {
 pub struct Service {
     /// Its id.
     pub id: String,
-    /// What is wanted of it.
+    /// Its current spec.
     pub spec: ServiceSpec,
     /// The state of its latest update. Empty if there was none.
     pub update: String,
@@ -83,29 +81,29 @@ pub struct Task {
     pub id: String,
     /// Its service's id.
     pub service: String,
-    /// Its number in the service, or its node's id.
+    /// Its slot number, or its node's ID in a global service.
     pub place: String,
     /// The name of its node, once it has one.
     pub node: String,
-    /// Set if it is made from the spec of now.
+    /// True if it was created from the current spec.
     pub is_current: bool,
     /// The CPUs that its own spec reserves.
     pub cpu_nanos: u64,
     /// The ports that its own spec publishes.
     pub ports: Vec<PortConfig>,
-    /// What it should be.
+    /// The desired state.
     pub desired: TaskState,
-    /// What it is.
+    /// The observed state.
     pub state: TaskState,
-    /// What went wrong, or what it waits for.
+    /// The reason why it failed or is pending.
     pub error: String,
     /// The time since its last change.
     pub idle: Duration,
-    /// The time since it is needed.
+    /// The time since its creation.
     pub age: Duration,
 }
 
-/// The task that a container was made for.
+/// The task that a container belongs to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Run {
     /// The service's id.
@@ -120,7 +118,7 @@ pub struct Run {
     pub starts: u32,
 }
 
-/// What a node has left for tasks.
+/// The free capacity of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Room {
     /// The node's name.
@@ -133,20 +131,20 @@ pub struct Room {
     pub ports: BTreeSet<u16>,
 }
 
-/// A container of a task that runs on a node that answers, of a service whose tasks must not overlap.
+/// A running task container on a reachable node, of a service whose tasks must not overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Running {
-    /// The service and the task's place in it.
+    /// The service and slot.
     pub place: String,
     /// The container's name.
     pub name: String,
     /// When it was started, in nanoseconds since 1970.
     pub started: i64,
-    /// When it was to stop, in nanoseconds since 1970. `None` if it is to run.
+    /// When its shutdown was requested, in nanoseconds since 1970. `None` if it should keep running.
     pub leaves: Option<i64>,
 }
 
-/// Lists what is wrong once nothing happens any more. All nodes are there and take tasks.
+/// Returns the service violations of a settled cluster in which all nodes are ready and active.
 pub fn check(
     history: &[Operation],
     listed: &Listed,
@@ -172,7 +170,7 @@ pub fn check(
     wrong
 }
 
-/// Lists the tasks that started while another one of their place ran. Must hold at every moment.
+/// Reports tasks that started while another task of their slot was running. Valid at any time.
 pub fn overlaps(running: &[Running]) -> Vec<String> {
     let mut places: BTreeMap<_, Vec<&Running>> = BTreeMap::new();
     for one in running {
@@ -228,7 +226,7 @@ fn nanos(time: Duration) -> i64 {
     i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// What was created and not removed is there, what was removed is not.
+/// Checks that acknowledged creates and removals have taken effect.
 fn acknowledged(history: &[Operation], listed: &Listed) -> Vec<String> {
     let creates = asked(history).filter_map(|(create, asked)| match (asked, &create.outcome) {
         (Asked::Create { .. }, Outcome::Done { made: Some(id) }) => Some((create, id)),
@@ -238,7 +236,7 @@ fn acknowledged(history: &[Operation], listed: &Listed) -> Vec<String> {
         let removals = || asked(history).filter(|removal| removes(removal, create, id));
         let is_listed = listed.services.iter().any(|service| service.id == *id);
         let is_removed = removals().any(|(removal, _)| {
-            // One that began before may have come first.
+            // A concurrent removal may have preceded the create.
             removal.is_done() && removal.begun > create.ended
         });
         match (is_listed, is_removed) {
@@ -261,7 +259,7 @@ fn asked(history: &[Operation]) -> impl Iterator<Item = (&Operation, &Asked)> {
         })
 }
 
-/// Returns true if the request may have removed the service that this create has made.
+/// Returns true if the request may have removed the service of this create.
 fn removes((removal, asked): &(&Operation, &Asked), create: &Operation, id: &str) -> bool {
     let is_meant = match asked {
         Asked::Remove { service } => service == id,
@@ -271,7 +269,7 @@ fn removes((removal, asked): &(&Operation, &Asked), create: &Operation, id: &str
     is_meant && removal.may_be_done()
 }
 
-/// The services whose spec is not the one that was acknowledged last.
+/// Reports services whose spec is not the last acknowledged one.
 fn outdated(history: &[Operation], listed: &Listed) -> Vec<String> {
     let is_back = |service: &Service| {
         let rollbacks = asked(history).filter(|(_, asked)| match asked {
@@ -302,7 +300,7 @@ fn outdated(history: &[Operation], listed: &Listed) -> Vec<String> {
     outdated.collect()
 }
 
-/// Containers and tasks of services that are gone, and containers of tasks that are forgotten.
+/// Reports containers and tasks of removed services, and containers of pruned tasks.
 fn left_over(listed: &Listed, engines: &[Contents]) -> Vec<String> {
     let services: BTreeSet<_> = listed.services.iter().map(|service| &service.id).collect();
     let tasks: BTreeSet<_> = listed.tasks.iter().map(|task| &task.id).collect();
@@ -321,7 +319,7 @@ fn left_over(listed: &Listed, engines: &[Contents]) -> Vec<String> {
     left.chain(orphans).collect()
 }
 
-/// Tasks that count as complete although their engines stopped them.
+/// Reports tasks that are marked complete although their engines stopped them.
 fn falsely_complete(listed: &Listed, engines: &[Contents]) -> Vec<String> {
     let is_complete = |id: &str| {
         let mut tasks = listed.tasks.iter();
@@ -343,7 +341,7 @@ fn falsely_complete(listed: &Listed, engines: &[Contents]) -> Vec<String> {
 
 type Places<'a> = BTreeMap<&'a str, Vec<&'a Task>>;
 
-/// The places of a service that it has not given up, with their tasks.
+/// Groups a service's tasks by slot.
 fn places<'a>(service: &Service, tasks: &'a [Task]) -> Places<'a> {
     let mut places = Places::new();
     for task in tasks.iter().filter(|task| task.service == service.id) {
@@ -352,7 +350,7 @@ fn places<'a>(service: &Service, tasks: &'a [Task]) -> Places<'a> {
     places
 }
 
-/// One service, with all that its tasks depend on.
+/// A service with the context needed to check its tasks.
 struct Scene<'a> {
     service: &'a Service,
     places: Places<'a>,
@@ -392,7 +390,7 @@ impl Scene<'_> {
         (kept != wanted).then(|| format!("{name} has {kept} places and wants {wanted}"))
     }
 
-    /// Returns true if a job has as many tasks as it may have at once. Its other places wait for their turn.
+    /// Returns true if a job is at its concurrency limit, so that its other slots must wait.
     fn is_busy_job(&self) -> bool {
         let live = self
             .places
@@ -403,7 +401,7 @@ impl Scene<'_> {
         matches!(self.service.spec.mode, Mode::ReplicatedJob { max_concurrent, .. } if live >= max_concurrent)
     }
 
-    /// What is wrong with one place of the service.
+    /// Returns the violation in one slot, if any.
     fn place(&self, place: &str) -> Option<String> {
         let tasks = &self.places[place];
         let wrong = self.tasks_in(tasks).or_else(|| self.containers_in(tasks))?;
@@ -439,9 +437,9 @@ impl Scene<'_> {
         }
     }
 
-    /// Why a task that is to run should do so, and does not.
+    /// Returns a violation if a live task is needlessly waiting or outdated.
     fn waits_for_nothing(&self, task: &Task, tasks: &[&Task]) -> Option<String> {
-        // An update that is paused, or that waits for another place, has not come here yet.
+        // An update that is paused or waits for another slot has not reached this one yet.
         let is_over = ["", "completed", "rollback_completed"].contains(&&*self.service.update);
         let has_failed = |task: &&Task| task.is_current && task.has_ended();
         let may_be_old = !is_over || tasks.iter().any(has_failed);
@@ -450,7 +448,7 @@ impl Scene<'_> {
                 Some("it runs from an old spec".to_owned())
             }
             TaskState::Running => None,
-            // It may take the place of one that has ended.
+            // The task may still be in its restart backoff.
             _ if task.age <= PATIENCE + LONGEST_PAUSE => None,
             TaskState::Pending if task.error.is_empty() => {
                 Some("it waits and does not say why".to_owned())
@@ -464,11 +462,11 @@ impl Scene<'_> {
         }
     }
 
-    /// Returns true if a task could run there.
+    /// Returns true if the task fits on the node.
     fn fits(&self, task: &Task, room: &Room) -> bool {
         let spec = &self.service.spec;
         let is_its_place = !spec.mode.is_global() || task.place == room.id;
-        // A paused update replaces no further task, so an old one needs room for its own spec.
+        // A paused update replaces no further task, so an old one needs capacity for its own spec.
         let (cpu_nanos, ports) = match self.service.update.ends_with("paused") && !task.is_current {
             true => (task.cpu_nanos, &task.ports),
             false => (spec.task.resources.reserved_cpu_nanos, &spec.ports),
@@ -481,7 +479,7 @@ impl Scene<'_> {
                 .all(|port| !room.ports.contains(&port))
     }
 
-    /// Returns true if the policy gives the place no other task.
+    /// Returns true if the restart policy allows no further task in the slot.
     fn is_given_up(&self, tasks: &[&Task]) -> bool {
         let RestartPolicy {
             condition,
@@ -500,7 +498,7 @@ impl Scene<'_> {
         is_done || (max_attempts > 0 && ended.len() as u64 > max_attempts)
     }
 
-    /// What is wrong with the containers of a place.
+    /// Returns a violation if a slot's running containers do not match its tasks.
     fn containers_in(&self, tasks: &[&Task]) -> Option<String> {
         let up = |task: &Task| {
             let is_its = |one: &Existing| one.run.as_ref().is_some_and(|run| run.task == task.id);
@@ -517,12 +515,12 @@ impl Scene<'_> {
         wrong.map(|(task, up)| format!("{} runs {up} times", task.id))
     }
 
-    /// Places with more ended tasks than are kept.
+    /// Reports slots that exceed the task history limit.
     fn too_many_kept(&self, history: usize) -> Vec<String> {
         let attempts = self.service.spec.task.restart.max_attempts;
         let attempts = usize::try_from(attempts).unwrap_or(usize::MAX);
         let limit = match attempts {
-            // The last one says whether there is another.
+            // The last task is retained because it determines whether the slot restarts.
             0 => history.max(1),
             some => history.max(some.saturating_add(1)),
         };
@@ -543,7 +541,7 @@ impl Scene<'_> {
         .collect()
     }
 
-    /// An update that goes on although none of its tasks waits for anything.
+    /// Reports an update that is still in progress although no task is waiting.
     fn stuck_update(&self) -> Option<String> {
         let Service { spec, update, .. } = self.service;
         let is_under_way = ["updating", "rollback_started"].contains(&update.as_str());

@@ -2,8 +2,8 @@ use serde_json::json;
 
 use super::*;
 
-/// `tasks`: `1:running`, with the place first; `old-` before a state for another spec, `!` after it if nothing runs there, `~` if
-/// it is new, and `=why` for an error. What has ended is not to run any more, and `-remove` after it is to be forgotten.
+/// Parses `tasks` as `SLOT:STATE`. The prefix `old-` marks an outdated spec. Suffixes: `!` no running container, `~`
+/// new, `=why` an error, `-remove` to be pruned. Other finished tasks have the desired state `shutdown`.
 fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<Contents>) {
     let service = Service {
         id: "api".to_owned(),
@@ -83,7 +83,7 @@ fn replicated(replicas: u64) -> serde_json::Value {
     })
 }
 
-/// One node has a CPU left.
+/// Asserts the violation in a cluster of one node with one free CPU.
 #[track_caller]
 fn says(spec: &serde_json::Value, update: &str, tasks: &str, expected: &str) {
     let (listed, engines) = listed(spec, update, tasks);
@@ -206,7 +206,7 @@ fn one_task_waits_until_the_other_has_stopped() {
     };
     check((0, None), (90, None), "b and a are both to run");
     check((0, Some(80)), (90, None), "b was started while a ran");
-    // It came late, or does not stop.
+    // The older task started late, or fails to stop.
     check((89, Some(80)), (90, None), "");
     check((0, Some(10)), (90, None), "");
     check((0, None), (90, Some(80)), "");
