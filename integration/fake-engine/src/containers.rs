@@ -14,7 +14,7 @@ use crate::networks::{self, Joined};
 use crate::ports::{self, Binding, Bound};
 use crate::switches::first_configuration;
 use crate::volumes::Mount;
-use crate::{Engine, Refused, State, pairs, shapes, text};
+use crate::{Engine, Refused, State, pairs, render, text};
 
 /// The exit code of a container that could not be started.
 const NOT_STARTED: i64 = 128;
@@ -112,7 +112,7 @@ impl Made {
             id,
             name: String::new(),
             image: "busybox".to_owned(),
-            image_id: shapes::IMAGE_ID.to_owned(),
+            image_id: render::IMAGE_ID.to_owned(),
             command: vec!["sleep".to_owned(), "1000".to_owned()],
             labels: Vec::new(),
             memory_bytes: 0,
@@ -202,7 +202,7 @@ impl Engine {
             if out.len() > 1 {
                 out.push(',');
             }
-            shapes::list_item(&mut out, made, &state.networks, now);
+            render::list_item(&mut out, made, &state.networks, now);
         }
         out.push_str("]\n");
         out
@@ -211,7 +211,7 @@ impl Engine {
     pub(super) fn inspect(&self, reference: &str) -> Result<String, Refused> {
         let state = self.lock();
         let made = state.known(reference)?;
-        Ok(shapes::inspect(made, &state.networks))
+        Ok(render::inspect(made, &state.networks))
     }
 
     /// Returns Docker's 404 error if the container does not exist.
@@ -224,7 +224,7 @@ impl Engine {
         let image = text(&body["Image"]);
         let image_id = state.known_image(&image)?.id.clone();
         let (number, next) = (self.identity.number, state.next);
-        let id = shapes::id(number, next);
+        let id = render::id(number, next);
         let name = name.map_or_else(|| format!("made{next}"), str::to_owned);
         state.name_is_free(&name)?;
         let network_mode = match networks::mode(body).strip_prefix("container:") {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Engine, Refused, State, shapes};
+use crate::{Engine, Refused, State, render};
 
 /// An image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ impl Image {
     /// Returns the image that every engine has initially.
     pub(super) fn busybox() -> Self {
         Self {
-            id: shapes::IMAGE_ID.to_owned(),
+            id: render::IMAGE_ID.to_owned(),
             tags: vec!["busybox:latest".to_owned()],
             labels: Vec::new(),
             created: 1_704_067_200,
@@ -43,7 +43,7 @@ impl Engine {
     /// Adds a tagged image, as a build would, and returns its ID. The same `number` gives the same ID on every engine.
     pub fn build(&self, number: u64, tag: &str) -> String {
         let mut state = self.lock();
-        let id = format!("sha256:{}", shapes::id(u64::MAX, number));
+        let id = format!("sha256:{}", render::id(u64::MAX, number));
         let image = Image {
             id: id.clone(),
             tags: Vec::new(),
@@ -57,13 +57,13 @@ impl Engine {
 
     pub(super) fn list_images(&self) -> String {
         let state = self.lock();
-        let items: Vec<_> = state.images.values().map(shapes::image_item).collect();
+        let items: Vec<_> = state.images.values().map(render::image_item).collect();
         format!("[{}]\n", items.join(","))
     }
 
     pub(super) fn inspect_image(&self, reference: &str) -> Result<String, Refused> {
         let state = self.lock();
-        Ok(shapes::image(state.known_image(reference)?))
+        Ok(render::image(state.known_image(reference)?))
     }
 
     pub(super) fn tag_image(&self, reference: &str, repo: &str, tag: &str) -> Result<(), Refused> {

@@ -8,7 +8,6 @@
 
 pub mod checker;
 
-mod answer;
 mod archives;
 mod containers;
 mod health;
@@ -16,7 +15,8 @@ mod images;
 mod journal;
 mod networks;
 mod ports;
-mod shapes;
+mod render;
+mod routes;
 mod switches;
 #[cfg(test)]
 mod tests;
@@ -29,18 +29,18 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-pub use answer::{Asked, Said, error, unversioned};
 pub use containers::{Made, Phase};
 pub use images::Image;
 pub use networks::{Joined, Network};
 pub use ports::Bound;
-pub use shapes::Identity;
+pub use render::Identity;
+pub use routes::{Asked, Said, error, unversioned};
 pub use volumes::{Mount, Volume};
 
 use flotilla_runtime::clock;
 
 use containers::Waiter;
-use shapes::Counts;
+use render::Counts;
 
 /// The number of past events that a real engine buffers.
 const REMEMBERED: usize = 256;
@@ -100,7 +100,7 @@ impl Engine {
         state.add_predefined(begin);
         let bridge = Joined {
             name: "bridge".to_owned(),
-            id: shapes::network_ids(number)[2].clone(),
+            id: render::network_ids(number)[2].clone(),
             ..Joined::default()
         };
         for index in 0..containers as u64 {
@@ -125,7 +125,7 @@ impl Engine {
                 phase: Phase::Running,
                 started: Some(at + 50_000_000),
                 networks: vec![bridge.clone()],
-                ..Made::plain(shapes::id(number, index), at)
+                ..Made::plain(render::id(number, index), at)
             });
         }
         Self {
@@ -172,7 +172,7 @@ impl Engine {
             paused: count(Phase::Paused),
         };
         drop(state);
-        shapes::info(&self.identity, counts, now())
+        render::info(&self.identity, counts, now())
     }
 
     /// Simulates a crash and restart: running containers exit without events, and event streams close.
@@ -229,12 +229,12 @@ impl State {
     /// Generates an ID for a network, volume or image.
     fn fresh_id(&mut self) -> String {
         self.others += 1;
-        shapes::id(self.engine, OTHERS + self.others)
+        render::id(self.engine, OTHERS + self.others)
     }
 
     fn event(&mut self, kind: &str, action: &str, actor: &str, attributes: &[(&str, &str)]) {
         let at = self.tick();
-        let line = Bytes::from(shapes::event(kind, action, actor, attributes, at));
+        let line = Bytes::from(render::event(kind, action, actor, attributes, at));
         if self.remembered.len() == REMEMBERED {
             self.remembered.pop_front();
         }

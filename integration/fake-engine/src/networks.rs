@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use flotilla_switch::Subnet;
 use serde_json::Value;
 
-use crate::{Engine, Refused, State, pairs, shapes, text};
+use crate::{Engine, Refused, State, pairs, render, text};
 
 /// The network of containers that specify none.
 const DEFAULT: &str = "bridge";
@@ -103,7 +103,7 @@ impl Engine {
     pub(super) fn list_networks(&self) -> String {
         let state = self.lock();
         let all = state.networks.values();
-        let items: Vec<_> = all.map(|network| shapes::network(network, "")).collect();
+        let items: Vec<_> = all.map(|network| render::network(network, "")).collect();
         format!("[{}]\n", items.join(","))
     }
 
@@ -111,9 +111,9 @@ impl Engine {
         let state = self.lock();
         let network = state.known_network(reference)?;
         let members = state.members(&network.id);
-        let members = members.map(|made| shapes::member(made, network));
+        let members = members.map(|made| render::member(made, network));
         let members: Vec<_> = members.collect();
-        Ok(shapes::network(network, &members.join(",")))
+        Ok(render::network(network, &members.join(",")))
     }
 
     /// Creates a network and returns its ID.
@@ -153,7 +153,7 @@ impl Engine {
         }
         let members = state.members(&network.id);
         let members = members.map(|made| {
-            let endpoint = &shapes::endpoint(made, &network)[..12];
+            let endpoint = &render::endpoint(made, &network)[..12];
             format!("name:\"{}\" id:\"{endpoint}\"", made.name)
         });
         let members: Vec<_> = members.collect();
@@ -263,7 +263,7 @@ impl State {
 
     /// Adds the predefined networks.
     pub(super) fn add_predefined(&mut self, created_nanos: i64) {
-        let [none, host, bridge] = shapes::network_ids(self.engine);
+        let [none, host, bridge] = render::network_ids(self.engine);
         for (id, name, driver) in [
             (none, "none", "null"),
             (host, "host", "host"),

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use crate::{Engine, Refused, State, shapes, text};
+use crate::{Engine, Refused, State, render, text};
 
 /// The ephemeral port range.
 const ANY: RangeInclusive<u16> = 32768..=60999;
@@ -84,7 +84,7 @@ impl State {
                 number => Some(with(number)).filter(is_free),
             };
             bound.push(found.ok_or_else(|| {
-                let (name, endpoint) = (&made.name, shapes::id(made.number, 0));
+                let (name, endpoint) = (&made.name, render::id(made.number, 0));
                 let (address, number) = (&address, binding.number);
                 let why = format!("Bind for {address}:{number} failed: port is already allocated");
                 let doing = "driver failed programming external connectivity on endpoint";

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::{Engine, Made, Refused, State, pairs, shapes, text};
+use crate::{Engine, Made, Refused, State, pairs, render, text};
 
 /// The label of anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -47,7 +47,7 @@ impl Engine {
 
     pub(super) fn list_volumes(&self) -> String {
         let state = self.lock();
-        let items: Vec<_> = state.volumes.values().map(shapes::volume).collect();
+        let items: Vec<_> = state.volumes.values().map(render::volume).collect();
         format!("{{\"Volumes\":[{}],\"Warnings\":null}}\n", items.join(","))
     }
 
@@ -58,7 +58,7 @@ impl Engine {
             let size = volume.data.len() + usize::from(volume.was_used);
             let users = state.users(&volume.name).count();
             let usage = format!(r#"{{"UsageData":{{"RefCount":{users},"Size":{size}}},"#);
-            shapes::volume(volume).replacen('{', &usage, 1)
+            render::volume(volume).replacen('{', &usage, 1)
         });
         let items: Vec<_> = measured.collect();
         format!("{{\"Volumes\":[{}]}}\n", items.join(","))
@@ -67,7 +67,7 @@ impl Engine {
     pub(super) fn inspect_volume(&self, name: &str) -> Result<String, Refused> {
         let state = self.lock();
         let volume = state.volumes.get(name).ok_or_else(|| missing(name))?;
-        Ok(shapes::volume(volume))
+        Ok(render::volume(volume))
     }
 
     /// Creates a volume, or returns the existing one with that name.
@@ -81,7 +81,7 @@ impl Engine {
             ..Volume::default()
         };
         let name = state.have_volume(wanted);
-        shapes::volume(&state.volumes[&name])
+        render::volume(&state.volumes[&name])
     }
 
     pub(super) fn remove_volume(&self, name: &str, force: bool) -> Result<(), Refused> {

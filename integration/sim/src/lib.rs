@@ -16,26 +16,26 @@
 
 mod client;
 mod disk;
-mod exposed;
 mod faults;
 mod focus;
+mod fuzz;
 mod history;
 mod host;
+mod lineage;
 mod link;
 mod managers;
 mod network;
-mod picture;
-mod replaced;
+mod render;
 mod scenario;
 mod seed;
+mod snapshot;
+mod state_diff;
 mod steps;
-mod told;
 mod user;
-mod watching;
 mod world;
 
-pub use exposed::Exposed;
 pub use faults::Effect;
+pub use fuzz::Exposed;
 pub use host::{Fault, Rates};
 pub use scenario::{create_cut_short, play};
 pub use seed::{Report, run};

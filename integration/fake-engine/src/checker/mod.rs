@@ -4,14 +4,14 @@
 //! and the tests on real engines share the checks. Unless stated otherwise, a check requires a settled cluster, with no
 //! operation in progress.
 
-pub mod crossing;
 pub mod images;
-pub mod kept;
-pub mod moves;
 pub mod names;
 pub mod networks;
+pub mod overlay;
+pub mod rescheduling;
 pub mod reservations;
 pub mod restarts;
+pub mod retention;
 pub mod services;
 pub mod volumes;
 
@@ -233,9 +233,9 @@ pub struct Contents {
     /// Its volumes.
     pub volumes: Vec<volumes::Made>,
     /// The running containers in overlay networks.
-    pub members: Vec<crossing::Member>,
+    pub members: Vec<overlay::Member>,
     /// The overlay switches, which are not included in `containers`.
-    pub switches: Vec<crossing::Switch>,
+    pub switches: Vec<overlay::Switch>,
     /// True if the engine has the switch image.
     pub has_switch_image: bool,
 }
@@ -251,7 +251,7 @@ pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents])
 
 /// Checks that no two containers share a request ID or an overlay address. Valid at any time.
 pub fn contents(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = crossing::given_twice(engines);
+    let mut wrong = overlay::given_twice(engines);
     let mut seen = BTreeMap::new();
     for (node, container) in containers(engines) {
         let Some(request) = &container.request else {

@@ -3,8 +3,8 @@
 //! **Invariant**: an engine executes a request that it has read even if the client has disconnected. Requests in
 //! progress are lost when the engine is killed.
 
+mod request_kind;
 mod ssh;
-mod work;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -34,7 +34,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
-use self::work::{Work, short};
+use self::request_kind::{Work, short};
 use crate::faults::Effect;
 use crate::link::{Condition, Link};
 use crate::network::{End, Handle, connect_over};

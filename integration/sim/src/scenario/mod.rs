@@ -58,9 +58,9 @@ use serde_json::json;
 
 use crate::client::{Answer, Client, Wanted};
 use crate::host::Fault;
+use crate::render;
 use crate::seed::{beginning, heal, serving, wrong_services};
 use crate::steps::Crash;
-use crate::told;
 use crate::world::{Shape, World};
 
 /// The JSON characters that must be percent-encoded in a query.
@@ -463,7 +463,7 @@ impl Stage {
         let target = utf8_percent_encode(target.trim(), JSON_IN_A_QUERY).to_string();
         let answer = self.client.ask(method, &target, body).await;
         let fields: Vec<_> = fields.split_whitespace().collect();
-        for line in told::lines(head, &answer, &fields) {
+        for line in render::lines(head, &answer, &fields) {
             self.client.world.steps.tell(line);
         }
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: the safety invariants of the state and the engines are checked whenever the state changes.
 
-mod reach;
+mod dialers;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,16 +30,16 @@ use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
 };
 
-use self::reach::Reach;
+use self::dialers::Reach;
 use crate::disk::OpenFile;
 use crate::faults::Effect;
 use crate::history::History;
 use crate::host::Host;
+use crate::lineage::Lineage;
 use crate::managers::Ways;
 use crate::network::{End, connect};
-use crate::replaced::Lineage;
 use crate::steps::{Crash, Life, Steps};
-use crate::{picture, watching};
+use crate::{snapshot, state_diff};
 
 /// The Raft tick, slower than in production because a single member waits for no peer.
 const TICK: Duration = Duration::from_millis(250);
@@ -559,14 +559,14 @@ impl World {
             let position = self.history.position();
             self.lock().first_down.get_or_insert(position);
         }
-        let not_exclusive = picture::services::not_exclusive(&before, now);
+        let not_exclusive = snapshot::services::not_exclusive(&before, now);
         self.lock().last_not_exclusive.extend(not_exclusive);
-        let overlapping = picture::services::overlapping(&before, now);
+        let overlapping = snapshot::services::overlapping(&before, now);
         self.lock().last_overlapping.extend(overlapping);
-        for line in watching::changes(&before, now) {
+        for line in state_diff::changes(&before, now) {
             self.steps.tell(format!("state: {line}"));
         }
-        for broken in watching::broken(&before, now) {
+        for broken in state_diff::broken(&before, now) {
             self.steps.break_off(broken);
         }
         let contents = self.contents();
@@ -574,7 +574,7 @@ impl World {
             self.steps.break_off(wrong);
         }
         if !self.lock().was_misled {
-            for wrong in checker::moves::run_twice(&contents) {
+            for wrong in checker::rescheduling::run_twice(&contents) {
                 self.steps.break_off(wrong);
             }
             let is_exclusive = |run: &checker::services::Run| self.is_exclusive_run(now, run);
@@ -598,11 +598,11 @@ impl World {
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
         let is_made = |name: &str| {
             now.volume(Realm::DEFAULT, name)
-                .is_some_and(|it| watching::is_made(it))
+                .is_some_and(|it| state_diff::is_made(it))
         };
         self.lock().confirmed.retain(|name, _| is_made(name));
         let position = self.history.position();
-        for (node, name) in watching::new_volumes(before, now) {
+        for (node, name) in state_diff::new_volumes(before, now) {
             let all = self.volumes_called(&name).into_iter();
             let meant = all.filter(|(at, ..)| *at == node);
             self.lock().meant.extend(meant);

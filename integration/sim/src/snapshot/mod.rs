@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use api_compat::labels;
 use fake_engine::checker::{
-    self, Action, Contents, Existing, Operation, Outcome, Placed, crossing, networks, volumes,
+    self, Action, Contents, Existing, Operation, Outcome, Placed, networks, overlay, volumes,
 };
 use fake_engine::{Engine, Joined, Made, Network, Phase};
 use flotilla_state::{Cause, Cluster};
 
-use crate::watching;
+use crate::state_diff;
 use crate::world::{MEMORY_GIB, World};
 
 impl World {
@@ -23,13 +23,13 @@ impl World {
         let (contents, seen) = (self.contents(), self.seen());
         let mut wrong = checker::check(&history, &placements, &contents);
         wrong.extend(checker::held(&placements, &contents));
-        wrong.extend(checker::moves::check(&history, &contents));
-        wrong.extend(checker::kept::check(&self.kept(&seen)));
+        wrong.extend(checker::rescheduling::check(&history, &contents));
+        wrong.extend(checker::retention::check(&self.kept(&seen)));
         wrong.extend(checker::names::check(&history));
         wrong.extend(checker::reservations::check(&history, MEMORY_GIB));
         let known = known_networks(&seen);
         wrong.extend(networks::check(&history, &known, &placements, &contents));
-        wrong.extend(crossing::check(&contents));
+        wrong.extend(overlay::check(&contents));
         wrong.extend(volumes::check(
             &history,
             &known_volumes(self, &seen),
@@ -40,7 +40,7 @@ impl World {
             &contents,
         ));
         wrong.extend(self.needless_restarts());
-        wrong.extend(watching::unfinished(&seen));
+        wrong.extend(state_diff::unfinished(&seen));
         wrong.extend(self.lost_data(&seen));
         wrong
     }
@@ -130,7 +130,7 @@ impl World {
             node: engine.name().to_owned(),
             members: containers
                 .iter()
-                .flat_map(|made| self.crossing(made, &networks))
+                .flat_map(|made| self.overlay(made, &networks))
                 .collect(),
             has_switch_image: engine.has_switch_image(),
             switches: switches
@@ -194,12 +194,12 @@ impl World {
     }
 
     /// Returns the overlay endpoints of a running container.
-    fn crossing(&self, made: &Made, networks: &[Network]) -> Vec<crossing::Member> {
+    fn overlay(&self, made: &Made, networks: &[Network]) -> Vec<overlay::Member> {
         let joined = made.networks.iter().filter(|_| made.phase.is_up());
         let members = joined.filter_map(|joined| {
             let network = self.joined(joined, networks)?;
             network.crosses_hosts.then_some(())?;
-            Some(crossing::Member {
+            Some(overlay::Member {
                 network: network.id,
                 name: made.name.clone(),
                 address: joined.address?,
@@ -208,7 +208,7 @@ impl World {
         members.collect()
     }
 
-    fn switch(&self, made: &Made) -> Option<crossing::Switch> {
+    fn switch(&self, made: &Made) -> Option<overlay::Switch> {
         let known = made.configuration.iter().flat_map(|known| &known.members);
         let known =
             known.filter_map(|member| Some((member.names.first()?.clone(), member.address)));
@@ -216,7 +216,7 @@ impl World {
         let peers = peers.filter(|peer| !peer.down);
         let resolution = made.configuration.iter().flat_map(|it| &it.resolution);
         let clients = resolution.flat_map(|resolution| &resolution.clients);
-        Some(crossing::Switch {
+        Some(overlay::Switch {
             network: self.label(&made.labels, labels::SWITCH)?.to_owned(),
             is_up: made.phase.is_up(),
             known: known.collect(),
@@ -238,7 +238,7 @@ impl World {
         let placed = seen.placements().map(|placement| Placed {
             request: placement.request.to_string(),
             name: placement.name.clone(),
-            node: watching::node_name(&seen, placement.node),
+            node: state_diff::node_name(&seen, placement.node),
             container: placement
                 .container
                 .map(|id| self.checked_id(&id.to_string())),
@@ -255,7 +255,7 @@ fn known_networks(seen: &Cluster) -> Vec<networks::Known> {
     let known = all.map(|network| networks::Known {
         id: network.id.to_string(),
         name: network.name.clone(),
-        node: network.node().map(|node| watching::node_name(seen, node)),
+        node: network.node().map(|node| state_diff::node_name(seen, node)),
     });
     known.collect()
 }
@@ -266,8 +266,8 @@ fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::Known> {
         let node = volume.residence.bound();
         volumes::Known {
             name: volume.spec.name.clone(),
-            node: node.map(|node| watching::node_name(seen, node)),
-            is_made: watching::is_made(volume),
+            node: node.map(|node| state_diff::node_name(seen, node)),
+            is_made: state_diff::is_made(volume),
             confirmed: world.volume_confirmed(&volume.spec.name),
         }
     });

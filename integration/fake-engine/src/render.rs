@@ -13,13 +13,13 @@ use crate::networks::Network;
 use crate::ports::Binding;
 use crate::{Bound, Image, Made, Mount, Phase, Volume};
 
-const INFO: &str = include_str!("shapes/info.json");
-const INSPECT: &str = include_str!("shapes/inspect.json");
-const NETWORK: &str = include_str!("shapes/network.json");
-const BRIDGE_OPTIONS: &str = include_str!("shapes/bridge_options.json");
-const IMAGE_ITEM: &str = include_str!("shapes/image_item.json");
-const IMAGE: &str = include_str!("shapes/image.json");
-pub(super) const VERSION: &str = include_str!("shapes/version.json");
+const INFO: &str = include_str!("templates/info.json");
+const INSPECT: &str = include_str!("templates/inspect.json");
+const NETWORK: &str = include_str!("templates/network.json");
+const BRIDGE_OPTIONS: &str = include_str!("templates/bridge_options.json");
+const IMAGE_ITEM: &str = include_str!("templates/image_item.json");
+const IMAGE: &str = include_str!("templates/image.json");
+pub(super) const VERSION: &str = include_str!("templates/version.json");
 /// The ID of the image that every engine has initially.
 pub(super) const IMAGE_ID: &str =
     "sha256:1fc43d1e8b43aa1e57e39bf60b75bff3c77f0739d722292837b2aadabeea2edb";

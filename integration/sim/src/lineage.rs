@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fake_engine::Made;
-use fake_engine::checker::kept::Kept;
+use fake_engine::checker::retention::Kept;
 use flotilla_model::inventory::superseded;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Replaced};

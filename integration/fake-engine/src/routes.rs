@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::containers::Filter;
-use crate::{Engine, Refused, shapes};
+use crate::{Engine, Refused, render};
 
 /// A buffered request to the engine.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ impl Engine {
         let post = asked.method == Method::POST;
         Ok(match parts.as_slice() {
             ["_ping"] => ping(),
-            ["version"] if get => json(200, shapes::VERSION),
+            ["version"] if get => json(200, render::VERSION),
             ["info"] if get => json(200, self.info()),
             ["images", ..] => self.image(asked, &parts)?,
             ["networks", ..] => self.network(asked, &parts)?,
@@ -239,7 +239,7 @@ pub fn unversioned(path: &str) -> &str {
 /// Returns an error response in Docker's format.
 #[must_use]
 pub fn error(status: u16, message: &str) -> Response<Said> {
-    json(status, shapes::message(message))
+    json(status, render::message(message))
 }
 
 /// Returns the first value of a query parameter.
