@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::{Engine, Refused};
+use crate::{ApiError, Engine};
 
 const BLOCK: usize = 512;
 
@@ -12,8 +12,12 @@ impl Engine {
     /// Replaces a volume's contents. Returns false if no running container mounts it.
     pub fn write(&self, volume: &str, text: &str) -> bool {
         let mut state = self.lock();
-        let mut users = state.containers.values().filter(|made| made.phase.is_up());
-        let is_mounted = users.any(|made| made.mounts.iter().any(|mount| mount.volume == volume));
+        let mut users = state
+            .containers
+            .values()
+            .filter(|container| container.phase.is_up());
+        let is_mounted =
+            users.any(|container| container.mounts.iter().any(|mount| mount.volume == volume));
         let volume = state.volumes.get_mut(volume).filter(|_| is_mounted);
         let is_written = volume.is_some();
         if let Some(volume) = volume {
@@ -23,15 +27,15 @@ impl Engine {
     }
 
     /// Returns a tar archive of the volume that a container mounts at `path`.
-    pub(super) fn read_archive(&self, container: &str, path: &str) -> Result<Bytes, Refused> {
+    pub(super) fn read_archive(&self, container: &str, path: &str) -> Result<Bytes, ApiError> {
         let state = self.lock();
-        let made = state.known(container)?;
-        let mut mounts = made.mounts.iter();
+        let entry = state.resolve_container(container)?;
+        let mut mounts = entry.mounts.iter();
         let mounted = mounts.find(|mount| mount.target == path);
         let volume = mounted.and_then(|mount| state.volumes.get(&mount.volume));
         let missing = || {
-            let why = format!("Could not find the file {path} in container {container}");
-            (404, why)
+            let reason = format!("Could not find the file {path} in container {container}");
+            (404, reason)
         };
         let data = volume.ok_or_else(missing)?.data.as_bytes();
         let name = path.trim_matches('/');
@@ -43,7 +47,7 @@ impl Engine {
     }
 
     /// Extracts an archive from [`Self::read_archive`] into the root of a container.
-    pub(super) fn write_archive(&self, container: &str, archive: &[u8]) -> Result<(), Refused> {
+    pub(super) fn write_archive(&self, container: &str, archive: &[u8]) -> Result<(), ApiError> {
         let damaged = || (400, "archive/tar: invalid tar header".to_owned());
         let header = archive.get(BLOCK..2 * BLOCK).ok_or_else(damaged)?;
         let field = |range: std::ops::Range<usize>| {
@@ -56,7 +60,7 @@ impl Engine {
         let data = archive.get(2 * BLOCK..2 * BLOCK + size);
         let data = String::from_utf8_lossy(data.ok_or_else(damaged)?).into_owned();
         let mut state = self.lock();
-        let mounts = state.known(container)?.mounts.clone();
+        let mounts = state.resolve_container(container)?.mounts.clone();
         let mounted = mounts.iter().find(|mount| mount.target == target);
         let volume = mounted.and_then(|mount| state.volumes.get_mut(&mount.volume));
         if let Some(volume) = volume {

@@ -9,12 +9,12 @@ use flotilla_switch::{Configuration, resolv_conf};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use crate::health::Check;
-use crate::networks::{self, Joined};
+use crate::health::HealthCheck;
+use crate::networks::{self, Attachment};
 use crate::ports::{self, Binding, Bound};
 use crate::switches::first_configuration;
 use crate::volumes::Mount;
-use crate::{Engine, Refused, State, pairs, render, text};
+use crate::{ApiError, Engine, State, pairs, render, text};
 
 /// The exit code of a container that could not be started.
 const NOT_STARTED: i64 = 128;
@@ -51,14 +51,14 @@ impl Phase {
 
 /// A container.
 #[derive(Debug, Clone)]
-pub struct Made {
+pub struct Container {
     pub(super) number: u64,
-    /// Its id: 64 hexadecimal digits.
+    /// Its ID: 64 hexadecimal digits.
     pub id: String,
     /// Its name, without a slash.
     pub name: String,
     pub(super) image: String,
-    /// The id of its image.
+    /// The ID of its image.
     pub image_id: String,
     pub(super) command: Vec<String>,
     /// Its labels.
@@ -91,7 +91,7 @@ pub struct Made {
     /// `HostConfig.Dns`
     pub(super) name_servers: Vec<String>,
     /// Its networks. It has endpoints in them only while it runs.
-    pub networks: Vec<Joined>,
+    pub networks: Vec<Attachment>,
     /// Its exposed ports, such as `80/tcp`.
     pub(super) exposed: Vec<String>,
     pub(super) bindings: Vec<Binding>,
@@ -99,12 +99,12 @@ pub struct Made {
     pub ports: Vec<Bound>,
     /// The volumes that it mounts.
     pub mounts: Vec<Mount>,
-    pub(super) check: Option<Check>,
+    pub(super) check: Option<HealthCheck>,
     /// The latest configuration, if it is a switch.
     pub configuration: Option<Box<Configuration>>,
 }
 
-impl Made {
+impl Container {
     /// Returns a container that runs `sleep` and has no networks.
     pub(super) fn plain(id: String, created_nanos: i64) -> Self {
         Self {
@@ -144,7 +144,7 @@ impl Made {
 
 /// The condition of a wait request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Awaited {
+enum WaitCondition {
     /// The container is not running.
     NotRunning,
     /// The container's next exit.
@@ -157,8 +157,8 @@ enum Awaited {
 #[derive(Debug)]
 pub(super) struct Waiter {
     container: String,
-    awaited: Awaited,
-    told: mpsc::Sender<Bytes>,
+    awaited: WaitCondition,
+    sender: mpsc::Sender<Bytes>,
 }
 
 /// The filter of a container list.
@@ -174,10 +174,10 @@ impl Engine {
     /// Pauses or unpauses a container and emits one event. Returns false if it does not exist.
     pub fn set_paused(&self, id: &str, paused: bool) -> bool {
         let mut state = self.lock();
-        let Some(made) = state.containers.get_mut(id) else {
+        let Some(container) = state.containers.get_mut(id) else {
             return false;
         };
-        made.phase = if paused {
+        container.phase = if paused {
             Phase::Paused
         } else {
             Phase::Running
@@ -190,45 +190,45 @@ impl Engine {
     pub(super) fn list(&self, filter: &Filter) -> String {
         let state = self.lock();
         let now = crate::now();
-        let candidates: Box<dyn Iterator<Item = &Made>> = if filter.ids.is_empty() {
+        let candidates: Box<dyn Iterator<Item = &Container>> = if filter.ids.is_empty() {
             let newest_first = state.order.values().rev();
             Box::new(newest_first.filter_map(|id| state.containers.get(id)))
         } else {
             Box::new(filter.ids.iter().filter_map(|id| state.find(id)))
         };
-        let shown = candidates.filter(|made| filter.accepts(made));
+        let shown = candidates.filter(|container| filter.accepts(container));
         let mut out = String::from("[");
-        for made in shown.take(filter.limit.unwrap_or(usize::MAX)) {
+        for container in shown.take(filter.limit.unwrap_or(usize::MAX)) {
             if out.len() > 1 {
                 out.push(',');
             }
-            render::list_item(&mut out, made, &state.networks, now);
+            render::list_item(&mut out, container, &state.networks, now);
         }
         out.push_str("]\n");
         out
     }
 
-    pub(super) fn inspect(&self, reference: &str) -> Result<String, Refused> {
+    pub(super) fn inspect(&self, reference: &str) -> Result<String, ApiError> {
         let state = self.lock();
-        let made = state.known(reference)?;
-        Ok(render::inspect(made, &state.networks))
+        let container = state.resolve_container(reference)?;
+        Ok(render::inspect(container, &state.networks))
     }
 
     /// Returns Docker's 404 error if the container does not exist.
-    pub fn exists(&self, reference: &str) -> Result<(), Refused> {
-        self.lock().known(reference).map(drop)
+    pub fn exists(&self, reference: &str) -> Result<(), ApiError> {
+        self.lock().resolve_container(reference).map(drop)
     }
 
-    pub(super) fn create(&self, name: Option<&str>, body: &Value) -> Result<String, Refused> {
+    pub(super) fn create(&self, name: Option<&str>, body: &Value) -> Result<String, ApiError> {
         let mut state = self.lock();
         let image = text(&body["Image"]);
-        let image_id = state.known_image(&image)?.id.clone();
+        let image_id = state.resolve_image(&image)?.id.clone();
         let (number, next) = (self.identity.number, state.next);
         let id = render::id(number, next);
         let name = name.map_or_else(|| format!("made{next}"), str::to_owned);
         state.name_is_free(&name)?;
         let network_mode = match networks::mode(body).strip_prefix("container:") {
-            Some(other) => format!("container:{}", state.known(other)?.id),
+            Some(other) => format!("container:{}", state.resolve_container(other)?.id),
             None => networks::mode(body),
         };
         state.next += 1;
@@ -240,7 +240,7 @@ impl Engine {
         };
         let command = body["Cmd"].as_array();
         let name_servers = limits["Dns"].as_array().into_iter().flatten();
-        let made = Made {
+        let container = Container {
             number: next << 16 | number,
             name,
             image,
@@ -258,94 +258,100 @@ impl Engine {
                 .into_iter()
                 .map(|(port, _)| port)
                 .collect(),
-            bindings: ports::wanted(limits),
+            bindings: ports::bindings(limits),
             mounts,
-            check: Check::read(body),
+            check: HealthCheck::read(body),
             configuration: first_configuration(body),
-            ..Made::plain(id.clone(), state.tick())
+            ..Container::plain(id.clone(), state.tick())
         };
-        state.insert(made);
+        state.insert(container);
         state.container_event(&id, "create", &[]);
         Ok(id)
     }
 
     /// Starts a container. Returns false if it is already running.
-    pub(super) fn start(&self, reference: &str) -> Result<bool, Refused> {
+    pub(super) fn start(&self, reference: &str) -> Result<bool, ApiError> {
         let mut state = self.lock();
         let (id, phase) = state.phase(reference)?;
         if phase.is_up() {
             return Ok(false);
         }
         if state.removing.contains(&id) {
-            let why = "container is marked for removal and cannot be started";
-            return Err((409, why.to_owned()));
+            let reason = "container is marked for removal and cannot be started";
+            return Err((409, reason.to_owned()));
         }
         let ports = state.join(&id).and_then(|()| state.free_ports(&id));
         let ports = match ports {
             Ok(ports) => ports,
-            Err((status, why)) => {
-                let why = format!("failed to set up container networking: {why}");
-                state.fail_to_start(&id, &why);
-                return Err((status, why));
+            Err((status, reason)) => {
+                let reason = format!("failed to set up container networking: {reason}");
+                state.fail_to_start(&id, &reason);
+                return Err((status, reason));
             }
         };
         let at = state.tick();
-        if let Some(made) = state.containers.get_mut(&id) {
-            made.phase = Phase::Running;
-            made.started = Some(at);
-            made.starts += 1;
-            made.exit_code = 0;
-            made.was_interrupted = false;
-            made.error.clear();
-            made.stopped = false;
-            made.check = made.check.map(Check::again);
-            made.ports = ports;
+        if let Some(container) = state.containers.get_mut(&id) {
+            container.phase = Phase::Running;
+            container.started = Some(at);
+            container.starts += 1;
+            container.exit_code = 0;
+            container.was_interrupted = false;
+            container.error.clear();
+            container.stopped = false;
+            container.check = container.check.map(HealthCheck::reset);
+            container.ports = ports;
         }
         state.mount_events(&id, "mount");
         state.network_events(&id, "connect");
         state.container_event(&id, "start", &[]);
-        if state.known(&id)?.command.first().map(String::as_str) == Some(resolv_conf::COMMAND) {
+        if state
+            .resolve_container(&id)?
+            .command
+            .first()
+            .map(String::as_str)
+            == Some(resolv_conf::COMMAND)
+        {
             state.end(&id, 0);
         }
         Ok(true)
     }
 
     /// Stops a container. Returns false if it is not running.
-    pub(super) fn stop(&self, reference: &str) -> Result<bool, Refused> {
+    pub(super) fn stop(&self, reference: &str) -> Result<bool, ApiError> {
         let mut state = self.lock();
         let (id, phase) = state.phase(reference)?;
         if !phase.is_up() {
             return Ok(false);
         }
         state.container_event(&id, "kill", &[("signal", "15")]);
-        if let Some(made) = state.containers.get_mut(&id) {
-            made.stopped = true;
+        if let Some(container) = state.containers.get_mut(&id) {
+            container.stopped = true;
         }
         state.end(&id, 137);
         state.container_event(&id, "stop", &[]);
-        state.remove_if_wished(&id);
+        state.apply_auto_remove(&id);
         Ok(true)
     }
 
     /// Applies restart policies, as on engine startup. Returns the names of the started containers.
     pub fn start_all(&self) -> Vec<String> {
         self.lock().recreate_default_bridge();
-        let starts = |made: &&Made| {
-            let is_kept_up = ["always", "unless-stopped"].contains(&made.restart.as_str());
-            is_kept_up && made.phase == Phase::Exited && !made.stopped
+        let starts = |container: &&Container| {
+            let is_kept_up = ["always", "unless-stopped"].contains(&container.restart.as_str());
+            is_kept_up && container.phase == Phase::Exited && !container.stopped
         };
         let mut all = self.containers();
-        all.sort_by_key(|made| made.created_nanos);
+        all.sort_by_key(|container| container.created_nanos);
         let due = all.iter().filter(starts);
-        let started = due.filter(|made| self.start(&made.id).is_ok());
-        started.map(|made| made.name.clone()).collect()
+        let started = due.filter(|container| self.start(&container.id).is_ok());
+        started.map(|container| container.name.clone()).collect()
     }
 
     /// Returns the ID, start time, run time and exit code of a container that runs `sleep` or `fail`.
-    pub fn running_for(&self, reference: &str) -> Option<(String, i64, Duration, i64)> {
+    pub fn scheduled_exit(&self, reference: &str) -> Option<(String, i64, Duration, i64)> {
         let state = self.lock();
-        let made = state.find(reference)?;
-        let [program, seconds] = made.command.as_slice() else {
+        let container = state.find(reference)?;
+        let [program, seconds] = container.command.as_slice() else {
             return None;
         };
         let code = match program.as_str() {
@@ -354,43 +360,44 @@ impl Engine {
             _ => return None,
         };
         let seconds = Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?;
-        Some((made.id.clone(), made.started?, seconds, code))
+        Some((container.id.clone(), container.started?, seconds, code))
     }
 
     /// Ends the run that began at `started` with an exit code. Returns the container's name, or `None` if that run is
     /// already over.
     pub fn exit(&self, id: &str, started: i64, code: i64) -> Option<String> {
         let mut state = self.lock();
-        let made = state.containers.get_mut(id)?;
-        if !made.phase.is_up() || made.started != Some(started) {
+        let container = state.containers.get_mut(id)?;
+        if !container.phase.is_up() || container.started != Some(started) {
             return None;
         }
-        made.has_succeeded |= code == 0;
-        let name = made.name.clone();
+        container.has_succeeded |= code == 0;
+        let name = container.name.clone();
         state.end(id, code);
-        state.remove_if_wished(id);
+        state.apply_auto_remove(id);
         Some(name)
     }
 
-    pub(super) fn rename(&self, reference: &str, new_name: &str) -> Result<(), Refused> {
+    pub(super) fn rename(&self, reference: &str, new_name: &str) -> Result<(), ApiError> {
         let mut state = self.lock();
         let (id, _) = state.phase(reference)?;
         let new_name = new_name.strip_prefix('/').unwrap_or(new_name);
-        let old_name = state.known(&id)?.name.clone();
+        let old_name = state.resolve_container(&id)?.name.clone();
         if old_name == new_name {
             return Err((
                 400,
                 "Renaming a container with the same name as its current name".to_owned(),
             ));
         }
-        let taken = |(status, why)| (status, format!("Error when allocating new name: {why}"));
+        let taken =
+            |(status, reason)| (status, format!("Error when allocating new name: {reason}"));
         state.name_is_free(new_name).map_err(taken)?;
         state.names.remove(&old_name);
         state.names.insert(new_name.to_owned(), id.clone());
-        if let Some(made) = state.containers.get_mut(&id) {
-            made.name = new_name.to_owned();
+        if let Some(container) = state.containers.get_mut(&id) {
+            container.name = new_name.to_owned();
         }
-        for mount in state.known(&id)?.mounts.clone() {
+        for mount in state.resolve_container(&id)?.mounts.clone() {
             if let Some(volume) = state.volumes.get_mut(&mount.volume) {
                 volume.has_renamed_user = true;
             }
@@ -400,18 +407,18 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn update(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+    pub(super) fn update(&self, reference: &str, body: &Value) -> Result<(), ApiError> {
         let mut state = self.lock();
         let (id, _) = state.phase(reference)?;
-        if let Some(made) = state.containers.get_mut(&id)
+        if let Some(container) = state.containers.get_mut(&id)
             && let Some(cpu_nanos) = body["NanoCpus"].as_u64()
         {
-            made.cpu_nanos = cpu_nanos;
+            container.cpu_nanos = cpu_nanos;
         }
-        if let Some(made) = state.containers.get_mut(&id)
+        if let Some(container) = state.containers.get_mut(&id)
             && let Some(policy) = body["RestartPolicy"]["Name"].as_str()
         {
-            policy.clone_into(&mut made.restart);
+            policy.clone_into(&mut container.restart);
         }
         state.container_event(&id, "update", &[]);
         Ok(())
@@ -422,25 +429,25 @@ impl Engine {
         &self,
         reference: &str,
         condition: &str,
-    ) -> Result<mpsc::Receiver<Bytes>, Refused> {
+    ) -> Result<mpsc::Receiver<Bytes>, ApiError> {
         let mut state = self.lock();
         let awaited = match condition {
-            "" | "not-running" => Awaited::NotRunning,
-            "next-exit" => Awaited::NextExit,
-            "removed" => Awaited::Removed,
+            "" | "not-running" => WaitCondition::NotRunning,
+            "next-exit" => WaitCondition::NextExit,
+            "removed" => WaitCondition::Removed,
             other => return Err((400, format!("invalid condition: {other:?}"))),
         };
-        let made = state.known(reference)?;
-        let (container, up, code) = (made.id.clone(), made.phase.is_up(), made.exit_code);
-        let (told, receiver) = mpsc::channel(1);
-        if awaited == Awaited::NotRunning && !up {
+        let entry = state.resolve_container(reference)?;
+        let (container, up, code) = (entry.id.clone(), entry.phase.is_up(), entry.exit_code);
+        let (sender, receiver) = mpsc::channel(1);
+        if awaited == WaitCondition::NotRunning && !up {
             // The new channel cannot be full.
-            drop(told.try_send(exited(code)));
+            drop(sender.try_send(exited(code)));
         } else {
             state.waiters.push(Waiter {
                 container,
                 awaited,
-                told,
+                sender,
             });
         }
         Ok(receiver)
@@ -451,7 +458,7 @@ impl Engine {
         reference: &str,
         force: bool,
         with_volumes: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApiError> {
         let mut state = self.lock();
         let (id, phase) = state.phase(reference)?;
         if state.removing.contains(&id) {
@@ -480,14 +487,14 @@ impl Engine {
     /// rejected. Returns false if it is missing or already marked.
     pub fn begin_removal(&self, reference: &str) -> bool {
         let mut state = self.lock();
-        let id = state.find(reference).map(|made| made.id.clone());
+        let id = state.find(reference).map(|container| container.id.clone());
         id.is_some_and(|id| state.removing.insert(id))
     }
 
     /// Clears the mark set by [`Self::begin_removal`]. The caller then removes the container.
     pub fn end_removal(&self, reference: &str) {
         let mut state = self.lock();
-        let id = state.find(reference).map(|made| made.id.clone());
+        let id = state.find(reference).map(|container| container.id.clone());
         if let Some(id) = id {
             state.removing.remove(&id);
         }
@@ -495,24 +502,28 @@ impl Engine {
 }
 
 impl Filter {
-    fn accepts(&self, made: &Made) -> bool {
+    fn accepts(&self, container: &Container) -> bool {
         let labelled = |wanted: &String| {
-            made.labels
+            container
+                .labels
                 .iter()
                 .any(|(key, value)| match wanted.split_once('=') {
                     Some((wanted, content)) => key == wanted && value == content,
                     None => key == wanted,
                 })
         };
-        (self.all || self.limit.is_some() || made.phase.is_up()) && self.labels.iter().all(labelled)
+        (self.all || self.limit.is_some() || container.phase.is_up())
+            && self.labels.iter().all(labelled)
     }
 }
 
 impl State {
-    pub(super) fn insert(&mut self, made: Made) {
-        self.order.insert(made.created_nanos, made.id.clone());
-        self.names.insert(made.name.clone(), made.id.clone());
-        self.containers.insert(made.id.clone(), made);
+    pub(super) fn insert(&mut self, container: Container) {
+        self.order
+            .insert(container.created_nanos, container.id.clone());
+        self.names
+            .insert(container.name.clone(), container.id.clone());
+        self.containers.insert(container.id.clone(), container);
     }
 
     /// Ends all running containers without emitting events, as when the engine stops.
@@ -521,54 +532,58 @@ impl State {
         self.removing.clear();
         let at = self.tick();
         let up = self.containers.values_mut();
-        for made in up.filter(|made| made.phase.is_up()) {
-            made.phase = Phase::Exited;
-            made.finished = Some(at);
-            made.exit_code = exit_code;
-            made.was_interrupted = true;
-            made.ports.clear();
+        for container in up.filter(|container| container.phase.is_up()) {
+            container.phase = Phase::Exited;
+            container.finished = Some(at);
+            container.exit_code = exit_code;
+            container.was_interrupted = true;
+            container.ports.clear();
         }
-        let over = |made: &&Made| made.auto_remove && made.phase == Phase::Exited;
+        let over =
+            |container: &&Container| container.auto_remove && container.phase == Phase::Exited;
         let over = self.containers.values().filter(over);
-        let over: Vec<_> = over.map(|made| made.id.clone()).collect();
+        let over: Vec<_> = over.map(|container| container.id.clone()).collect();
         over.iter().for_each(|id| self.remove(id));
     }
 
     fn end(&mut self, id: &str, code: i64) {
         let at = self.tick();
-        if let Some(made) = self.containers.get_mut(id) {
-            made.phase = Phase::Exited;
-            made.finished = Some(at);
-            made.exit_code = code;
-            made.ports.clear();
+        if let Some(container) = self.containers.get_mut(id) {
+            container.phase = Phase::Exited;
+            container.finished = Some(at);
+            container.exit_code = code;
+            container.ports.clear();
         }
         self.network_events(id, "disconnect");
         self.mount_events(id, "unmount");
         let exit_code = code.to_string();
         let attributes = [("execDuration", "1"), ("exitCode", exit_code.as_str())];
         self.container_event(id, "die", &attributes);
-        self.tell_waiters(id, code, |awaited| awaited != Awaited::Removed);
+        self.notify_waiters(id, code, |awaited| awaited != WaitCondition::Removed);
     }
 
-    fn fail_to_start(&mut self, id: &str, why: &str) {
-        if let Some(made) = self.containers.get_mut(id) {
-            made.exit_code = NOT_STARTED;
-            why.clone_into(&mut made.error);
+    fn fail_to_start(&mut self, id: &str, reason: &str) {
+        if let Some(container) = self.containers.get_mut(id) {
+            container.exit_code = NOT_STARTED;
+            reason.clone_into(&mut container.error);
         }
         self.network_events(id, "disconnect");
-        self.remove_if_wished(id);
+        self.apply_auto_remove(id);
     }
 
-    fn remove_if_wished(&mut self, id: &str) {
-        let made = self.containers.get(id);
-        if made.is_some_and(|made| made.auto_remove) {
+    fn apply_auto_remove(&mut self, id: &str) {
+        let container = self.containers.get(id);
+        if container.is_some_and(|container| container.auto_remove) {
             self.destroy(id, true);
         }
     }
 
     /// Removes a stopped container and, if `with_volumes` is set, its unused anonymous volumes.
     fn destroy(&mut self, id: &str, with_volumes: bool) {
-        let mounts = self.containers.get(id).map(|made| made.mounts.clone());
+        let mounts = self
+            .containers
+            .get(id)
+            .map(|container| container.mounts.clone());
         self.container_event(id, "destroy", &[]);
         self.remove(id);
         if with_volumes {
@@ -577,25 +592,25 @@ impl State {
     }
 
     fn remove(&mut self, id: &str) {
-        if let Some(made) = self.containers.remove(id) {
-            self.order.remove(&made.created_nanos);
-            self.names.remove(&made.name);
-            self.tell_waiters(id, made.exit_code, |_| true);
+        if let Some(container) = self.containers.remove(id) {
+            self.order.remove(&container.created_nanos);
+            self.names.remove(&container.name);
+            self.notify_waiters(id, container.exit_code, |_| true);
         }
     }
 
-    fn tell_waiters(&mut self, id: &str, code: i64, whom: impl Fn(Awaited) -> bool) {
+    fn notify_waiters(&mut self, id: &str, code: i64, matches: impl Fn(WaitCondition) -> bool) {
         self.waiters.retain(|waiter| {
-            let told = waiter.container == id && whom(waiter.awaited);
-            if told {
+            let is_met = waiter.container == id && matches(waiter.awaited);
+            if is_met {
                 // The client may have disconnected.
-                drop(waiter.told.try_send(exited(code)));
+                drop(waiter.sender.try_send(exited(code)));
             }
-            !told
+            !is_met
         });
     }
 
-    fn name_is_free(&self, name: &str) -> Result<(), Refused> {
+    fn name_is_free(&self, name: &str) -> Result<(), ApiError> {
         self.names.get(name).map_or(Ok(()), |holder| Err((
             409,
             format!(
@@ -604,35 +619,39 @@ impl State {
         )))
     }
 
-    pub(super) fn find(&self, reference: &str) -> Option<&Made> {
+    pub(super) fn find(&self, reference: &str) -> Option<&Container> {
         let by_id = self.containers.get(reference);
         let by_name = || {
             let name = reference.strip_prefix('/').unwrap_or(reference);
             self.names.get(name).and_then(|id| self.containers.get(id))
         };
         let by_prefix = || {
-            let (id, made) = self.containers.range(reference.to_owned()..).next()?;
-            (!reference.is_empty() && id.starts_with(reference)).then_some(made)
+            let (id, container) = self.containers.range(reference.to_owned()..).next()?;
+            (!reference.is_empty() && id.starts_with(reference)).then_some(container)
         };
         by_id.or_else(by_name).or_else(by_prefix)
     }
 
-    pub(super) fn known(&self, reference: &str) -> Result<&Made, Refused> {
+    pub(super) fn resolve_container(&self, reference: &str) -> Result<&Container, ApiError> {
         self.find(reference)
             .ok_or_else(|| (404, format!("No such container: {reference}")))
     }
 
-    fn phase(&self, reference: &str) -> Result<(String, Phase), Refused> {
-        self.known(reference)
-            .map(|made| (made.id.clone(), made.phase))
+    fn phase(&self, reference: &str) -> Result<(String, Phase), ApiError> {
+        self.resolve_container(reference)
+            .map(|container| (container.id.clone(), container.phase))
     }
 
     pub(super) fn container_event(&mut self, id: &str, action: &str, more: &[(&str, &str)]) {
         self.record(id, action);
-        let Some(made) = self.containers.get(id) else {
+        let Some(container) = self.containers.get(id) else {
             return;
         };
-        let (name, image, labels) = (made.name.clone(), made.image.clone(), made.labels.clone());
+        let (name, image, labels) = (
+            container.name.clone(),
+            container.image.clone(),
+            container.labels.clone(),
+        );
         let mut attributes = vec![("image", image.as_str()), ("name", name.as_str())];
         attributes.extend(
             labels

@@ -10,13 +10,13 @@ use crate::Engine;
 
 /// The result of a health check and the delay before it first runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Check {
+pub(super) struct HealthCheck {
     passes: bool,
     after: Duration,
     is_done: bool,
 }
 
-impl Check {
+impl HealthCheck {
     /// Parses the health check of a create request.
     pub(super) fn read(body: &Value) -> Option<Self> {
         let check = &body["Healthcheck"];
@@ -29,7 +29,7 @@ impl Check {
     }
 
     /// Resets the check for a new run.
-    pub(super) const fn again(self) -> Self {
+    pub(super) const fn reset(self) -> Self {
         Self {
             is_done: false,
             ..self
@@ -48,18 +48,23 @@ impl Check {
 
 impl Engine {
     /// Returns the ID, start time and first check delay of a container with a health check.
-    pub fn checked_after(&self, reference: &str) -> Option<(String, i64, Duration)> {
+    pub fn scheduled_health_check(&self, reference: &str) -> Option<(String, i64, Duration)> {
         let state = self.lock();
-        let made = state.find(reference)?;
-        Some((made.id.clone(), made.started?, made.check?.after))
+        let container = state.find(reference)?;
+        Some((
+            container.id.clone(),
+            container.started?,
+            container.check?.after,
+        ))
     }
 
     /// Runs the health check, unless the run that began at `started` is over.
     pub fn check_health(&self, id: &str, started: i64) {
         let mut state = self.lock();
-        let made = state.containers.get_mut(id);
-        let made = made.filter(|made| made.phase.is_up() && made.started == Some(started));
-        let Some(check) = made.and_then(|made| made.check.as_mut()) else {
+        let container = state.containers.get_mut(id);
+        let container = container
+            .filter(|container| container.phase.is_up() && container.started == Some(started));
+        let Some(check) = container.and_then(|container| container.check.as_mut()) else {
             return;
         };
         check.is_done = true;

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{Engine, Refused, State, render};
+use crate::{ApiError, Engine, State, render};
 
 /// An image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Image {
-    /// Its id: `sha256:` and 64 hexadecimal digits.
+    /// Its ID: `sha256:` and 64 hexadecimal digits.
     pub id: String,
     /// Its tags, such as `busybox:latest`.
     pub tags: Vec<String>,
@@ -61,94 +61,98 @@ impl Engine {
         format!("[{}]\n", items.join(","))
     }
 
-    pub(super) fn inspect_image(&self, reference: &str) -> Result<String, Refused> {
+    pub(super) fn inspect_image(&self, reference: &str) -> Result<String, ApiError> {
         let state = self.lock();
-        Ok(render::image(state.known_image(reference)?))
+        Ok(render::image(state.resolve_image(reference)?))
     }
 
-    pub(super) fn tag_image(&self, reference: &str, repo: &str, tag: &str) -> Result<(), Refused> {
+    pub(super) fn tag_image(&self, reference: &str, repo: &str, tag: &str) -> Result<(), ApiError> {
         let mut state = self.lock();
-        let id = state.known_image(reference)?.id.clone();
+        let id = state.resolve_image(reference)?.id.clone();
         let tag = if tag.is_empty() { "latest" } else { tag };
-        state.tag(&id, &looked_up(&format!("{repo}:{tag}")));
+        state.tag(&id, &normalize(&format!("{repo}:{tag}")));
         Ok(())
     }
 
     /// Removes a tag, or an image by ID. Removing the last tag also removes the image.
-    pub(super) fn remove_image(&self, reference: &str, force: bool) -> Result<String, Refused> {
+    pub(super) fn remove_image(&self, reference: &str, force: bool) -> Result<String, ApiError> {
         let mut state = self.lock();
-        let image = state.known_image(reference)?.clone();
+        let image = state.resolve_image(reference)?.clone();
         let (id, short) = (&image.id, &image.id[7..19]);
         let is_by_id = id.starts_with(reference) || id[7..].starts_with(reference);
         let mut users = state
             .containers
             .values()
-            .filter(|made| made.image_id == *id);
-        let by_need = |is_up: bool| users.clone().find(|made| made.phase.is_up() == is_up);
-        let (running, stopped) = (by_need(true), by_need(false));
-        let conflict = |how: &str, why: &str| {
-            let why = format!("conflict: unable to delete {short} ({how}) - {why}");
-            Err((409, why))
+            .filter(|container| container.image_id == *id);
+        let by_need = |is_up: bool| {
+            users
+                .clone()
+                .find(|container| container.phase.is_up() == is_up)
         };
-        let mut told = Vec::new();
+        let (running, stopped) = (by_need(true), by_need(false));
+        let conflict = |how: &str, reason: &str| {
+            let reason = format!("conflict: unable to delete {short} ({how}) - {reason}");
+            Err((409, reason))
+        };
+        let mut output = Vec::new();
         if is_by_id {
-            if let Some(made) = running {
-                let why = format!(
+            if let Some(container) = running {
+                let reason = format!(
                     "image is being used by running container {}",
-                    &made.id[..12]
+                    &container.id[..12]
                 );
-                return conflict("cannot be forced", &why);
+                return conflict("cannot be forced", &reason);
             }
             if image.tags.len() > 1 && !force {
-                let why = "image is referenced in multiple repositories";
-                return conflict("must be forced", why);
+                let reason = "image is referenced in multiple repositories";
+                return conflict("must be forced", reason);
             }
-            if let Some(made) = stopped.filter(|_| !force) {
-                let why = format!(
+            if let Some(container) = stopped.filter(|_| !force) {
+                let reason = format!(
                     "image is being used by stopped container {}",
-                    &made.id[..12]
+                    &container.id[..12]
                 );
-                return conflict("must be forced", &why);
+                return conflict("must be forced", &reason);
             }
         } else {
-            if let Some(made) = users.next()
+            if let Some(container) = users.next()
                 && !force
                 && image.tags.len() == 1
             {
-                let made = &made.id[..12];
-                let why = format!(
-                    "conflict: unable to remove repository reference \"{reference}\" (must force) - container {made} is using its referenced image {short}"
+                let container = &container.id[..12];
+                let reason = format!(
+                    "conflict: unable to remove repository reference \"{reference}\" (must force) - container {container} is using its referenced image {short}"
                 );
-                return Err((409, why));
+                return Err((409, reason));
             }
             let is_used = running.is_some() || (stopped.is_some() && !force);
-            let tag = looked_up(reference);
+            let tag = normalize(reference);
             state.untag(&tag);
             state.image_event(&image, "untag", id);
-            told.push(json!({ "Untagged": tag }));
+            output.push(json!({ "Untagged": tag }));
             if image.tags.len() > 1 || is_used {
-                return Ok(lines(&told));
+                return Ok(lines(&output));
             }
         }
         for tag in image.tags.iter().filter(|_| is_by_id) {
             state.untag(tag);
             state.image_event(&image, "untag", id);
-            told.push(json!({ "Untagged": tag }));
+            output.push(json!({ "Untagged": tag }));
         }
         state.images.remove(id);
         state.image_event(&image, "delete", id);
-        told.push(json!({ "Deleted": id }));
-        Ok(lines(&told))
+        output.push(json!({ "Deleted": id }));
+        Ok(lines(&output))
     }
 
     /// Returns an archive of images. Those referenced by tag keep that tag; those referenced by ID have none.
-    pub(super) fn save_images(&self, references: &[&str]) -> Result<Bytes, Refused> {
+    pub(super) fn save_images(&self, references: &[&str]) -> Result<Bytes, ApiError> {
         let mut state = self.lock();
         let mut saved = Vec::new();
         for reference in references {
-            let image = state.known_image(reference)?.clone();
+            let image = state.resolve_image(reference)?.clone();
             state.image_event(&image, "save", &image.id);
-            let named = looked_up(reference);
+            let named = normalize(reference);
             let tags = image.tags.iter().filter(|tag| **tag == named);
             let tags = tags.cloned().collect();
             saved.push(Image { tags, ..image });
@@ -158,11 +162,11 @@ impl Engine {
     }
 
     /// Loads an archive and returns the progress messages.
-    pub(super) fn load_images(&self, archive: &[u8]) -> Result<String, Refused> {
+    pub(super) fn load_images(&self, archive: &[u8]) -> Result<String, ApiError> {
         let loaded: Vec<Image> =
             serde_json::from_slice(archive).map_err(|error| (500, error.to_string()))?;
         let mut state = self.lock();
-        let mut told = String::new();
+        let mut output = String::new();
         for image in loaded {
             let (id, tags) = (image.id.clone(), image.tags.clone());
             let tags_before = Vec::new();
@@ -173,14 +177,14 @@ impl Engine {
             let known = state.images.entry(id.clone()).or_insert(fresh).clone();
             for tag in &tags {
                 state.tag(&id, tag);
-                told += &line(&json!({"stream": format!("Loaded image: {tag}\n")}));
+                output += &line(&json!({"stream": format!("Loaded image: {tag}\n")}));
             }
             if tags.is_empty() {
-                told += &line(&json!({"stream": format!("Loaded image ID: {id}\n")}));
+                output += &line(&json!({"stream": format!("Loaded image ID: {id}\n")}));
             }
             state.image_event(&known, "load", &id);
         }
-        Ok(told)
+        Ok(output)
     }
 
     /// Creates an empty image with a tag and the labels that `changes` set.
@@ -203,7 +207,7 @@ impl Engine {
         state.images.insert(id.clone(), image.clone());
         if !repo.is_empty() {
             let tag = if tag.is_empty() { "latest" } else { tag };
-            state.tag(&id, &looked_up(&format!("{repo}:{tag}")));
+            state.tag(&id, &normalize(&format!("{repo}:{tag}")));
         }
         state.image_event(&image, "import", &id);
         line(&json!({ "status": id }))
@@ -212,8 +216,8 @@ impl Engine {
 
 impl State {
     /// Resolves a name, ID or ID prefix.
-    pub(super) fn known_image(&self, reference: &str) -> Result<&Image, Refused> {
-        let name = looked_up(reference);
+    pub(super) fn resolve_image(&self, reference: &str) -> Result<&Image, ApiError> {
+        let name = normalize(reference);
         let by_name = |image: &&Image| image.tags.contains(&name);
         let digits = reference.strip_prefix("sha256:").unwrap_or(reference);
         let by_id = |image: &&Image| !digits.is_empty() && image.id[7..].starts_with(digits);
@@ -247,7 +251,7 @@ impl State {
 }
 
 /// Normalizes an image name to the stored form, with a tag. Other references are unchanged.
-fn looked_up(reference: &str) -> String {
+fn normalize(reference: &str) -> String {
     match Named::parse(reference) {
         Ok(Named::Reference(name)) => name.looked_up(),
         _ => reference.to_owned(),
@@ -255,10 +259,10 @@ fn looked_up(reference: &str) -> String {
 }
 
 /// Formats a progress message.
-fn line(told: &Value) -> String {
-    format!("{told}\r\n")
+fn line(output: &Value) -> String {
+    format!("{output}\r\n")
 }
 
-fn lines(told: &[Value]) -> String {
-    format!("{}\n", Value::from(told.to_vec()))
+fn lines(output: &[Value]) -> String {
+    format!("{}\n", Value::from(output.to_vec()))
 }

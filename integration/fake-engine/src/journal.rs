@@ -7,7 +7,7 @@ use std::time::Duration;
 use api_compat::labels::{SERVICE_ID, SWITCH};
 
 use crate::checker::restarts::{Change, Instance, Verb};
-use crate::{Engine, Made, State};
+use crate::{Container, Engine, State};
 
 /// The changes of one engine since recording began.
 #[derive(Debug)]
@@ -25,18 +25,21 @@ impl Engine {
             changes: Vec::new(),
         });
         let all = state.containers.values();
-        let running = all.filter(|made| made.phase.is_up() && !made.has_label(SWITCH));
-        running.map(|made| instance(self.name(), made)).collect()
+        let running =
+            all.filter(|container| container.phase.is_up() && !container.has_label(SWITCH));
+        running
+            .map(|container| instance(self.name(), container))
+            .collect()
     }
 
-    /// The changes since the journal was started.
+    /// Returns the changes since the journal was started.
     pub fn journal(&self) -> Vec<Change> {
         let state = self.lock();
         let journal = state.journal.iter();
         journal.flat_map(|it| it.changes.clone()).collect()
     }
 
-    /// The time of the engine's latest change, in nanoseconds since 1970.
+    /// Returns the time of the engine's latest change, in nanoseconds since 1970.
     pub fn changed_at(&self) -> i64 {
         self.lock().last
     }
@@ -45,7 +48,7 @@ impl Engine {
 impl State {
     /// Records a container event if it is a start, stop or removal.
     pub(super) fn record(&mut self, id: &str, action: &str) {
-        let (Some(journal), Some(made)) = (&mut self.journal, self.containers.get(id)) else {
+        let (Some(journal), Some(entry)) = (&mut self.journal, self.containers.get(id)) else {
             return;
         };
         let verb = match action {
@@ -57,25 +60,25 @@ impl State {
         journal.changes.push(Change {
             at: Duration::from_nanos(crate::now().unsigned_abs()),
             verb,
-            container: instance(&journal.node, made),
+            container: instance(&journal.node, entry),
         });
     }
 }
 
-impl Made {
+impl Container {
     fn has_label(&self, key: &str) -> bool {
         self.labels.iter().any(|(label, _)| label == key)
     }
 }
 
-fn instance(node: &str, made: &Made) -> Instance {
-    let is_task = made.has_label(SERVICE_ID);
+fn instance(node: &str, container: &Container) -> Instance {
+    let is_task = container.has_label(SERVICE_ID);
     // The container of a task is named SERVICE.SLOT.TASK.
-    let slot = made.name.rsplit_once('.').filter(|_| is_task);
+    let slot = container.name.rsplit_once('.').filter(|_| is_task);
     Instance {
         node: node.to_owned(),
-        id: made.id.clone(),
-        work: slot.map_or(&*made.name, |(slot, _)| slot).to_owned(),
+        id: container.id.clone(),
+        work: slot.map_or(&*container.name, |(slot, _)| slot).to_owned(),
         is_task,
     }
 }

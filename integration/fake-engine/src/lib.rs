@@ -29,9 +29,9 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-pub use containers::{Made, Phase};
+pub use containers::{Container, Phase};
 pub use images::Image;
-pub use networks::{Joined, Network};
+pub use networks::{Attachment, Network};
 pub use ports::Bound;
 pub use render::Identity;
 pub use routes::{Asked, Said, error, unversioned};
@@ -43,37 +43,37 @@ use containers::Waiter;
 use render::Counts;
 
 /// The number of past events that a real engine buffers.
-const REMEMBERED: usize = 256;
+const EVENT_BUFFER_SIZE: usize = 256;
 /// An event subscriber that lags by this many events is dropped.
-const FOLLOWER_BACKLOG: usize = 65_536;
+const SUBSCRIBER_BACKLOG: usize = 65_536;
 /// The first sequence number for network, volume and image IDs.
-const OTHERS: u64 = 1 << 40;
+const FIRST_OBJECT_ID: u64 = 1 << 40;
 
 /// The status and message of an error response.
-pub type Refused = (u16, String);
+pub type ApiError = (u16, String);
 
 #[derive(Debug, Default)]
 struct State {
     /// The engine's unique number.
     engine: u64,
-    containers: BTreeMap<String, Made>,
+    containers: BTreeMap<String, Container>,
     /// Container IDs by creation time, which is unique within an engine.
     order: BTreeMap<i64, String>,
     names: BTreeMap<String, String>,
     /// The containers whose removal is in progress.
     removing: BTreeSet<String>,
     next: u64,
-    /// By id.
+    /// By ID.
     networks: BTreeMap<String, Network>,
     /// By name.
     volumes: BTreeMap<String, Volume>,
-    /// By id.
+    /// By ID.
     images: BTreeMap<String, Image>,
     /// The number of network, volume and image IDs generated.
-    others: u64,
+    object_ids: u64,
     last: i64,
-    remembered: VecDeque<(i64, Bytes)>,
-    followers: Vec<mpsc::Sender<Bytes>>,
+    buffered_events: VecDeque<(i64, Bytes)>,
+    subscribers: Vec<mpsc::Sender<Bytes>>,
     waiters: Vec<Waiter>,
     journal: Option<journal::Journal>,
 }
@@ -98,10 +98,10 @@ impl Engine {
         let busybox = Image::busybox();
         state.images.insert(busybox.id.clone(), busybox);
         state.add_predefined(begin);
-        let bridge = Joined {
+        let bridge = Attachment {
             name: "bridge".to_owned(),
             id: render::network_ids(number)[2].clone(),
-            ..Joined::default()
+            ..Attachment::default()
         };
         for index in 0..containers as u64 {
             let global = number * containers as u64 + index;
@@ -118,14 +118,14 @@ impl Engine {
             };
             // Creation times are 100 ms apart, so that several share a second but none are equal.
             let at = begin + (global as i64 % 30_000) * 100_000_000 + index as i64;
-            state.insert(Made {
+            state.insert(Container {
                 number: global,
                 name: format!("c{global}"),
                 labels,
                 phase: Phase::Running,
                 started: Some(at + 50_000_000),
                 networks: vec![bridge.clone()],
-                ..Made::plain(render::id(number, index), at)
+                ..Container::plain(render::id(number, index), at)
             });
         }
         Self {
@@ -134,7 +134,7 @@ impl Engine {
         }
     }
 
-    /// The node's name.
+    /// Returns the node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.identity.name
@@ -142,7 +142,7 @@ impl Engine {
 
     /// Returns all containers, sorted by ID.
     #[must_use]
-    pub fn containers(&self) -> Vec<Made> {
+    pub fn containers(&self) -> Vec<Container> {
         self.lock().containers.values().cloned().collect()
     }
 
@@ -163,7 +163,7 @@ impl Engine {
             state
                 .containers
                 .values()
-                .filter(|made| made.phase == phase)
+                .filter(|container| container.phase == phase)
                 .count()
         };
         let counts = Counts {
@@ -178,8 +178,8 @@ impl Engine {
     /// Simulates a crash and restart: running containers exit without events, and event streams close.
     pub fn restart(&self) {
         let mut state = self.lock();
-        state.remembered.clear();
-        state.followers.clear();
+        state.buffered_events.clear();
+        state.subscribers.clear();
         state.end_all(137);
     }
 
@@ -189,34 +189,34 @@ impl Engine {
     }
 
     /// Returns true if an event stream is open.
-    pub fn has_followers(&self) -> bool {
-        self.lock().followers.iter().any(|one| !one.is_closed())
+    pub fn has_subscribers(&self) -> bool {
+        self.lock().subscribers.iter().any(|one| !one.is_closed())
     }
 
     /// Closes all event streams.
-    pub fn drop_followers(&self) {
-        self.lock().followers.clear();
+    pub fn drop_subscribers(&self) {
+        self.lock().subscribers.clear();
     }
 
     /// Returns the buffered events from `since` on.
-    fn remembered(&self, since: Option<i64>) -> Vec<u8> {
+    fn buffered_events(&self, since: Option<i64>) -> Vec<u8> {
         let state = self.lock();
         let since = since.unwrap_or_default();
-        let lines = state.remembered.iter().filter(|(at, _)| *at >= since);
+        let lines = state.buffered_events.iter().filter(|(at, _)| *at >= since);
         lines.flat_map(|(_, line)| line.to_vec()).collect()
     }
 
     /// Streams the buffered events from `since` (nanoseconds since 1970) on, followed by new ones.
-    fn follow(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
+    fn subscribe(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
         let mut state = self.lock();
-        let (sender, receiver) = mpsc::channel(FOLLOWER_BACKLOG);
+        let (sender, receiver) = mpsc::channel(SUBSCRIBER_BACKLOG);
         if let Some(since) = since {
-            for (_, line) in state.remembered.iter().filter(|(at, _)| *at >= since) {
+            for (_, line) in state.buffered_events.iter().filter(|(at, _)| *at >= since) {
                 // The channel is larger than the event buffer.
                 drop(sender.try_send(line.clone()));
             }
         }
-        state.followers.push(sender);
+        state.subscribers.push(sender);
         receiver
     }
 
@@ -228,19 +228,19 @@ impl Engine {
 impl State {
     /// Generates an ID for a network, volume or image.
     fn fresh_id(&mut self) -> String {
-        self.others += 1;
-        render::id(self.engine, OTHERS + self.others)
+        self.object_ids += 1;
+        render::id(self.engine, FIRST_OBJECT_ID + self.object_ids)
     }
 
     fn event(&mut self, kind: &str, action: &str, actor: &str, attributes: &[(&str, &str)]) {
         let at = self.tick();
         let line = Bytes::from(render::event(kind, action, actor, attributes, at));
-        if self.remembered.len() == REMEMBERED {
-            self.remembered.pop_front();
+        if self.buffered_events.len() == EVENT_BUFFER_SIZE {
+            self.buffered_events.pop_front();
         }
-        self.remembered.push_back((at, line.clone()));
-        self.followers
-            .retain(|follower| follower.try_send(line.clone()).is_ok());
+        self.buffered_events.push_back((at, line.clone()));
+        self.subscribers
+            .retain(|subscriber| subscriber.try_send(line.clone()).is_ok());
     }
 
     fn tick(&mut self) -> i64 {

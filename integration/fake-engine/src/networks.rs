@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use flotilla_switch::Subnet;
 use serde_json::Value;
 
-use crate::{Engine, Refused, State, pairs, render, text};
+use crate::{ApiError, Engine, State, pairs, render, text};
 
 /// The network of containers that specify none.
 const DEFAULT: &str = "bridge";
@@ -18,7 +18,7 @@ const LAST_POOL: u64 = 47;
 /// A network.
 #[derive(Debug, Clone)]
 pub struct Network {
-    /// Its id: 64 hexadecimal digits.
+    /// Its ID: 64 hexadecimal digits.
     pub id: String,
     /// Its name.
     pub name: String,
@@ -41,13 +41,13 @@ pub(super) struct Range {
 
 /// A container's attachment to a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct Attachment {
     /// The network's name.
     pub name: String,
     /// The network's ID. Before its first start, a container may have only the name.
     pub id: String,
     /// The static address that the client requested.
-    pub chosen: Option<Ipv4Addr>,
+    pub static_address: Option<Ipv4Addr>,
     /// The running container's address, if the network has a range.
     pub address: Option<Ipv4Addr>,
 }
@@ -61,23 +61,23 @@ pub(super) fn mode(body: &Value) -> String {
 }
 
 /// Returns the network attachments of a create request.
-pub(super) fn joined(body: &Value) -> Vec<Joined> {
+pub(super) fn joined(body: &Value) -> Vec<Attachment> {
     let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object();
     let named = endpoints.into_iter().flatten().map(|(name, endpoint)| {
         let name = if name == "default" { DEFAULT } else { name };
-        Joined {
+        Attachment {
             name: name.to_owned(),
             id: text(&endpoint["NetworkID"]),
-            chosen: chosen(endpoint),
+            static_address: static_address(endpoint),
             address: None,
         }
     });
     let named: Vec<_> = named.collect();
     let mode = mode(body);
     if named.is_empty() && !mode.starts_with("container:") {
-        return vec![Joined {
+        return vec![Attachment {
             name: mode,
-            ..Joined::default()
+            ..Attachment::default()
         }];
     }
     named
@@ -107,17 +107,17 @@ impl Engine {
         format!("[{}]\n", items.join(","))
     }
 
-    pub(super) fn inspect_network(&self, reference: &str) -> Result<String, Refused> {
+    pub(super) fn inspect_network(&self, reference: &str) -> Result<String, ApiError> {
         let state = self.lock();
-        let network = state.known_network(reference)?;
+        let network = state.resolve_network(reference)?;
         let members = state.members(&network.id);
-        let members = members.map(|made| render::member(made, network));
+        let members = members.map(|container| render::member(container, network));
         let members: Vec<_> = members.collect();
         Ok(render::network(network, &members.join(",")))
     }
 
     /// Creates a network and returns its ID.
-    pub fn create_network(&self, body: &Value) -> Result<String, Refused> {
+    pub fn create_network(&self, body: &Value) -> Result<String, ApiError> {
         let mut state = self.lock();
         let name = text(&body["Name"]);
         if state.networks.values().any(|network| network.name == name) {
@@ -143,105 +143,110 @@ impl Engine {
         Ok(id)
     }
 
-    pub(super) fn remove_network(&self, reference: &str) -> Result<(), Refused> {
+    pub(super) fn remove_network(&self, reference: &str) -> Result<(), ApiError> {
         let mut state = self.lock();
-        let network = state.known_network(reference)?.clone();
+        let network = state.resolve_network(reference)?.clone();
         let name = &network.name;
         if is_predefined(name) {
-            let why = format!("{name} is a pre-defined network and cannot be removed");
-            return Err((403, why));
+            let reason = format!("{name} is a pre-defined network and cannot be removed");
+            return Err((403, reason));
         }
         let members = state.members(&network.id);
-        let members = members.map(|made| {
-            let endpoint = &render::endpoint(made, &network)[..12];
-            format!("name:\"{}\" id:\"{endpoint}\"", made.name)
+        let members = members.map(|container| {
+            let endpoint = &render::endpoint(container, &network)[..12];
+            format!("name:\"{}\" id:\"{endpoint}\"", container.name)
         });
         let members: Vec<_> = members.collect();
         if !members.is_empty() {
             let members = members.join(", ");
-            let why = format!("network {name} has active endpoints ({members})");
-            return Err((403, format!("error while removing network: {why}")));
+            let reason = format!("network {name} has active endpoints ({members})");
+            return Err((403, format!("error while removing network: {reason}")));
         }
         state.networks.remove(&network.id);
         state.network_event(&network, "destroy", None);
         Ok(())
     }
 
-    pub(super) fn connect(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+    pub(super) fn connect(&self, reference: &str, body: &Value) -> Result<(), ApiError> {
         let mut state = self.lock();
-        let made = state.known(&text(&body["Container"]))?;
-        let (id, name, is_up) = (made.id.clone(), made.name.clone(), made.phase.is_up());
-        let joined = match state.known_network(reference) {
-            Ok(network) => Joined {
+        let container = state.resolve_container(&text(&body["Container"]))?;
+        let (id, name, is_up) = (
+            container.id.clone(),
+            container.name.clone(),
+            container.phase.is_up(),
+        );
+        let joined = match state.resolve_network(reference) {
+            Ok(network) => Attachment {
                 name: network.name.clone(),
                 id: match is_up {
                     true => network.id.clone(),
                     false => text(&body["EndpointConfig"]["NetworkID"]),
                 },
-                chosen: chosen(&body["EndpointConfig"]),
+                static_address: static_address(&body["EndpointConfig"]),
                 address: match is_up {
-                    true => state.free_address(network, chosen(&body["EndpointConfig"]))?,
+                    true => state.free_address(network, static_address(&body["EndpointConfig"]))?,
                     false => None,
                 },
             },
             Err(missing) if is_up => return Err(missing),
             // The engine resolves the network when the container starts.
-            Err(_) => Joined {
+            Err(_) => Attachment {
                 name: reference.to_owned(),
-                chosen: chosen(&body["EndpointConfig"]),
-                ..Joined::default()
+                static_address: static_address(&body["EndpointConfig"]),
+                ..Attachment::default()
             },
         };
-        let joins = |made: &crate::Made| {
-            let mut all = made.networks.iter();
+        let joins = |container: &crate::Container| {
+            let mut all = container.networks.iter();
             all.position(|known| known.name == joined.name)
         };
-        let Some(made) = state.containers.get_mut(&id) else {
+        let Some(container) = state.containers.get_mut(&id) else {
             return Ok(());
         };
-        match joins(made) {
+        match joins(container) {
             Some(_) if is_up => {
                 let network = &joined.name;
-                let why = format!("endpoint with name {name} already exists in network {network}");
-                return Err((403, why));
+                let reason =
+                    format!("endpoint with name {name} already exists in network {network}");
+                return Err((403, reason));
             }
-            Some(at) => made.networks[at] = joined,
-            None => made.networks.push(joined.clone()),
+            Some(at) => container.networks[at] = joined,
+            None => container.networks.push(joined.clone()),
         }
-        if is_up && let Ok(network) = state.known_network(reference).cloned() {
+        if is_up && let Ok(network) = state.resolve_network(reference).cloned() {
             state.network_event(&network, "connect", Some(&id));
         }
         Ok(())
     }
 
-    pub(super) fn disconnect(&self, reference: &str, body: &Value) -> Result<(), Refused> {
+    pub(super) fn disconnect(&self, reference: &str, body: &Value) -> Result<(), ApiError> {
         let mut state = self.lock();
         let container = text(&body["Container"]);
         let force = body["Force"].as_bool().unwrap_or_default();
-        let made = match state.known(&container) {
-            Ok(made) => made,
+        let entry = match state.resolve_container(&container) {
+            Ok(entry) => entry,
             // A removed container leaves no stale endpoint in this engine.
             Err(_) if force => {
-                state.known_network(reference)?;
+                state.resolve_network(reference)?;
                 return Err((404, format!("endpoint {container} not found")));
             }
             Err(missing) => return Err(missing),
         };
-        let (id, is_up) = (made.id.clone(), made.phase.is_up());
-        let network = state.known_network(reference).cloned();
+        let (id, is_up) = (entry.id.clone(), entry.phase.is_up());
+        let network = state.resolve_network(reference).cloned();
         let name = match &network {
             Ok(network) => network.name.clone(),
             Err(missing) if is_up && !force => return Err(missing.clone()),
             Err(_) => reference.to_owned(),
         };
-        let is_in = |joined: &Joined| joined.name == name;
-        if !state.known(&id)?.networks.iter().any(is_in) {
+        let is_in = |joined: &Attachment| joined.name == name;
+        if !state.resolve_container(&id)?.networks.iter().any(is_in) {
             let the = if is_up { "" } else { "the " };
-            let why = format!("container {id} is not connected to {the}network {name}");
-            return Err((500, why));
+            let reason = format!("container {id} is not connected to {the}network {name}");
+            return Err((500, reason));
         }
-        if let Some(made) = state.containers.get_mut(&id) {
-            made.networks.retain(|joined| !is_in(joined));
+        if let Some(entry) = state.containers.get_mut(&id) {
+            entry.networks.retain(|joined| !is_in(joined));
         }
         if let Ok(network) = network
             && is_up
@@ -253,7 +258,7 @@ impl Engine {
 }
 
 impl State {
-    /// An engine creates its default bridge again whenever it starts. Here it keeps its id.
+    /// An engine creates its default bridge again whenever it starts. Here it keeps its ID.
     pub(super) fn recreate_default_bridge(&mut self) {
         let at = self.tick();
         if let Some(bridge) = self.networks.values_mut().find(|one| one.name == DEFAULT) {
@@ -282,7 +287,7 @@ impl State {
         }
     }
 
-    pub(super) fn known_network(&self, reference: &str) -> Result<&Network, Refused> {
+    pub(super) fn resolve_network(&self, reference: &str) -> Result<&Network, ApiError> {
         let all = || self.networks.values();
         let by_id = self.networks.get(reference);
         let by_name = || all().find(|network| network.name == reference);
@@ -296,37 +301,39 @@ impl State {
 
     /// Attaches a starting container to its networks, and fails if one is missing. A network that it joined before is
     /// resolved by ID, so a new network with the same name does not match.
-    pub(super) fn join(&mut self, container: &str) -> Result<(), Refused> {
-        let made = self.known(container)?;
-        if let Some(other) = made.network_mode.strip_prefix("container:")
-            && !self.known(other)?.phase.is_up()
+    pub(super) fn join(&mut self, container: &str) -> Result<(), ApiError> {
+        let entry = self.resolve_container(container)?;
+        if let Some(other) = entry.network_mode.strip_prefix("container:")
+            && !self.resolve_container(other)?.phase.is_up()
         {
-            let why = format!("cannot join network of a non running container: {other}");
-            return Err((409, why));
+            let reason = format!("cannot join network of a non running container: {other}");
+            return Err((409, reason));
         }
-        let joins = &made.networks;
-        let look_up = |joined: &Joined| {
+        let joins = &entry.networks;
+        let look_up = |joined: &Attachment| {
             let is_known = !joined.id.is_empty() && !is_predefined(&joined.name);
             let reference = if is_known { &joined.id } else { &joined.name };
-            let network = self.known_network(reference)?;
-            Ok(Joined {
+            let network = self.resolve_network(reference)?;
+            Ok(Attachment {
                 name: network.name.clone(),
                 id: network.id.clone(),
-                chosen: joined.chosen,
-                address: self.free_address(network, joined.chosen)?,
+                static_address: joined.static_address,
+                address: self.free_address(network, joined.static_address)?,
             })
         };
-        let joined = joins.iter().map(look_up).collect::<Result<_, Refused>>()?;
-        if let Some(made) = self.containers.get_mut(container) {
-            made.networks = joined;
+        let joined = joins.iter().map(look_up).collect::<Result<_, ApiError>>()?;
+        if let Some(entry) = self.containers.get_mut(container) {
+            entry.networks = joined;
         }
         Ok(())
     }
 
     /// Emits a connect or disconnect event for each network of a container.
     pub(super) fn network_events(&mut self, container: &str, action: &str) {
-        let made = self.containers.get(container);
-        let joined = made.map(|made| made.networks.clone()).unwrap_or_default();
+        let entry = self.containers.get(container);
+        let joined = entry
+            .map(|entry| entry.networks.clone())
+            .unwrap_or_default();
         for joined in joined {
             if let Some(network) = self.networks.get(&joined.id).cloned() {
                 self.network_event(&network, action, Some(container));
@@ -346,35 +353,40 @@ impl State {
     fn free_address(
         &self,
         network: &Network,
-        chosen: Option<Ipv4Addr>,
-    ) -> Result<Option<Ipv4Addr>, Refused> {
+        static_address: Option<Ipv4Addr>,
+    ) -> Result<Option<Ipv4Addr>, ApiError> {
         let Some(range) = &network.range else {
-            return Ok(chosen);
+            return Ok(static_address);
         };
-        let joined = self.members(&network.id).flat_map(|made| &made.networks);
+        let joined = self
+            .members(&network.id)
+            .flat_map(|container| &container.networks);
         let used = joined.filter(|joined| joined.id == network.id);
         let used: BTreeSet<_> = used.filter_map(|joined| joined.address).collect();
-        if let Some(chosen) = chosen {
-            let why = || (403, "Address already in use".to_owned());
-            return match used.contains(&chosen) {
-                true => Err(why()),
-                false => Ok(Some(chosen)),
+        if let Some(static_address) = static_address {
+            let reason = || (403, "Address already in use".to_owned());
+            return match used.contains(&static_address) {
+                true => Err(reason()),
+                false => Ok(Some(static_address)),
             };
         }
         let all = u32::from(range.block.first()) + 1..u32::from(range.block.last());
         let mut free = all.map(Ipv4Addr::from);
         let free = free.find(|address| !used.contains(address) && !range.kept.contains(address));
-        let why = "no available IPv4 addresses on this network's address pools";
-        free.map(Some).ok_or_else(|| (500, why.to_owned()))
+        let reason = "no available IPv4 addresses on this network's address pools";
+        free.map(Some).ok_or_else(|| (500, reason.to_owned()))
     }
 
-    fn members(&self, network: &str) -> impl Iterator<Item = &crate::Made> {
-        let up = self.containers.values().filter(|made| made.phase.is_up());
-        up.filter(move |made| made.networks.iter().any(|joined| joined.id == network))
+    fn members(&self, network: &str) -> impl Iterator<Item = &crate::Container> {
+        let up = self
+            .containers
+            .values()
+            .filter(|container| container.phase.is_up());
+        up.filter(move |container| container.networks.iter().any(|joined| joined.id == network))
     }
 
     /// Returns the requested subnet, or the next free default pool.
-    fn subnet(&self, wanted: &Value) -> Result<String, Refused> {
+    fn subnet(&self, wanted: &Value) -> Result<String, ApiError> {
         let is_free = |subnet: &String| {
             let mut all = self.networks.values();
             all.all(|network| network.subnet.as_ref() != Some(subnet))
@@ -382,17 +394,17 @@ impl State {
         if let Some(wanted) = wanted.as_str() {
             // Only identical subnets conflict; partial overlaps are not detected.
             let wanted = Some(wanted.to_owned()).filter(is_free);
-            let why = "invalid pool request: Pool overlaps with other one on this address space";
-            return wanted.ok_or_else(|| (403, why.to_owned()));
+            let reason = "invalid pool request: Pool overlaps with other one on this address space";
+            return wanted.ok_or_else(|| (403, reason.to_owned()));
         }
-        let why = "all predefined address pools have been fully subnetted";
+        let reason = "all predefined address pools have been fully subnetted";
         let free = (17..=LAST_POOL).map(pool).find(is_free);
-        free.ok_or_else(|| (400, why.to_owned()))
+        free.ok_or_else(|| (400, reason.to_owned()))
     }
 }
 
 /// Returns the static address in an endpoint configuration.
-fn chosen(endpoint: &Value) -> Option<Ipv4Addr> {
+fn static_address(endpoint: &Value) -> Option<Ipv4Addr> {
     let address = endpoint["IPAMConfig"]["IPv4Address"].as_str()?;
     address.parse().ok()
 }

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
 
-use crate::{Engine, Refused, State, render, text};
+use crate::{ApiError, Engine, State, render, text};
 
 /// The ephemeral port range.
-const ANY: RangeInclusive<u16> = 32768..=60999;
+const EPHEMERAL_PORTS: RangeInclusive<u16> = 32768..=60999;
 
 /// A requested port binding.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Bound {
 
 impl Binding {
     /// Returns the container port and the requested binding as JSON.
-    pub(super) fn shown(&self) -> (&str, Value) {
+    pub(super) fn to_json(&self) -> (&str, Value) {
         let number = match self.number {
             0 => String::new(),
             number => number.to_string(),
@@ -45,7 +45,7 @@ impl Binding {
 }
 
 /// Returns the port bindings of a `HostConfig`.
-pub(super) fn wanted(host: &Value) -> Vec<Binding> {
+pub(super) fn bindings(host: &Value) -> Vec<Binding> {
     let all = host["PortBindings"].as_object().into_iter().flatten();
     let each = all.flat_map(|(private, bindings)| {
         let bindings = bindings.as_array().into_iter().flatten();
@@ -60,10 +60,10 @@ pub(super) fn wanted(host: &Value) -> Vec<Binding> {
 
 impl State {
     /// Chooses the host ports of a starting container. Fails if one is in use.
-    pub(super) fn free_ports(&self, container: &str) -> Result<Vec<Bound>, Refused> {
-        let made = self.known(container)?;
-        let mut bound = Vec::with_capacity(made.bindings.len());
-        for binding in &made.bindings {
+    pub(super) fn free_ports(&self, container: &str) -> Result<Vec<Bound>, ApiError> {
+        let entry = self.resolve_container(container)?;
+        let mut bound = Vec::with_capacity(entry.bindings.len());
+        for binding in &entry.bindings {
             let address = match &*binding.address {
                 "" => "0.0.0.0".to_owned(),
                 address => address.to_owned(),
@@ -74,21 +74,20 @@ impl State {
                 number,
             };
             let is_free = |port: &Bound| {
-                let others = self.containers.values().flat_map(|made| &made.ports);
-                !others
-                    .chain(&bound)
-                    .any(|other| port.is_in_the_way_of(other))
+                let others = self.containers.values().flat_map(|entry| &entry.ports);
+                !others.chain(&bound).any(|other| port.conflicts_with(other))
             };
             let found = match binding.number {
-                0 => ANY.map(with).find(is_free),
+                0 => EPHEMERAL_PORTS.map(with).find(is_free),
                 number => Some(with(number)).filter(is_free),
             };
             bound.push(found.ok_or_else(|| {
-                let (name, endpoint) = (&made.name, render::id(made.number, 0));
+                let (name, endpoint) = (&entry.name, render::id(entry.number, 0));
                 let (address, number) = (&address, binding.number);
-                let why = format!("Bind for {address}:{number} failed: port is already allocated");
+                let reason =
+                    format!("Bind for {address}:{number} failed: port is already allocated");
                 let doing = "driver failed programming external connectivity on endpoint";
-                (500, format!("{doing} {name} ({endpoint}): {why}"))
+                (500, format!("{doing} {name} ({endpoint}): {reason}"))
             })?);
         }
         Ok(bound)
@@ -99,19 +98,22 @@ impl Engine {
     /// Returns true if a running container publishes this port.
     pub fn publishes(&self, number: u16) -> bool {
         let state = self.lock();
-        let mut ports = state.containers.values().flat_map(|made| &made.ports);
+        let mut ports = state
+            .containers
+            .values()
+            .flat_map(|container| &container.ports);
         ports.any(|port| port.number == number)
     }
 }
 
 impl Bound {
     /// Returns the container port and the allocated binding as JSON.
-    pub(super) fn shown(&self) -> (&str, Value) {
+    pub(super) fn to_json(&self) -> (&str, Value) {
         let host = json!({"HostIp": self.address, "HostPort": self.number.to_string()});
         (&self.private, host)
     }
 
-    fn is_in_the_way_of(&self, other: &Self) -> bool {
+    fn conflicts_with(&self, other: &Self) -> bool {
         let protocol = |bound: &Self| {
             bound
                 .private

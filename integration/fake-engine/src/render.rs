@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::health::Check;
+use crate::health::HealthCheck;
 use crate::networks::Network;
 use crate::ports::Binding;
-use crate::{Bound, Image, Made, Mount, Phase, Volume};
+use crate::{Bound, Container, Image, Mount, Phase, Volume};
 
 const INFO: &str = include_str!("templates/info.json");
 const INSPECT: &str = include_str!("templates/inspect.json");
@@ -88,7 +88,7 @@ pub(super) fn info(identity: &Identity, counts: Counts, now: i64) -> String {
         &[
             ("ID", &uuid),
             ("NAME", &identity.name),
-            ("NOW", &moment(now)),
+            ("NOW", &timestamp(now)),
             ("ALL", &counts.all.to_string()),
             ("RUNNING", &counts.running.to_string()),
             ("PAUSED", &counts.paused.to_string()),
@@ -100,7 +100,7 @@ pub(super) fn info(identity: &Identity, counts: Counts, now: i64) -> String {
     )
 }
 
-/// The ids of the networks `none`, `host` and `bridge` of an engine.
+/// Returns the IDs of the networks `none`, `host` and `bridge` of an engine.
 pub(super) fn network_ids(engine: u64) -> [String; 3] {
     [1, 2, 3].map(|number| id(engine, u64::MAX - number))
 }
@@ -123,7 +123,7 @@ pub(super) fn network(network: &Network, members: &str) -> String {
         &[
             ("ID", &network.id),
             ("NAME", &quoted(&network.name)),
-            ("CREATED", &moment(network.created_nanos)),
+            ("CREATED", &timestamp(network.created_nanos)),
             ("DRIVER", &quoted(&network.driver)),
             ("CONFIG", &config),
             ("MEMBERS", &format!("{{{members}}}")),
@@ -141,14 +141,14 @@ pub(super) fn network(network: &Network, members: &str) -> String {
 }
 
 /// Renders a container's entry in a network inspect response.
-pub(super) fn member(made: &Made, network: &Network) -> String {
+pub(super) fn member(container: &Container, network: &Network) -> String {
     format!(
         r#""{}":{{"Name":{},"EndpointID":"{}","MacAddress":"{}","IPv4Address":"{}/16","IPv6Address":""}}"#,
-        made.id,
-        quoted(&made.name),
-        endpoint(made, network),
-        mac(made),
-        address_in(made, network),
+        container.id,
+        quoted(&container.name),
+        endpoint(container, network),
+        mac(container),
+        address_in(container, network),
     )
 }
 
@@ -160,14 +160,14 @@ pub(super) fn volume(volume: &Volume) -> String {
     let name = quoted(&volume.name);
     format!(
         r#"{{"CreatedAt":"{}","Driver":"local","Labels":{},"Mountpoint":{},"Name":{name},"Options":{},"Scope":"local"}}"#,
-        moment(volume.created_nanos),
+        timestamp(volume.created_nanos),
         given(&volume.labels),
         quoted(&mount_point(&volume.name)),
         given(&volume.options),
     )
 }
 
-/// The size of an image in bytes.
+/// Returns the size of an image in bytes.
 fn size(image: &Image) -> &'static str {
     match image
         .labels
@@ -202,7 +202,7 @@ pub(super) fn image(image: &Image) -> String {
         IMAGE,
         &[
             ("ID", &image.id),
-            ("CREATED", &moment(image.created * NANOS)),
+            ("CREATED", &timestamp(image.created * NANOS)),
             ("TAGS", &list(&image.tags)),
             ("SIZE", size(image)),
             ("LABELS", &labels(&image.labels)),
@@ -213,25 +213,28 @@ pub(super) fn image(image: &Image) -> String {
 /// Appends the list item of a container.
 pub(super) fn list_item(
     out: &mut String,
-    made: &Made,
+    container: &Container,
     networks: &BTreeMap<String, Network>,
     now: i64,
 ) {
     put(
         out,
-        format_args!(r#"{{"Id":"{}","Names":["/{}"],"#, made.id, made.name),
+        format_args!(
+            r#"{{"Id":"{}","Names":["/{}"],"#,
+            container.id, container.name
+        ),
     );
     put(
         out,
         format_args!(
             r#""Image":{},"ImageID":"{}","Command":{},"Created":{},"Ports":["#,
-            quoted(&made.image),
-            made.image_id,
-            quoted(&made.command.join(" ")),
-            made.created_nanos.div_euclid(NANOS),
+            quoted(&container.image),
+            container.image_id,
+            quoted(&container.command.join(" ")),
+            container.created_nanos.div_euclid(NANOS),
         ),
     );
-    separated(out, &made.ports, |out, port| {
+    separated(out, &container.ports, |out, port| {
         let (private, protocol) = port
             .private
             .split_once('/')
@@ -248,83 +251,89 @@ pub(super) fn list_item(
         out,
         format_args!(
             r#"],"Labels":{},"State":"{}","Status":"{}","#,
-            labels(&made.labels),
-            made.phase.name(),
-            status(made, now)
+            labels(&container.labels),
+            container.phase.name(),
+            status(container, now)
         ),
     );
     put(
         out,
         format_args!(
             r#""HostConfig":{{"NetworkMode":{}}},"NetworkSettings":{{"Networks":"#,
-            quoted(&made.network_mode)
+            quoted(&container.network_mode)
         ),
     );
-    endpoints(out, made, networks);
+    endpoints(out, container, networks);
     out.push_str(r#"},"Mounts":["#);
-    separated(out, &made.mounts, mount);
+    separated(out, &container.mounts, mount);
     out.push_str("]}");
 }
 
-pub(super) fn inspect(made: &Made, networks: &BTreeMap<String, Network>) -> String {
+pub(super) fn inspect(container: &Container, networks: &BTreeMap<String, Network>) -> String {
     let (mut attached, mut mounts) = (String::new(), String::new());
-    endpoints(&mut attached, made, networks);
-    separated(&mut mounts, &made.mounts, mount);
-    let up = made.phase.is_up();
+    endpoints(&mut attached, container, networks);
+    separated(&mut mounts, &container.mounts, mount);
+    let up = container.phase.is_up();
     // The fields next to `Networks` describe the default bridge.
-    let mut joined = made.networks.iter();
+    let mut joined = container.networks.iter();
     let joined = joined.find(|joined| joined.name == "bridge");
     let bridge = joined.and_then(|joined| networks.get(&joined.id));
     let bridge = bridge.filter(|_| up);
     let in_bridge = |text: &dyn Fn(&Network) -> String| bridge.map(text).unwrap_or_default();
     let if_up = |text: String| if up { text } else { String::new() };
     let (sandbox, layer) = (
-        id(made.number, made.number ^ 1),
-        id(made.number, made.number ^ 2),
+        id(container.number, container.number ^ 1),
+        id(container.number, container.number ^ 2),
     );
-    let exposed = set(made.exposed.iter()).map(|ports| format!("\"ExposedPorts\":{ports},"));
+    let exposed = set(container.exposed.iter()).map(|ports| format!("\"ExposedPorts\":{ports},"));
     let exposed = exposed.unwrap_or_default();
-    let unnamed = made.mounts.iter().filter(|mount| !mount.is_named);
+    let unnamed = container.mounts.iter().filter(|mount| !mount.is_named);
     let unnamed = set(unnamed.map(|mount| &mount.target)).unwrap_or_else(|| "null".to_owned());
-    let (path, arguments) = match made.command.split_first() {
+    let (path, arguments) = match container.command.split_first() {
         Some((path, rest)) => (path.as_str(), rest),
         None => ("", &[][..]),
     };
     fill(
         INSPECT,
         &[
-            ("ID", &made.id),
-            ("SHORT", &made.id[..12]),
-            ("NAME", &made.name),
-            ("CREATED", &moment(made.created_nanos)),
+            ("ID", &container.id),
+            ("SHORT", &container.id[..12]),
+            ("NAME", &container.name),
+            ("CREATED", &timestamp(container.created_nanos)),
             ("PATH", &quoted(path)),
             ("ARGS", &list(arguments)),
-            ("CMD", &list(&made.command)),
-            ("IMAGE", &quoted(&made.image)),
-            ("IMAGE_ID", &made.image_id),
-            ("LABELS", &labels(&made.labels)),
-            ("STATE", &state(made)),
-            ("AUTO_REMOVE", &made.auto_remove.to_string()),
-            ("RESTART", &made.restart),
-            ("DNS", &list(&made.name_servers)),
-            ("MEMORY", &made.memory_bytes.to_string()),
-            ("CPUS", &made.cpu_nanos.to_string()),
-            ("NETWORK_MODE", &quoted(&made.network_mode)),
+            ("CMD", &list(&container.command)),
+            ("IMAGE", &quoted(&container.image)),
+            ("IMAGE_ID", &container.image_id),
+            ("LABELS", &labels(&container.labels)),
+            ("STATE", &state(container)),
+            ("AUTO_REMOVE", &container.auto_remove.to_string()),
+            ("RESTART", &container.restart),
+            ("DNS", &list(&container.name_servers)),
+            ("MEMORY", &container.memory_bytes.to_string()),
+            ("CPUS", &container.cpu_nanos.to_string()),
+            ("NETWORK_MODE", &quoted(&container.network_mode)),
             ("MOUNTS", &mounts),
-            ("BINDINGS", &by_port(&made.bindings, Binding::shown)),
+            ("BINDINGS", &by_port(&container.bindings, Binding::to_json)),
             ("EXPOSED", &exposed),
             ("VOLUMES", &unnamed),
-            ("PORTS", &by_port(&made.ports, Bound::shown)),
+            ("PORTS", &by_port(&container.ports, Bound::to_json)),
             ("SANDBOX", &if_up(sandbox.clone())),
             (
                 "SANDBOX_KEY",
                 &if_up(format!("/var/run/docker/netns/{}", &sandbox[..12])),
             ),
-            ("ENDPOINT", &in_bridge(&|network| endpoint(made, network))),
+            (
+                "ENDPOINT",
+                &in_bridge(&|network| endpoint(container, network)),
+            ),
             ("GATEWAY", &in_bridge(&gateway)),
-            ("ADDRESS", &in_bridge(&|network| address_in(made, network))),
+            (
+                "ADDRESS",
+                &in_bridge(&|network| address_in(container, network)),
+            ),
             ("PREFIX", if bridge.is_some() { "16" } else { "0" }),
-            ("MAC", &in_bridge(&|_| mac(made))),
+            ("MAC", &in_bridge(&|_| mac(container))),
             ("LAYER", &layer),
             ("NETWORKS", &attached),
         ],
@@ -383,28 +392,28 @@ pub(super) fn message(text: &str) -> String {
 }
 
 /// Appends a container's endpoints, keyed by network name.
-fn endpoints(out: &mut String, made: &Made, networks: &BTreeMap<String, Network>) {
+fn endpoints(out: &mut String, container: &Container, networks: &BTreeMap<String, Network>) {
     out.push('{');
-    separated(out, &made.networks, |out, joined| {
-        let network = networks.get(&joined.id).filter(|_| made.phase.is_up());
+    separated(out, &container.networks, |out, joined| {
+        let network = networks.get(&joined.id).filter(|_| container.phase.is_up());
         let (endpoint, gateway, address, prefix, mac) = match network {
             Some(network) => (
-                endpoint(made, network),
+                endpoint(container, network),
                 gateway(network),
-                address_in(made, network),
+                address_in(container, network),
                 16,
-                mac(made),
+                mac(container),
             ),
             None => Default::default(),
         };
-        let chosen = joined.chosen.map_or_else(
+        let static_address = joined.static_address.map_or_else(
             || "null".to_owned(),
             |address| format!(r#"{{"IPv4Address":"{address}"}}"#),
         );
         put(
             out,
             format_args!(
-                r#"{}:{{"IPAMConfig":{chosen},"Links":null,"Aliases":null,"MacAddress":"{mac}","DriverOpts":null,"GwPriority":0,"NetworkID":"{}","EndpointID":"{endpoint}","Gateway":"{gateway}","IPAddress":"{address}","IPPrefixLen":{prefix},"IPv6Gateway":"","GlobalIPv6Address":"","GlobalIPv6PrefixLen":0,"DNSNames":null}}"#,
+                r#"{}:{{"IPAMConfig":{static_address},"Links":null,"Aliases":null,"MacAddress":"{mac}","DriverOpts":null,"GwPriority":0,"NetworkID":"{}","EndpointID":"{endpoint}","Gateway":"{gateway}","IPAddress":"{address}","IPPrefixLen":{prefix},"IPv6Gateway":"","GlobalIPv6Address":"","GlobalIPv6PrefixLen":0,"DNSNames":null}}"#,
                 quoted(&joined.name),
                 joined.id,
             ),
@@ -430,9 +439,9 @@ fn mount_point(volume: &str) -> String {
 }
 
 /// Renders host bindings, keyed by container port.
-fn by_port<T>(ports: &[T], shown: fn(&T) -> (&str, Value)) -> String {
+fn by_port<T>(ports: &[T], to_json: fn(&T) -> (&str, Value)) -> String {
     let mut all = BTreeMap::<&str, Vec<Value>>::new();
-    for (private, host) in ports.iter().map(shown) {
+    for (private, host) in ports.iter().map(to_json) {
         all.entry(private).or_default().push(host);
     }
     json!(all).to_string()
@@ -444,10 +453,10 @@ fn set<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     (!members.is_empty()).then(|| format!("{{{}}}", members.join(",")))
 }
 
-/// The id of a container's endpoint in a network.
-pub(super) fn endpoint(made: &Made, network: &Network) -> String {
+/// Returns the ID of a container's endpoint in a network.
+pub(super) fn endpoint(container: &Container, network: &Network) -> String {
     let of = u64::from_str_radix(&network.id[..15], 16).unwrap_or_default();
-    id(made.number, of)
+    id(container.number, of)
 }
 
 fn gateway(network: &Network) -> String {
@@ -455,25 +464,25 @@ fn gateway(network: &Network) -> String {
     subnet.map(|subnet| address(subnet, 1)).unwrap_or_default()
 }
 
-fn address_in(made: &Made, network: &Network) -> String {
-    let mut joined = made.networks.iter();
+fn address_in(container: &Container, network: &Network) -> String {
+    let mut joined = container.networks.iter();
     let joined = joined.find(|joined| joined.id == network.id);
     if let Some(address) = joined.and_then(|joined| joined.address) {
         return address.to_string();
     }
     let subnet = network.subnet.as_deref().unwrap_or_default();
-    address(subnet, made.number.max(2))
+    address(subnet, container.number.max(2))
 }
 
-/// An address in a subnet, by its number.
+/// Returns an address in a subnet, by its number.
 fn address(subnet: &str, number: u64) -> String {
     let mut parts = subnet.split(['.', '/']);
     let (one, two) = (parts.next().unwrap_or("10"), parts.next().unwrap_or("0"));
     format!("{one}.{two}.{}.{}", number >> 8 & 0xff, number & 0xff)
 }
 
-fn mac(made: &Made) -> String {
-    let digits = id(made.number, made.number ^ 4);
+fn mac(container: &Container) -> String {
+    let digits = id(container.number, container.number ^ 4);
     format!(
         "2a:{}:{}:{}:{}:{}",
         &digits[..2],
@@ -484,38 +493,42 @@ fn mac(made: &Made) -> String {
     )
 }
 
-fn state(made: &Made) -> String {
-    let text = |at: Option<i64>| at.map_or_else(|| NEVER.to_owned(), moment);
+fn state(container: &Container) -> String {
+    let text = |at: Option<i64>| at.map_or_else(|| NEVER.to_owned(), timestamp);
     format!(
         r#"{{"Status":"{}","Running":{},"Paused":{},"Restarting":false,"OOMKilled":false,"Dead":false,"Pid":{},"ExitCode":{},"Error":{},"StartedAt":"{}","FinishedAt":"{}"}}"#,
-        made.phase.name(),
-        made.phase.is_up(),
-        made.phase == Phase::Paused,
-        if made.phase.is_up() { 256 } else { 0 },
-        if made.phase.is_up() {
+        container.phase.name(),
+        container.phase.is_up(),
+        container.phase == Phase::Paused,
+        if container.phase.is_up() { 256 } else { 0 },
+        if container.phase.is_up() {
             0
         } else {
-            made.exit_code
+            container.exit_code
         },
-        quoted(&made.error),
-        text(made.started),
-        text(made.finished),
+        quoted(&container.error),
+        text(container.started),
+        text(container.finished),
     )
 }
 
-fn status(made: &Made, now: i64) -> String {
+fn status(container: &Container, now: i64) -> String {
     let ago = |from: Option<i64>| age(now - from.unwrap_or(now));
-    match made.phase {
+    match container.phase {
         Phase::Created => "Created".to_owned(),
-        Phase::Running => format!("Up {}{}", ago(made.started), health(made)),
-        Phase::Paused => format!("Up {} (Paused)", ago(made.started)),
-        Phase::Exited => format!("Exited ({}) {} ago", made.exit_code, ago(made.finished)),
+        Phase::Running => format!("Up {}{}", ago(container.started), health(container)),
+        Phase::Paused => format!("Up {} (Paused)", ago(container.started)),
+        Phase::Exited => format!(
+            "Exited ({}) {} ago",
+            container.exit_code,
+            ago(container.finished)
+        ),
     }
 }
 
 /// Returns the health suffix of a container's status.
-fn health(made: &Made) -> String {
-    match made.check.map(Check::health) {
+fn health(container: &Container) -> String {
+    match container.check.map(HealthCheck::health) {
         None => String::new(),
         Some("starting") => " (health: starting)".to_owned(),
         Some(health) => format!(" ({health})"),
@@ -538,7 +551,7 @@ fn age(nanos: i64) -> String {
     }
 }
 
-fn moment(nanos: i64) -> String {
+fn timestamp(nanos: i64) -> String {
     Timestamp::from_nanosecond(i128::from(nanos))
         .map_or_else(|_| NEVER.to_owned(), |at| at.to_string())
 }
@@ -597,7 +610,7 @@ mod tests {
     use super::{age, fill, id};
 
     #[test]
-    fn holes_are_filled() {
+    fn placeholders_are_substituted() {
         assert_eq!(
             fill("{\"a\":{{X}},\"b\":{}}\n", &[("X", "1")]),
             "{\"a\":1,\"b\":{}}"
@@ -612,10 +625,10 @@ mod tests {
     }
 
     #[test]
-    fn ages_read_as_dockers() {
-        let said = [0, 1, 59, 119, 3599, 3600, 7200, 400_000].map(|s| age(s * 1_000_000_000));
+    fn ages_match_docker_format() {
+        let ages = [0, 1, 59, 119, 3599, 3600, 7200, 400_000].map(|s| age(s * 1_000_000_000));
         assert_eq!(
-            said,
+            ages,
             [
                 "Less than a second",
                 "1 second",

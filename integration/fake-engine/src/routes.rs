@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use crate::containers::Filter;
-use crate::{Engine, Refused, render};
+use crate::{ApiError, Engine, render};
 
 /// A buffered request to the engine.
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ pub enum Said {
     /// A complete body.
     Whole(Bytes),
     /// A stream that lasts until the engine closes it.
-    Following(mpsc::Receiver<Bytes>),
+    Stream(mpsc::Receiver<Bytes>),
 }
 
 impl Body for Said {
@@ -51,7 +51,7 @@ impl Body for Said {
                 let bytes = std::mem::take(bytes);
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
-            Self::Following(lines) => lines
+            Self::Stream(lines) => lines
                 .poll_recv(cx)
                 .map(|line| line.map(|line| Ok(Frame::data(line)))),
         }
@@ -64,7 +64,7 @@ impl Body for Said {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Following(_) => SizeHint::default(),
+            Self::Stream(_) => SizeHint::default(),
         }
     }
 }
@@ -72,9 +72,9 @@ impl Body for Said {
 impl Engine {
     /// Handles a request and returns the response.
     #[must_use]
-    pub fn answer(&self, asked: &Asked) -> Response<Said> {
-        let mut reply = self
-            .route(asked)
+    pub fn answer(&self, request: &Asked) -> Response<Said> {
+        let mut response = self
+            .route(request)
             .unwrap_or_else(|(status, message)| error(status, &message));
         for (name, value) in [
             ("Api-Version", "1.51"),
@@ -82,38 +82,38 @@ impl Engine {
             ("Ostype", "linux"),
             ("Server", "Docker/28.5.2+dfsg4 (linux)"),
         ] {
-            reply
+            response
                 .headers_mut()
                 .insert(name, HeaderValue::from_static(value));
         }
-        reply
+        response
     }
 
-    fn route(&self, asked: &Asked) -> Result<Response<Said>, Refused> {
-        let query = asked.query.as_str();
-        let path = unversioned(&asked.path);
+    fn route(&self, request: &Asked) -> Result<Response<Said>, ApiError> {
+        let query = request.query.as_str();
+        let path = unversioned(&request.path);
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let get = asked.method == Method::GET;
-        let post = asked.method == Method::POST;
+        let get = request.method == Method::GET;
+        let post = request.method == Method::POST;
         Ok(match parts.as_slice() {
             ["_ping"] => ping(),
             ["version"] if get => json(200, render::VERSION),
             ["info"] if get => json(200, self.info()),
-            ["images", ..] => self.image(asked, &parts)?,
-            ["networks", ..] => self.network(asked, &parts)?,
-            ["volumes", ..] => self.volume(asked, &parts)?,
+            ["images", ..] => self.image(request, &parts)?,
+            ["networks", ..] => self.network(request, &parts)?,
+            ["volumes", ..] => self.volume(request, &parts)?,
             ["system", "df"] if get && query == "type=volume" => json(200, self.volume_usage()),
             // With `until`, only past events are returned: no caller passes a time in the future.
             ["events"] if get && value(query, "until").is_some() => {
-                text(200, "application/json", self.remembered(since(query)))
+                text(200, "application/json", self.buffered_events(since(query)))
             }
-            ["events"] if get => following(self.follow(since(query))),
+            ["events"] if get => stream(self.subscribe(since(query))),
             ["containers", "json"] if get => json(200, self.list(&filter(query))),
             ["containers", "create"] if post => {
-                let id = self.create(value(query, "name").as_deref(), &parsed(&asked.body)?)?;
+                let id = self.create(value(query, "name").as_deref(), &parsed(&request.body)?)?;
                 json(201, format!("{{\"Id\":\"{id}\",\"Warnings\":[]}}\n"))
             }
-            ["containers", id] if asked.method == Method::DELETE => {
+            ["containers", id] if request.method == Method::DELETE => {
                 self.remove(id, flag(query, "force"), flag(query, "v"))?;
                 empty(204)
             }
@@ -129,26 +129,26 @@ impl Engine {
                 archive(self.read_archive(id, &path)?)
             }
             ["containers", id, "archive"] => {
-                self.write_archive(id, &asked.body)?;
+                self.write_archive(id, &request.body)?;
                 empty(200)
             }
             ["containers", id, "update"] if post => {
-                self.update(id, &parsed(&asked.body)?)?;
+                self.update(id, &parsed(&request.body)?)?;
                 json(200, "{\"Warnings\":null}\n")
             }
             ["containers", id, "wait"] if post => {
                 let condition = value(query, "condition").unwrap_or_default();
-                following(self.wait(id, &condition)?)
+                stream(self.wait(id, &condition)?)
             }
-            _ => return Err(no_such_page()),
+            _ => return Err(page_not_found()),
         })
     }
 
-    fn network(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
-        Ok(match (&asked.method, parts) {
+    fn network(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+        Ok(match (&request.method, parts) {
             (&Method::GET, [_]) => json(200, self.list_networks()),
             (&Method::POST, [_, "create"]) => {
-                let id = self.create_network(&parsed(&asked.body)?)?;
+                let id = self.create_network(&parsed(&request.body)?)?;
                 json(201, format!("{{\"Id\":\"{id}\",\"Warning\":\"\"}}\n"))
             }
             (&Method::GET, [_, id]) => json(200, self.inspect_network(id)?),
@@ -157,41 +157,43 @@ impl Engine {
                 empty(204)
             }
             (&Method::POST, [_, id, "connect"]) => {
-                self.connect(id, &parsed(&asked.body)?)?;
+                self.connect(id, &parsed(&request.body)?)?;
                 empty(200)
             }
             (&Method::POST, [_, id, "disconnect"]) => {
-                self.disconnect(id, &parsed(&asked.body)?)?;
+                self.disconnect(id, &parsed(&request.body)?)?;
                 empty(200)
             }
-            _ => return Err(no_such_page()),
+            _ => return Err(page_not_found()),
         })
     }
 
-    fn volume(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
-        Ok(match (&asked.method, parts) {
+    fn volume(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+        Ok(match (&request.method, parts) {
             (&Method::GET, [_]) => json(200, self.list_volumes()),
-            (&Method::POST, [_, "create"]) => json(201, self.create_volume(&parsed(&asked.body)?)),
+            (&Method::POST, [_, "create"]) => {
+                json(201, self.create_volume(&parsed(&request.body)?))
+            }
             (&Method::GET, [_, name]) => json(200, self.inspect_volume(name)?),
             (&Method::DELETE, [_, name]) => {
-                self.remove_volume(name, flag(&asked.query, "force"))?;
+                self.remove_volume(name, flag(&request.query, "force"))?;
                 empty(204)
             }
-            _ => return Err(no_such_page()),
+            _ => return Err(page_not_found()),
         })
     }
 
     /// Routes an image request. Image names may contain slashes.
-    fn image(&self, asked: &Asked, parts: &[&str]) -> Result<Response<Said>, Refused> {
-        let query = asked.query.as_str();
+    fn image(&self, request: &Asked, parts: &[&str]) -> Result<Response<Said>, ApiError> {
+        let query = request.query.as_str();
         let given = |name: &str| value(query, name).unwrap_or_default();
         let name = |rest: &[&str]| {
             let name = rest.join("/");
             percent_decode_str(&name).decode_utf8_lossy().into_owned()
         };
-        Ok(match (&asked.method, parts) {
+        Ok(match (&request.method, parts) {
             (&Method::GET, [_, "json"]) => json(200, self.list_images()),
-            (&Method::POST, [_, "load"]) => json(200, self.load_images(&asked.body)?),
+            (&Method::POST, [_, "load"]) => json(200, self.load_images(&request.body)?),
             (&Method::POST, [_, "create"]) if given("fromSrc") == "-" => {
                 let changes = values(query, "changes");
                 json(
@@ -201,8 +203,8 @@ impl Engine {
             }
             (&Method::POST, [_, "create"]) => {
                 let image = given("fromImage");
-                let why = "repository does not exist or may require 'docker login'";
-                return Err((404, format!("pull access denied for {image}, {why}")));
+                let reason = "repository does not exist or may require 'docker login'";
+                return Err((404, format!("pull access denied for {image}, {reason}")));
             }
             (&Method::GET, [_, "get"]) => {
                 let names = values(query, "names");
@@ -218,12 +220,12 @@ impl Engine {
             (&Method::DELETE, [_, rest @ ..]) => {
                 json(200, self.remove_image(&name(rest), flag(query, "force"))?)
             }
-            _ => return Err(no_such_page()),
+            _ => return Err(page_not_found()),
         })
     }
 }
 
-fn no_such_page() -> Refused {
+fn page_not_found() -> ApiError {
     (404, "page not found".to_owned())
 }
 
@@ -295,23 +297,23 @@ fn filter(query: &str) -> Filter {
     }
 }
 
-fn parsed(body: &[u8]) -> Result<Value, Refused> {
+fn parsed(body: &[u8]) -> Result<Value, ApiError> {
     serde_json::from_slice(body).map_err(|error| (400, error.to_string()))
 }
 
 fn ping() -> Response<Said> {
-    let mut reply = text(200, "text/plain; charset=utf-8", "OK");
+    let mut response = text(200, "text/plain; charset=utf-8", "OK");
     for (name, value) in [
         ("Builder-Version", "2"),
         ("Cache-Control", "no-cache, no-store, must-revalidate"),
         ("Pragma", "no-cache"),
         ("Swarm", "inactive"),
     ] {
-        reply
+        response
             .headers_mut()
             .insert(name, HeaderValue::from_static(value));
     }
-    reply
+    response
 }
 
 fn json(status: u16, body: impl Into<Bytes>) -> Response<Said> {
@@ -323,24 +325,24 @@ fn archive(body: Bytes) -> Response<Said> {
 }
 
 fn text(status: u16, kind: &'static str, body: impl Into<Bytes>) -> Response<Said> {
-    let mut reply = empty(status);
-    *reply.body_mut() = Said::Whole(body.into());
-    reply
+    let mut response = empty(status);
+    *response.body_mut() = Said::Whole(body.into());
+    response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    reply
+    response
 }
 
 fn empty(status: u16) -> Response<Said> {
-    let mut reply = Response::new(Said::Whole(Bytes::new()));
-    *reply.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
-    reply
+    let mut response = Response::new(Said::Whole(Bytes::new()));
+    *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
+    response
 }
 
-fn following(lines: mpsc::Receiver<Bytes>) -> Response<Said> {
-    let mut reply = Response::new(Said::Following(lines));
-    reply
+fn stream(lines: mpsc::Receiver<Bytes>) -> Response<Said> {
+    let mut response = Response::new(Said::Stream(lines));
+    response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    reply
+    response
 }

@@ -19,16 +19,18 @@ impl Engine {
 
     /// Makes its switches look like those of a release that did not record their image.
     pub fn outdate_switches(&self) {
-        for made in self.lock().containers.values_mut() {
-            made.labels.retain(|(name, _)| name != labels::SWITCH_IMAGE);
+        for container in self.lock().containers.values_mut() {
+            container
+                .labels
+                .retain(|(name, _)| name != labels::SWITCH_IMAGE);
         }
     }
 
-    /// Returns true if the container with this id is a switch.
+    /// Returns true if the container with this ID is a switch.
     pub fn is_switch(&self, id: &str) -> bool {
         let state = self.lock();
-        let made = state.containers.get(id);
-        made.is_some_and(|made| made.configuration.is_some())
+        let container = state.containers.get(id);
+        container.is_some_and(|container| container.configuration.is_some())
     }
 
     /// Sends one protocol line to a switch and returns its response. `None` if the container is not a running switch or
@@ -37,7 +39,7 @@ impl Engine {
         let order = serde_json::from_str(line).ok()?;
         let mut state = self.lock();
         let switch = state.containers.get_mut(id);
-        let switch = switch.filter(|made| made.phase.is_up())?;
+        let switch = switch.filter(|container| container.phase.is_up())?;
         let known = switch.configuration.as_mut()?;
         if let Order::Configure(new) = order
             && new.revision >= known.revision

@@ -17,22 +17,22 @@ fn engine() -> Engine {
 }
 
 /// Sends a request such as `POST /networks/create {"Name":"front"}`. Returns the status and the body.
-fn ask(engine: &Engine, request: &str) -> (u16, String) {
+fn send(engine: &Engine, request: &str) -> (u16, String) {
     let mut words = request.splitn(3, ' ');
     let method = Method::from_bytes(words.next().unwrap_or_default().as_bytes());
     let target = words.next().unwrap_or_default();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let asked = Asked {
+    let parsed = Asked {
         method: method.expect("a method"),
         path: path.to_owned(),
         query: query.to_owned(),
         body: Bytes::from(words.next().unwrap_or_default().to_owned()),
     };
-    let reply = engine.answer(&asked);
-    let status = reply.status().as_u16();
-    match reply.into_body() {
+    let response = engine.answer(&parsed);
+    let status = response.status().as_u16();
+    match response.into_body() {
         Said::Whole(body) => (status, String::from_utf8_lossy(&body).into_owned()),
-        Said::Following(_) => (status, String::new()),
+        Said::Stream(_) => (status, String::new()),
     }
 }
 
@@ -41,7 +41,7 @@ fn ask(engine: &Engine, request: &str) -> (u16, String) {
 fn check(engine: &Engine, table: &str) {
     for line in table.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (request, expected) = line.split_once(" -> ").expect("an arrow");
-        let (status, body) = ask(engine, request);
+        let (status, body) = send(engine, request);
         let body = without_ids(&body);
         let (wanted, words) = expected.split_once(' ').unwrap_or((expected, ""));
         assert!(
@@ -67,11 +67,11 @@ fn without_ids(text: &str) -> String {
     shown
 }
 
-/// The kinds and actions of all events.
+/// Returns the kinds and actions of all events.
 fn events(engine: &Engine) -> String {
-    let told = engine.remembered(None);
-    let told = String::from_utf8_lossy(&told).into_owned();
-    let lines = told.lines().map(|line| {
+    let output = engine.buffered_events(None);
+    let output = String::from_utf8_lossy(&output).into_owned();
+    let lines = output.lines().map(|line| {
         let event: serde_json::Value = serde_json::from_str(line).expect("an event");
         let text = |name: &str| event[name].as_str().unwrap_or_default().to_owned();
         format!("{} {}", text("Type"), text("Action"))
@@ -80,7 +80,7 @@ fn events(engine: &Engine) -> String {
 }
 
 #[test]
-fn a_network_goes_when_nothing_runs_in_it() {
+fn network_with_active_endpoints_cannot_be_removed() {
     let engine = engine();
     check(
         &engine,
@@ -115,7 +115,7 @@ fn a_network_goes_when_nothing_runs_in_it() {
 }
 
 #[test]
-fn containers_come_into_networks_and_leave_them() {
+fn containers_connect_and_disconnect() {
     check(
         &engine(),
         r#"
@@ -136,7 +136,7 @@ fn containers_come_into_networks_and_leave_them() {
 }
 
 #[test]
-fn addresses_are_given_away_once() {
+fn subnets_are_allocated_once() {
     let engine = engine();
     check(
         &engine,
@@ -145,20 +145,20 @@ fn addresses_are_given_away_once() {
         POST /networks/create {"Name":"b","IPAM":{"Config":[{"Subnet":"10.1.0.0/16"}]}} -> 403 Pool overlaps with other one
         "#,
     );
-    let mut made = 0;
-    while ask(
+    let mut created = 0;
+    while send(
         &engine,
-        &format!("POST /networks/create {{\"Name\":\"n{made}\"}}"),
+        &format!("POST /networks/create {{\"Name\":\"n{created}\"}}"),
     )
     .0 == 201
     {
-        made += 1;
+        created += 1;
     }
-    assert_eq!(made, 30);
+    assert_eq!(created, 30);
 }
 
 #[test]
-fn a_volume_stays_as_long_as_a_container_has_it() {
+fn volume_in_use_cannot_be_removed() {
     let engine = engine();
     check(
         &engine,
@@ -191,7 +191,7 @@ fn a_port_has_one_container_at_a_time() {
     };
     for (name, port) in [("web", "8080"), ("site", "8080"), ("any", "")] {
         let request = format!("POST /containers/create?name={name} {}", body(port));
-        assert_eq!(ask(&engine, &request).0, 201);
+        assert_eq!(send(&engine, &request).0, 201);
     }
     check(
         &engine,
@@ -208,7 +208,7 @@ fn a_port_has_one_container_at_a_time() {
 }
 
 #[test]
-fn an_image_goes_with_its_last_name() {
+fn image_is_removed_with_its_last_tag() {
     let engine = engine();
     check(
         &engine,
@@ -230,7 +230,7 @@ fn an_image_goes_with_its_last_name() {
 }
 
 #[test]
-fn images_go_from_engine_to_engine() {
+fn saved_images_load_on_another_engine() {
     let (one, other) = (engine(), engine());
     check(
         &one,
@@ -241,7 +241,7 @@ fn images_go_from_engine_to_engine() {
         .into_iter()
         .find(|image| image.tags == ["it:1"]);
     let id = id.expect("the image").id;
-    let (_, archive) = ask(&one, &format!("GET /images/{id}/get"));
+    let (_, archive) = send(&one, &format!("GET /images/{id}/get"));
     check(
         &other,
         &format!("POST /images/load {archive} -> 200 Loaded image ID: sha256:ID"),
@@ -252,7 +252,7 @@ fn images_go_from_engine_to_engine() {
             .iter()
             .any(|image| image.id == id && image.tags.is_empty())
     );
-    let (_, archive) = ask(&one, "GET /images/it:1/get");
+    let (_, archive) = send(&one, "GET /images/it:1/get");
     check(
         &other,
         &format!("POST /images/load {archive} -> 200 Loaded image: it:1"),

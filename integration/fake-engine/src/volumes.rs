@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::{Engine, Made, Refused, State, pairs, render, text};
+use crate::{ApiError, Container, Engine, State, pairs, render, text};
 
 /// The label of anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -19,9 +19,9 @@ pub struct Volume {
     pub(super) options: Option<Vec<(String, String)>>,
     /// Its contents.
     pub data: String,
-    /// Set once a container has run with it. Every container writes something.
+    /// True once a container has run with it. Every container writes something.
     pub was_used: bool,
-    /// Set once a container that mounts it has been renamed.
+    /// True once a container that mounts it has been renamed.
     pub has_renamed_user: bool,
     /// The creation time in nanoseconds since 1970, which distinguishes volumes that reuse a name.
     pub created_nanos: i64,
@@ -51,7 +51,7 @@ impl Engine {
         format!("{{\"Volumes\":[{}],\"Warnings\":null}}\n", items.join(","))
     }
 
-    /// The response to `GET /system/df?type=volume`.
+    /// Returns the response to `GET /system/df?type=volume`.
     pub(super) fn volume_usage(&self) -> String {
         let state = self.lock();
         let measured = state.volumes.values().map(|volume| {
@@ -64,7 +64,7 @@ impl Engine {
         format!("{{\"Volumes\":[{}]}}\n", items.join(","))
     }
 
-    pub(super) fn inspect_volume(&self, name: &str) -> Result<String, Refused> {
+    pub(super) fn inspect_volume(&self, name: &str) -> Result<String, ApiError> {
         let state = self.lock();
         let volume = state.volumes.get(name).ok_or_else(|| missing(name))?;
         Ok(render::volume(volume))
@@ -80,23 +80,23 @@ impl Engine {
             options: given(&body["DriverOpts"]),
             ..Volume::default()
         };
-        let name = state.have_volume(wanted);
+        let name = state.ensure_volume(wanted);
         render::volume(&state.volumes[&name])
     }
 
-    pub(super) fn remove_volume(&self, name: &str, force: bool) -> Result<(), Refused> {
+    pub(super) fn remove_volume(&self, name: &str, force: bool) -> Result<(), ApiError> {
         let mut state = self.lock();
         if !state.volumes.contains_key(name) {
             return if force { Ok(()) } else { Err(missing(name)) };
         }
-        let users = state.users(name).map(|made| made.id.clone());
+        let users = state.users(name).map(|container| container.id.clone());
         let users: Vec<_> = users.collect();
         if !users.is_empty() {
             let users = users.join(", ");
-            let why = format!("remove {name}: volume is in use - [{users}]");
-            return Err((409, why));
+            let reason = format!("remove {name}: volume is in use - [{users}]");
+            return Err((409, reason));
         }
-        state.take_volume(name);
+        state.destroy_volume(name);
         Ok(())
     }
 }
@@ -122,26 +122,26 @@ impl State {
         let targets = body["Volumes"].as_object().into_iter().flatten();
         let named = binds.chain(mounts).map(|mount| (mount, true));
         let unnamed = targets.map(|(target, _)| ((String::new(), target.clone(), None), false));
-        let mut made = Vec::new();
+        let mut mounted = Vec::new();
         for ((name, target, labels), is_named) in named.chain(unnamed) {
             let wanted = Volume {
                 name,
                 labels,
                 ..Volume::default()
             };
-            made.push(Mount {
-                volume: self.have_volume(wanted),
+            mounted.push(Mount {
+                volume: self.ensure_volume(wanted),
                 target,
                 is_named,
             });
         }
-        made
+        mounted
     }
 
     /// Emits a mount or unmount event for each volume of a container.
     pub(super) fn mount_events(&mut self, container: &str, action: &str) {
-        let made = self.containers.get(container);
-        let mounts = made.map(|made| made.mounts.clone()).unwrap_or_default();
+        let entry = self.containers.get(container);
+        let mounts = entry.map(|entry| entry.mounts.clone()).unwrap_or_default();
         for mount in mounts {
             let mut attributes = vec![("container", container), ("driver", "local")];
             if action == "mount" {
@@ -167,13 +167,13 @@ impl State {
             let is_anonymous =
                 labels.is_some_and(|labels| labels.iter().any(|(key, _)| key == ANONYMOUS));
             if is_anonymous && self.users(name).next().is_none() {
-                self.take_volume(name);
+                self.destroy_volume(name);
             }
         }
     }
 
     /// Creates a volume unless it exists. Returns its name.
-    fn have_volume(&mut self, mut wanted: Volume) -> String {
+    fn ensure_volume(&mut self, mut wanted: Volume) -> String {
         if wanted.name.is_empty() {
             wanted.name = self.fresh_id();
             let anonymous = (ANONYMOUS.to_owned(), String::new());
@@ -188,18 +188,20 @@ impl State {
         name
     }
 
-    fn take_volume(&mut self, name: &str) {
+    fn destroy_volume(&mut self, name: &str) {
         self.volumes.remove(name);
         self.event("volume", "destroy", name, &[("driver", "local")]);
     }
 
     /// Returns the containers that mount a volume.
-    fn users(&self, volume: &str) -> impl Iterator<Item = &Made> {
-        let has_it = move |made: &&Made| made.mounts.iter().any(|mount| mount.volume == volume);
+    fn users(&self, volume: &str) -> impl Iterator<Item = &Container> {
+        let has_it = move |container: &&Container| {
+            container.mounts.iter().any(|mount| mount.volume == volume)
+        };
         self.containers.values().filter(has_it)
     }
 }
 
-fn missing(name: &str) -> Refused {
+fn missing(name: &str) -> ApiError {
     (404, format!("get {name}: no such volume"))
 }

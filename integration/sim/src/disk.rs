@@ -7,13 +7,13 @@ use raft_store::Bytewise;
 use raft_store::sim::SimulatedFile;
 
 use crate::faults::Effect;
-use crate::steps::{Life, Steps};
+use crate::steps::{Incarnation, Steps};
 
 /// A file opened by one incarnation of a manager.
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) file: Arc<SimulatedFile>,
-    pub(super) life: Arc<Life>,
+    pub(super) incarnation: Arc<Incarnation>,
     pub(super) steps: Arc<Steps>,
 }
 
@@ -35,7 +35,7 @@ impl OpenFile {
     }
 
     fn is_alive(&self) -> io::Result<()> {
-        if self.life.is_over() {
+        if self.incarnation.is_over() {
             return Err(io::Error::other("the manager has died"));
         }
         Ok(())

@@ -67,7 +67,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The effects that every long run of seeds with this many managers must have.
+    /// Returns the effects that every long run of seeds with this many managers must have.
     #[must_use]
     pub fn expected(managers: usize) -> Vec<Self> {
         let mut expected = vec![
@@ -158,7 +158,7 @@ impl FaultLog {
         self.lock().blackouts.push(now());
     }
 
-    /// All outages of hosts, and the times of all blackouts.
+    /// Returns all outages of hosts, and the times of all blackouts.
     pub(super) fn outages(&self) -> (Vec<Outage>, Vec<Duration>) {
         let state = self.lock();
         (state.outages.clone(), state.blackouts.clone())
@@ -169,7 +169,7 @@ impl FaultLog {
     }
 }
 
-/// The time since 1970, as engines record it.
+/// Returns the time since 1970, as engines record it.
 fn now() -> Duration {
     clock::now().as_duration().unsigned_abs()
 }

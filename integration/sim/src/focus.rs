@@ -59,8 +59,8 @@ impl Focus {
         if seed < FIRST_FOCUSED_SEED {
             return None;
         }
-        let mut dice = Dice::new(seed.rotate_left(32));
-        let subject = one_of(&mut dice, &[Containers, Networks, Volumes, Images]);
+        let mut rng = Dice::new(seed.rotate_left(32));
+        let subject = one_of(&mut rng, &[Containers, Networks, Volumes, Images]);
         let faults = [
             LateRequests,
             LostResponses,
@@ -72,8 +72,8 @@ impl Focus {
         ];
         Some(Self {
             subject: if has_services { Services } else { subject },
-            frequent: [(); 2].map(|()| one_of(&mut dice, &faults)),
-            offset: dice.roll(),
+            frequent: [(); 2].map(|()| one_of(&mut rng, &faults)),
+            offset: rng.roll(),
         })
     }
 
@@ -83,9 +83,9 @@ impl Focus {
     }
 
     /// Adds the frequent faults to the rates of the engines.
-    pub(super) fn raise(self, mut rates: Rates, dice: &mut Dice) -> Rates {
+    pub(super) fn raise(self, mut rates: Rates, rng: &mut Dice) -> Rates {
         for fault in self.frequent {
-            let more = MOST_AFFECTED / 3 + dice.below(MOST_AFFECTED * 2 / 3);
+            let more = MOST_AFFECTED / 3 + rng.below(MOST_AFFECTED * 2 / 3);
             match fault {
                 Frequent::LateRequests => rates.late += more,
                 Frequent::LostResponses => rates.reply_lost += more,
@@ -100,7 +100,7 @@ impl Focus {
         rates
     }
 
-    /// The indices of the names that clients use, out of `all` names: a third of them, rounded up.
+    /// Returns the indices of the names that clients use, out of `all` names: a third of them, rounded up.
     pub(super) fn names(self, all: usize) -> Range<usize> {
         let count = all.div_ceil(3);
         let first = self.offset % (all - count + 1) as u64;
@@ -110,7 +110,7 @@ impl Focus {
 }
 
 /// Draws one element.
-pub(super) fn one_of<T: Copy>(dice: &mut Dice, all: &[T]) -> T {
-    let number = dice.below(all.len() as u64);
+pub(super) fn one_of<T: Copy>(rng: &mut Dice, all: &[T]) -> T {
+    let number = rng.below(all.len() as u64);
     all[usize::try_from(number).unwrap_or_default()]
 }

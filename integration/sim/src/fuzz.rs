@@ -11,11 +11,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::seed::{beginning, serving};
-use crate::world::{Shape, World};
+use crate::seed::{serving, start_time};
+use crate::world::{World, WorldConfig};
 
 /// The read and write timeout, long enough for any request that does not block.
-const STAY: Duration = Duration::from_millis(100);
+const IO_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The requests that give the cluster one object of each kind.
 const OBJECTS: [(&str, &str); 7] = [
@@ -45,8 +45,8 @@ pub struct Exposed {
 impl Exposed {
     /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the service `api`.
     pub async fn start() -> Result<Self, String> {
-        let _clock = clock::simulate(beginning(), 0);
-        let world = World::new(Shape {
+        let _clock = clock::simulate(start_time(), 0);
+        let world = World::new(WorldConfig {
             seed: 1,
             engines: 2,
             cpus: 4,
@@ -71,26 +71,28 @@ impl Exposed {
     pub async fn send(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.inputs += 1;
         let _clock = clock::simulate(self.now, self.inputs);
-        let mut end = self.client.world.enter("fuzzer").ok_or("nobody serves")?;
+        let mut end = self.client.world.connect("fuzzer").ok_or("nobody serves")?;
         // The manager may hang up or stay silent.
-        let _ = timeout(STAY, end.write_all(bytes)).await;
-        let _ = timeout(STAY, end.read_to_end(&mut Vec::new())).await;
+        let _ = timeout(IO_TIMEOUT, end.write_all(bytes)).await;
+        let _ = timeout(IO_TIMEOUT, end.read_to_end(&mut Vec::new())).await;
         drop(end);
-        let answer = self.client.ask(Method::GET, "/_ping", Value::Null).await;
+        let response = self.client.send(Method::GET, "/_ping", Value::Null).await;
         self.now = clock::now();
         match self.client.world.panics().pop() {
             Some(panic) => Err(panic),
-            None if answer.is(200) => Ok(()),
-            None => Err(answer.in_words()),
+            None if response.is(200) => Ok(()),
+            None => Err(response.summary()),
         }
     }
 }
 
 async fn post(client: &Client, target: &str, body: &str) -> Result<(), String> {
     let body = serde_json::from_str(body).map_err(|error| error.to_string())?;
-    let answer = client.ask(Method::POST, target, body).await;
-    let is_done = [200, 201, 204].into_iter().any(|status| answer.is(status));
+    let response = client.send(Method::POST, target, body).await;
+    let is_done = [200, 201, 204]
+        .into_iter()
+        .any(|status| response.is(status));
     is_done
         .then_some(())
-        .ok_or_else(|| format!("{target}: {}", answer.in_words()))
+        .ok_or_else(|| format!("{target}: {}", response.summary()))
 }

@@ -6,10 +6,10 @@ use fake_engine::checker::{Action, Operation, Outcome};
 
 /// The operations of all clients.
 #[derive(Debug, Default)]
-pub(super) struct History(Mutex<Kept>);
+pub(super) struct History(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct State {
     next: u64,
     operations: Vec<Operation>,
 }
@@ -17,22 +17,22 @@ struct Kept {
 impl History {
     /// Records the start of an operation and returns its index. The outcome is unknown until [`Self::end`].
     pub(super) fn begin(&self, action: Action) -> usize {
-        let mut kept = self.lock();
-        let begun = kept.tick();
-        kept.operations.push(Operation {
+        let mut state = self.lock();
+        let begun = state.tick();
+        state.operations.push(Operation {
             begun,
             ended: u64::MAX,
             action,
             outcome: Outcome::Unknown,
         });
-        kept.operations.len() - 1
+        state.operations.len() - 1
     }
 
     /// Records the outcome of an operation.
-    pub(super) fn end(&self, place: usize, outcome: Outcome) {
-        let mut kept = self.lock();
-        let ended = kept.tick();
-        if let Some(operation) = kept.operations.get_mut(place) {
+    pub(super) fn end(&self, index: usize, outcome: Outcome) {
+        let mut state = self.lock();
+        let ended = state.tick();
+        if let Some(operation) = state.operations.get_mut(index) {
             operation.ended = ended;
             operation.outcome = outcome;
         }
@@ -48,12 +48,12 @@ impl History {
         self.lock().operations.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl State {
     fn tick(&mut self) -> u64 {
         self.next += 1;
         self.next

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use fake_engine::Made;
-use fake_engine::checker::retention::Kept;
+use fake_engine::Container;
+use fake_engine::checker::retention::RetainedContainer;
 use flotilla_model::inventory::superseded;
 use flotilla_runtime::clock;
 use flotilla_state::{Cluster, Replaced};
@@ -15,18 +15,18 @@ use jiff::SignedDuration;
 use crate::world::World;
 
 /// An expired container is removed within this time.
-const REMOVAL: SignedDuration = SignedDuration::from_secs(10);
+const REMOVAL_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
 
 /// The rescheduling history, collected from the committed states.
 #[derive(Debug, Default)]
-pub(super) struct Lineage(Mutex<Known>);
+pub(super) struct Lineage(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct State {
     /// The original ID of each container.
     first_ids: BTreeMap<String, String>,
     /// The containers that were ever stopped and kept.
-    kept: BTreeSet<String>,
+    retained: BTreeSet<String>,
     /// The containers that a user may have started or renamed while they were kept.
     taken_over: BTreeSet<String>,
 }
@@ -44,13 +44,13 @@ impl Lineage {
                 known.first_ids.insert(id, first.clone());
             }
         }
-        let kept = records(now).filter(|record| record.since.is_some());
+        let retained = records(now).filter(|record| record.since.is_some());
         known
-            .kept
-            .extend(kept.map(|record| record.container.to_string()));
+            .retained
+            .extend(retained.map(|record| record.container.to_string()));
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -69,20 +69,20 @@ impl World {
     /// Returns the ID that the checker uses. A retained container gets a distinct one, because its replacement has
     /// taken over its identity.
     pub(super) fn checked_id(&self, id: &str) -> String {
-        let is_kept = self.lineage.lock().kept.contains(id);
-        match is_kept {
+        let is_retained = self.lineage.lock().retained.contains(id);
+        match is_retained {
             true => format!("kept-{id}"),
             false => self.first_id(id),
         }
     }
 
-    /// Returns true if a request names a kept container. `takes_over` is true for a start or a rename.
-    pub(super) fn reaches_kept(&self, request: &str, takes_over: bool) -> bool {
+    /// Returns true if a request names a retained container. `takes_over` is true for a start or a rename.
+    pub(super) fn targets_retained(&self, request: &str, takes_over: bool) -> bool {
         let seen = self.seen();
         let renamed = self.hosts.iter().flat_map(|host| host.engine.containers());
-        let renamed = renamed.filter(|made| self.is_kept(made, &seen));
-        let named = renamed.filter(|made| request.contains(&format!("/{}/", made.name)));
-        let ids: Vec<_> = named.map(|made| made.id).collect();
+        let renamed = renamed.filter(|container| self.is_retained(container, &seen));
+        let named = renamed.filter(|container| request.contains(&format!("/{}/", container.name)));
+        let ids: Vec<_> = named.map(|container| container.id).collect();
         let is_any = !ids.is_empty();
         if takes_over {
             self.lineage.lock().taken_over.extend(ids);
@@ -91,34 +91,35 @@ impl World {
     }
 
     /// Returns true if a container has the name of a kept one, and the cluster has decided to keep it.
-    pub(super) fn is_kept(&self, made: &Made, seen: &Cluster) -> bool {
-        superseded::name_before(&made.name).is_some()
-            && (self.lineage.lock().kept.contains(&made.id) || record_of(seen, &made.id).is_some())
+    pub(super) fn is_retained(&self, container: &Container, seen: &Cluster) -> bool {
+        superseded::name_before(&container.name).is_some()
+            && (self.lineage.lock().retained.contains(&container.id)
+                || record_of(seen, &container.id).is_some())
     }
 
-    /// The kept containers of the cluster's nodes that no user has taken over.
-    pub(super) fn kept(&self, seen: &Cluster) -> Vec<Kept> {
+    /// Returns the retained containers of the cluster's nodes that no user has taken over.
+    pub(super) fn retained(&self, seen: &Cluster) -> Vec<RetainedContainer> {
         let known = self.lineage.lock();
         let retention = SignedDuration::try_from(seen.policy().keep_replaced);
         let limit = retention
             .unwrap_or(SignedDuration::MAX)
-            .saturating_add(REMOVAL);
+            .saturating_add(REMOVAL_TIMEOUT);
         let mut all = Vec::new();
         for host in &self.hosts {
             let node = seen.nodes().find(|node| node.name.as_str() == host.name);
-            for made in host.engine.containers() {
-                let since = record_of(seen, &made.id).and_then(|record| record.since);
-                let is_users = since.is_none() && known.taken_over.contains(&made.id);
-                if node.is_some() && known.kept.contains(&made.id) && !is_users {
-                    all.push(Kept {
+            for container in host.engine.containers() {
+                let since = record_of(seen, &container.id).and_then(|record| record.since);
+                let is_users = since.is_none() && known.taken_over.contains(&container.id);
+                if node.is_some() && known.retained.contains(&container.id) && !is_users {
+                    all.push(RetainedContainer {
                         node: host.name.clone(),
-                        is_renamed: superseded::name_before(&made.name).is_some(),
-                        is_up: made.phase.is_up(),
-                        restarts: made.restart != "no",
+                        is_renamed: superseded::name_before(&container.name).is_some(),
+                        is_up: container.phase.is_up(),
+                        restarts: container.restart != "no",
                         expires: since.is_some(),
                         is_overdue: since
                             .is_some_and(|since| clock::now().duration_since(since) > limit),
-                        name: made.name,
+                        name: container.name,
                     });
                 }
             }

@@ -58,7 +58,7 @@ impl Condition {
         }
     }
 
-    /// A description for the trace.
+    /// Returns a description for the trace.
     pub(super) fn describe(self) -> String {
         match self {
             Self::Clear => "works".to_owned(),
@@ -82,13 +82,13 @@ pub(super) struct Link {
 #[derive(Debug)]
 struct State {
     condition: Condition,
-    dice: Dice,
+    rng: Dice,
 }
 
 impl Link {
-    pub(super) fn new(host: String, dice: Dice, steps: Arc<Steps>) -> Self {
+    pub(super) fn new(host: String, rng: Dice, steps: Arc<Steps>) -> Self {
         let condition = Condition::Clear;
-        let state = Mutex::new(State { condition, dice });
+        let state = Mutex::new(State { condition, rng });
         Self { host, state, steps }
     }
 
@@ -113,7 +113,7 @@ impl Link {
             Condition::Cut => None,
             Condition::DropsRequests if direction == Direction::ToHost => None,
             Condition::DropsResponses if direction == Direction::ToManager => None,
-            Condition::Lossy(percent) if state.dice.below(100) < percent => None,
+            Condition::Lossy(percent) if state.rng.below(100) < percent => None,
             Condition::Slow(round_trip) => Some(round_trip / 2),
             _ => return Some(Duration::ZERO),
         };
@@ -124,7 +124,7 @@ impl Link {
         travel
     }
 
-    /// The time after which lost data is first retransmitted.
+    /// Returns the time after which lost data is first retransmitted.
     pub(super) fn retransmission_timeout(&self) -> Duration {
         match self.condition() {
             Condition::Slow(round_trip) => MIN_RETRANSMISSION_TIMEOUT + round_trip,
@@ -165,7 +165,7 @@ mod tests {
         Arc::new(link)
     }
 
-    /// The milliseconds until `work` is done, if the link is repaired after 2.5 s.
+    /// Returns the milliseconds until `work` is done, if the link is repaired after 2.5 s.
     async fn millis(link: &Link, work: impl Future<Output = ()>) -> u128 {
         let began = clock::instant();
         let timed = async {
@@ -191,7 +191,7 @@ mod tests {
                 false => (host, manager),
             };
             let send = async {
-                from.write_all(b"hello").await.expect("is taken");
+                from.write_all(b"hello").await.expect("the write succeeds");
                 from.shutdown().await.expect("is closed");
                 let mut read = Vec::new();
                 to.read_to_end(&mut read).await.expect("arrives");

@@ -16,31 +16,31 @@ use raft_store::sim::Dice;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
 use crate::faults::{Effect, FaultLog};
-use crate::steps::Life;
+use crate::steps::Incarnation;
 use crate::world::World;
 
 /// The interval between membership checks.
-const UPKEEP: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The timeout of a membership change.
-const CHANGE: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The links between managers.
 #[derive(Debug)]
-pub(super) struct Ways(Mutex<State>);
+pub(super) struct PeerLinks(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    dice: Dice,
+    rng: Dice,
     /// The cut links, as (sender, receiver).
     cut: BTreeSet<(ManagerId, ManagerId)>,
     /// The percentage of messages that are lost. The same share is duplicated.
     faults: u64,
 }
 
-impl Ways {
+impl PeerLinks {
     pub(super) fn new(seed: u64) -> Self {
         Self(Mutex::new(State {
-            dice: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
+            rng: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
             cut: BTreeSet::new(),
             faults: 0,
         }))
@@ -75,7 +75,7 @@ impl Ways {
             return Vec::new();
         }
         let faults = state.faults;
-        let copies = match state.dice.below(100) {
+        let copies = match state.rng.below(100) {
             roll if roll < faults => 0,
             roll if roll < 2 * faults => 2,
             _ => 1,
@@ -84,7 +84,7 @@ impl Ways {
             log.count(Effect::DisturbedMessage);
         }
         let longest = if faults > 0 { 40 } else { 3 };
-        let delay = |_| Duration::from_millis(1 + state.dice.below(longest));
+        let delay = |_| Duration::from_millis(1 + state.rng.below(longest));
         (0..copies).map(delay).collect()
     }
 
@@ -95,15 +95,19 @@ impl Ways {
 
 impl World {
     /// Returns the transport for a manager's outgoing Raft messages.
-    pub(super) fn transport(self: &Arc<Self>, number: usize, life: &Arc<Life>) -> impl Transport {
-        let (world, life) = (Arc::downgrade(self), Arc::clone(life));
+    pub(super) fn transport(
+        self: &Arc<Self>,
+        number: usize,
+        incarnation: &Arc<Incarnation>,
+    ) -> impl Transport {
+        let (world, incarnation) = (Arc::downgrade(self), Arc::clone(incarnation));
         let from = self.member(number);
         move |message: Message| {
-            let Some(world) = world.upgrade().filter(|_| !life.is_over()) else {
+            let Some(world) = world.upgrade().filter(|_| !incarnation.is_over()) else {
                 return false;
             };
             let to = ManagerId::from_bytes(message.to.0);
-            for delay in world.ways.delays(from, to, &world.steps.faults) {
+            for delay in world.peer_links.delays(from, to, &world.steps.faults) {
                 let (message, carrier) = (message.clone(), Arc::clone(&world));
                 world.spawn(async move {
                     tokio::time::sleep(delay).await;
@@ -118,22 +122,22 @@ impl World {
     }
 
     /// Returns a manager's dialer for its peers.
-    pub(super) fn others_of(
+    pub(super) fn peer_dialer(
         self: &Arc<Self>,
         number: usize,
-        life: &Arc<Life>,
+        incarnation: &Arc<Incarnation>,
     ) -> Arc<dyn flotilla_transport::PeerDialer> {
-        Arc::new(Others {
+        Arc::new(Peers {
             world: Arc::downgrade(self),
             from: self.member(number),
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
         })
     }
 
     /// Removes replaced managers, and adds and promotes new ones, until the membership has converged.
-    pub(super) async fn keep_managers(self: Arc<Self>) {
-        while !self.is_complete() {
-            tokio::time::sleep(UPKEEP).await;
+    pub(super) async fn reconcile_members(self: Arc<Self>) {
+        while !self.has_full_membership() {
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.change_members(|status| next_changes(status, &self.members()))
                 .await;
         }
@@ -141,10 +145,10 @@ impl World {
 
     /// Replaces a manager by a new one. It is removed while it runs, or after it was lost with its disk.
     pub(super) async fn replace_manager(self: &Arc<Self>, number: usize, is_lost: bool) {
-        let (old, life) = (self.member(number), self.give_up(number));
+        let (old, incarnation) = (self.member(number), self.retire(number));
         let how = if is_lost { "lost" } else { "removed" };
         self.steps
-            .tell(format!("manager {} is {how} for good", number + 1));
+            .print(format!("manager {} is {how} for good", number + 1));
         if !is_lost {
             let member = MemberId(*old.as_bytes());
             // A leader does not remove itself.
@@ -152,13 +156,13 @@ impl World {
                 Vec::from_iter((status.member != member).then_some(Change::Remove(member)))
             };
             self.change_members(removal).await;
-            tokio::time::sleep(CHANGE).await;
+            tokio::time::sleep(CHANGE_TIMEOUT).await;
         }
-        life.end();
-        while self.member(number) == old && self.refused().is_none() {
-            tokio::time::sleep(UPKEEP).await;
+        incarnation.end();
+        while self.member(number) == old && self.fatal_error().is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.spawn(Arc::clone(self).keep_managers());
+        self.spawn(Arc::clone(self).reconcile_members());
     }
 
     /// Transfers leadership to another manager.
@@ -166,15 +170,15 @@ impl World {
         let leads = |store: &Store<Cluster>| store.status().borrow().is_leader();
         let leader = self.stores().find(leads);
         if let Some(leader) = leader
-            && leader.hand_over(clock::deadline(CHANGE)).await
+            && leader.hand_over(clock::deadline(CHANGE_TIMEOUT)).await
         {
-            self.steps.tell("the leader steps down".to_owned());
+            self.steps.print("the leader steps down".to_owned());
         }
     }
 
     /// Returns true if every manager sees exactly the current managers as members. All must be voters, except one if
     /// their number is even.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(super) fn has_full_membership(&self) -> bool {
         let all = self.members();
         let knows = |store: &Store<Cluster>| {
             let status = store.status().borrow().clone();
@@ -196,7 +200,7 @@ impl World {
         let changes = decide(&status);
         if !changes.is_empty() {
             // A failed change is retried later.
-            let _ = store.change(changes, clock::deadline(CHANGE)).await;
+            let _ = store.change(changes, clock::deadline(CHANGE_TIMEOUT)).await;
         }
     }
 
@@ -227,15 +231,15 @@ fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
 
 /// One manager's dialer for its peers.
 #[derive(Debug, Clone)]
-struct Others {
+struct Peers {
     world: Weak<World>,
     from: ManagerId,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
 }
 
-impl flotilla_transport::PeerDialer for Others {
+impl flotilla_transport::PeerDialer for Peers {
     fn dial(self: Arc<Self>, manager: ManagerId) -> Arc<dyn Dial> {
-        Arc::new(Way {
+        Arc::new(PeerDial {
             others: Arc::unwrap_or_clone(self),
             to: manager,
         })
@@ -251,24 +255,24 @@ impl flotilla_transport::PeerDialer for Others {
 }
 
 #[derive(Debug)]
-struct Way {
-    others: Others,
+struct PeerDial {
+    others: Peers,
     to: ManagerId,
 }
 
-impl Dial for Way {
+impl Dial for PeerDial {
     fn dial(&self) -> Dialling {
         let (others, to) = (self.others.clone(), self.to);
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let world = others.world.upgrade().ok_or_else(refused)?;
-            let is_open =
-                world.ways.is_open(others.from, to) && world.ways.is_open(to, others.from);
+            let is_open = world.peer_links.is_open(others.from, to)
+                && world.peer_links.is_open(to, others.from);
             let end = is_open
-                .then(|| world.enter_as_manager(others.from, to))
+                .then(|| world.connect_peer(others.from, to))
                 .flatten();
             let end = end.ok_or_else(refused)?;
-            Ok(Box::new(end.of(&others.life)) as flotilla_transport::Connection)
+            Ok(Box::new(end.of(&others.incarnation)) as flotilla_transport::Connection)
         })
     }
 }

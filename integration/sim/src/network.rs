@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use crate::link::{Condition, Direction, Link};
-use crate::steps::Life;
+use crate::steps::Incarnation;
 
 /// The bytes in flight per direction at which a writer blocks.
 const IN_FLIGHT_BYTES: usize = 256 << 10;
@@ -104,7 +104,7 @@ impl Flow {
         }
     }
 
-    /// The number of bytes that were written and not read yet.
+    /// Returns the number of bytes that were written and not read yet.
     fn in_flight(&self) -> usize {
         let sizes = self.segments.iter().map(|segment| match &segment.payload {
             Payload::Data(bytes) => bytes.len(),
@@ -151,7 +151,7 @@ pub(super) struct End {
     wire: Arc<Mutex<Wire>>,
     side: usize,
     /// The manager incarnation that owns this end, if any.
-    life: Option<Arc<Life>>,
+    incarnation: Option<Arc<Incarnation>>,
     /// Wakes the reader when the next segment is due.
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -171,7 +171,7 @@ pub(super) fn connect() -> (End, End, Handle) {
     ends(Wire::default())
 }
 
-/// A new connection from a manager to a host.
+/// Returns a new connection from a manager to a host.
 pub(super) fn connect_over(link: &Arc<Link>) -> (End, End, Handle) {
     ends(Wire {
         link: Some(Arc::clone(link)),
@@ -184,7 +184,7 @@ fn ends(wire: Wire) -> (End, End, Handle) {
     let end = |side| End {
         wire: Arc::clone(&wire),
         side,
-        life: None,
+        incarnation: None,
         timer: None,
     };
     (end(0), end(1), Handle(Arc::downgrade(&wire)))
@@ -192,13 +192,15 @@ fn ends(wire: Wire) -> (End, End, Handle) {
 
 impl End {
     /// Ties this end to a manager incarnation. It does no more I/O once that has ended.
-    pub(super) fn of(mut self, life: &Arc<Life>) -> Self {
-        self.life = Some(Arc::clone(life));
+    pub(super) fn of(mut self, incarnation: &Arc<Incarnation>) -> Self {
+        self.incarnation = Some(Arc::clone(incarnation));
         self
     }
 
     fn is_dead(&self) -> bool {
-        self.life.as_ref().is_some_and(|life| life.is_over())
+        self.incarnation
+            .as_ref()
+            .is_some_and(|incarnation| incarnation.is_over())
     }
 }
 
@@ -287,12 +289,12 @@ impl AsyncWrite for End {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         let flow = &mut wire.flows[self.side];
-        let room = IN_FLIGHT_BYTES.saturating_sub(flow.in_flight());
-        if room == 0 {
+        let available = IN_FLIGHT_BYTES.saturating_sub(flow.in_flight());
+        if available == 0 {
             flow.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let taken = bytes.len().min(room);
+        let taken = bytes.len().min(available);
         flow.reader.take().into_iter().for_each(Waker::wake);
         let data = Bytes::copy_from_slice(&bytes[..taken]);
         wire.send(self.side, Payload::Data(data));
@@ -331,11 +333,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_held_arrives_later_and_what_is_reset_never() {
+    async fn stall_delays_data_and_reset_drops_it() {
         let (mut here, mut there, handle) = connect();
         let mut read = [0; 5];
         handle.hold(true);
-        here.write_all(b"hello").await.expect("is taken");
+        here.write_all(b"hello").await.expect("the write succeeds");
         drop(here);
         let early = timeout(Duration::from_secs(9), there.read_exact(&mut read)).await;
         assert!(early.is_err());
@@ -345,7 +347,7 @@ mod tests {
         assert_eq!(there.read(&mut read).await.expect("ends"), 0);
         assert!(there.write(b"x").await.is_err());
         let (mut here, mut there, handle) = connect();
-        here.write_all(b"hello").await.expect("is taken");
+        here.write_all(b"hello").await.expect("the write succeeds");
         handle.reset();
         let error = there.read_exact(&mut read).await.expect_err("is lost");
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);

@@ -2,29 +2,33 @@
 
 use serde_json::Value;
 
-use crate::client::Answer;
+use crate::client::Reply;
 
 /// Renders one response. `fields` are paths into each of its elements, such as `Name` or `Labels.kind`; `.` selects
 /// everything.
-pub(super) fn lines(asked: &str, answer: &Answer, fields: &[&str]) -> Vec<String> {
-    let mut lines = vec![format!("client: {asked}: {}", answer.in_words())];
-    let Answer::Given(status, body) = answer else {
+pub(super) fn lines(command: &str, response: &Reply, fields: &[&str]) -> Vec<String> {
+    let mut lines = vec![format!("client: {command}: {}", response.summary())];
+    let Reply::Received(status, body) = response else {
         return lines;
     };
     if !status.is_success() || fields.is_empty() {
         return lines;
     }
     match serde_json::from_slice(body) {
-        Ok(parsed) => lines.extend(elements(&parsed).iter().map(|item| shown(item, fields))),
+        Ok(parsed) => lines.extend(
+            elements(&parsed)
+                .iter()
+                .map(|item| render_text(item, fields)),
+        ),
         Err(_) => lines.push(format!("    {}", String::from_utf8_lossy(body).trim_end())),
     }
     lines
 }
 
 /// Returns the elements of an array, or of an object's only array, as in `{"Volumes": […], "Warnings": null}`.
-fn elements(answer: &Value) -> Vec<&Value> {
+fn elements(response: &Value) -> Vec<&Value> {
     let is_list = |value: &&Value| value.is_array();
-    let list = match answer {
+    let list = match response {
         Value::Object(members) if members.values().filter(is_list).count() == 1 => {
             members.values().find(is_list)
         }
@@ -32,21 +36,21 @@ fn elements(answer: &Value) -> Vec<&Value> {
     };
     match list {
         Some(Value::Array(items)) => items.iter().collect(),
-        _ => vec![answer],
+        _ => vec![response],
     }
 }
 
-fn shown(item: &Value, fields: &[&str]) -> String {
+fn render_text(item: &Value, fields: &[&str]) -> String {
     let one = |field: &&str| match *field {
         "." => item.to_string(),
-        field => format!("{field}={}", inside(item, field)),
+        field => format!("{field}={}", value_at(item, field)),
     };
-    let shown: Vec<_> = fields.iter().map(one).collect();
-    format!("    {}", shown.join(" "))
+    let render_text: Vec<_> = fields.iter().map(one).collect();
+    format!("    {}", render_text.join(" "))
 }
 
 /// Returns the value at a path. Keys may contain dots, as labels do.
-fn inside<'a>(value: &'a Value, path: &str) -> &'a Value {
+fn value_at<'a>(value: &'a Value, path: &str) -> &'a Value {
     if path.is_empty() {
         return value;
     }
@@ -57,7 +61,7 @@ fn inside<'a>(value: &'a Value, path: &str) -> &'a Value {
     let mut deeper = ends.filter_map(|end| Some((value.get(&path[..end])?, &path[end + 1..])));
     deeper
         .next()
-        .map_or(&Value::Null, |(found, rest)| inside(found, rest))
+        .map_or(&Value::Null, |(found, rest)| value_at(found, rest))
 }
 
 #[cfg(test)]
@@ -65,20 +69,20 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(body: &str, fields: &str, wanted: &[&str]) {
-        let answer = Answer::Given(http::StatusCode::OK, body.to_owned().into());
+    fn check(body: &str, fields: &str, expected: &[&str]) {
+        let response = Reply::Received(http::StatusCode::OK, body.to_owned().into());
         let fields: Vec<_> = fields.split_whitespace().collect();
-        assert_eq!(lines("GET /it", &answer, &fields)[1..], *wanted);
+        assert_eq!(lines("GET /it", &response, &fields)[1..], *expected);
     }
 
     #[test]
     fn each_element_is_a_line_with_its_fields() {
         let list = r#"[{"Name":"a","Labels":{"com.x":"1"}},{"Name":"b"}]"#;
-        let wanted = [
+        let expected = [
             r#"    Name="a" Labels.com.x="1""#,
             r#"    Name="b" Labels.com.x=null"#,
         ];
-        check(list, "Name Labels.com.x", &wanted);
+        check(list, "Name Labels.com.x", &expected);
         check(
             &format!(r#"{{"Volumes":{list},"Warnings":null}}"#),
             "Name",

@@ -32,14 +32,14 @@ pub(super) fn changes(before: &Cluster, now: &Cluster) -> Vec<String> {
     lines.extend(networks(before, now));
     lines.extend(volumes(before, now));
     for node in before.nodes() {
-        let settled = before.deferred_removals_on(node.id).filter(|stone| {
-            let now = now.tombstone(stone.request);
+        let settled = before.deferred_removals_on(node.id).filter(|tombstone| {
+            let now = now.tombstone(tombstone.request);
             now.is_none_or(|now| now.cause != Cause::RemovalDeferred)
         });
-        let settled = settled.filter(|stone| now.placement(stone.request).is_none());
-        let line = |stone: &Tombstone| match now.replaced(node.id, stone.request) {
-            Some(_) => format!("{} is retired on {}", stone.name, node.name),
-            None => format!("{} is removed from {} at last", stone.name, node.name),
+        let settled = settled.filter(|tombstone| now.placement(tombstone.request).is_none());
+        let line = |tombstone: &Tombstone| match now.replaced(node.id, tombstone.request) {
+            Some(_) => format!("{} is retired on {}", tombstone.name, node.name),
+            None => format!("{} is removed from {} at last", tombstone.name, node.name),
         };
         lines.extend(settled.map(line));
     }
@@ -128,7 +128,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
     };
     let is_new = |volume: &&Arc<Volume>| {
         let known = before.volume(volume.realm, &volume.spec.name);
-        is_made(volume)
+        is_created(volume)
             && known.is_none_or(|known| known.residence != volume.residence)
             && !is_kept_stray(volume)
     };
@@ -152,7 +152,7 @@ pub(super) fn new_volumes(before: &Cluster, now: &Cluster) -> Vec<(String, Strin
 }
 
 /// Returns true if the node that a volume is bound to is known to have it.
-pub(super) fn is_made(volume: &Volume) -> bool {
+pub(super) fn is_created(volume: &Volume) -> bool {
     matches!(volume.residence, Residence::On { made: true, .. })
 }
 
@@ -160,11 +160,11 @@ pub(super) fn is_made(volume: &Volume) -> bool {
 pub(super) fn unfinished(now: &Cluster) -> Vec<String> {
     let ready = now.nodes().filter(|node| node.is_ready());
     let jobs = ready.flat_map(|node| now.deferred_on(node.id).map(move |job| (node, job)));
-    jobs.map(|(node, job)| format!("{job:?} is still to be done on {}", node.name))
+    jobs.map(|(node, job)| format!("{job:?} is still pending on {}", node.name))
         .collect()
 }
 
-/// The name of a node, or its id if it is gone.
+/// Returns the name of a node, or its ID if it is gone.
 pub(super) fn node_name(cluster: &Cluster, node: NodeId) -> String {
     cluster
         .node(node)
@@ -195,7 +195,10 @@ fn begun(now: &Cluster, placement: &Placement) -> String {
 fn ended(now: &Cluster, placement: &Placement) -> String {
     let node = node_name(now, placement.node);
     let name = &placement.name;
-    match now.tombstone(placement.request).map(|stone| stone.cause) {
+    match now
+        .tombstone(placement.request)
+        .map(|tombstone| tombstone.cause)
+    {
         Some(Cause::Released) => format!("{name} on {node} is given up"),
         Some(Cause::Removed) => format!("{name} on {node} is removed"),
         Some(Cause::RemovalDeferred) => {
@@ -229,16 +232,16 @@ fn changed(before: &Placement, now: &Placement) -> Vec<String> {
 }
 
 /// Returns the invariant violations of a state transition.
-pub(super) fn broken(before: &Cluster, now: &Cluster) -> Vec<String> {
-    let mut broken: Vec<_> = audit(now).iter().map(ToString::to_string).collect();
-    broken.extend(overpromised(before, now));
-    broken
+pub(super) fn violations(before: &Cluster, now: &Cluster) -> Vec<String> {
+    let mut violations: Vec<_> = audit(now).iter().map(ToString::to_string).collect();
+    violations.extend(overcommitted(before, now));
+    violations
 }
 
 /// Reports new reservations of an overcommitted resource. Overcommitment alone is not a violation: a container that its
 /// engine started on its own is accounted for whether or not it fits.
-fn overpromised(before: &Cluster, now: &Cluster) -> Vec<String> {
-    // A retried create keeps its reservation under another request id.
+fn overcommitted(before: &Cluster, now: &Cluster) -> Vec<String> {
+    // A retried create keeps its reservation under another request ID.
     let is_retry = |placement: &Placement| {
         let earlier = before.placement_named(placement.realm, &placement.name);
         earlier.is_some_and(|it| {
@@ -260,7 +263,7 @@ fn overpromised(before: &Cluster, now: &Cluster) -> Vec<String> {
             || (!placement.generic.is_empty() && stock.is_overdrawn());
         is_over.then(|| {
             format!(
-                "{} is reserved on {}, which has {has:?} and promised {claimed:?}, of {stock:?}",
+                "{} is reserved on {}, which has {has:?} and reserved {claimed:?}, of {stock:?}",
                 placement.name, node.name
             )
         })

@@ -34,12 +34,12 @@ impl Crash {
 
 /// One run of a manager, from its start to its end.
 #[derive(Debug, Default)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     over: AtomicBool,
     ended: Notify,
 }
 
-impl Life {
+impl Incarnation {
     /// Returns true if the incarnation has ended.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
@@ -61,16 +61,16 @@ impl Life {
 
 /// The trigger of a crash: the first step with at least this number, or the first that contains this text.
 #[derive(Debug)]
-enum When {
+enum Trigger {
     Step(u64),
     Words(String),
 }
 
 /// A scheduled crash.
 #[derive(Debug)]
-struct Plan {
+struct ScheduledCrash {
     manager: usize,
-    when: When,
+    when: Trigger,
     crash: Crash,
 }
 
@@ -85,14 +85,14 @@ pub(super) struct Steps {
 #[derive(Debug, Default)]
 struct State {
     taken: u64,
-    crash: Option<Plan>,
-    died_at: Option<String>,
+    crash: Option<ScheduledCrash>,
+    crashed_at: Option<String>,
     /// The crashes of managers that have not restarted yet.
-    died: BTreeMap<usize, Crash>,
-    lives: BTreeMap<usize, Arc<Life>>,
+    crashes: BTreeMap<usize, Crash>,
+    incarnations: BTreeMap<usize, Arc<Incarnation>>,
     trace: String,
-    story: Vec<String>,
-    broken: Vec<String>,
+    output: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Steps {
@@ -110,18 +110,18 @@ impl Steps {
         state.taken += 1;
         let taken = state.taken;
         self.write(&mut state, &format!("#{taken} {}", what.as_ref()));
-        let is_due = |plan: &Plan| match &plan.when {
-            When::Step(at) => *at <= taken,
-            When::Words(words) => what.as_ref().contains(words),
+        let is_due = |plan: &ScheduledCrash| match &plan.when {
+            Trigger::Step(at) => *at <= taken,
+            Trigger::Words(words) => what.as_ref().contains(words),
         };
         let Some(plan) = state.crash.take_if(|plan| is_due(plan)) else {
             return;
         };
-        match state.lives.get(&plan.manager) {
-            Some(life) if !life.is_over() => {
-                life.end();
-                state.died.insert(plan.manager, plan.crash);
-                state.died_at = Some(what.as_ref().to_owned());
+        match state.incarnations.get(&plan.manager) {
+            Some(incarnation) if !incarnation.is_over() => {
+                incarnation.end();
+                state.crashes.insert(plan.manager, plan.crash);
+                state.crashed_at = Some(what.as_ref().to_owned());
             }
             // The manager is down, so it crashes at the first step after its restart.
             _ => state.crash = Some(plan),
@@ -129,10 +129,10 @@ impl Steps {
     }
 
     /// Writes a line to the trace and to the script output.
-    pub(super) fn tell(&self, what: String) {
+    pub(super) fn print(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &what);
-        state.story.push(what);
+        state.output.push(what);
     }
 
     /// Writes a line to the trace only.
@@ -141,15 +141,15 @@ impl Steps {
     }
 
     /// Records an invariant violation.
-    pub(super) fn break_off(&self, what: String) {
+    pub(super) fn record_violation(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &format!("BROKEN: {what}"));
-        state.broken.push(what);
+        state.violations.push(what);
     }
 
     /// Returns the recorded violations.
-    pub(super) fn broken(&self) -> Vec<String> {
-        self.lock().broken.clone()
+    pub(super) fn violations(&self) -> Vec<String> {
+        self.lock().violations.clone()
     }
 
     /// Returns the number of steps so far.
@@ -159,8 +159,8 @@ impl Steps {
 
     /// Schedules a crash at this step, or at the next one at which the manager is running.
     pub(super) fn crash_at(&self, step: u64, crash: Crash, manager: usize) {
-        let when = When::Step(step);
-        self.lock().crash = Some(Plan {
+        let when = Trigger::Step(step);
+        self.lock().crash = Some(ScheduledCrash {
             manager,
             when,
             crash,
@@ -170,17 +170,17 @@ impl Steps {
     /// Crashes a manager immediately, if it is running.
     pub(super) fn crash_now(&self, crash: Crash, manager: usize) {
         let mut state = self.lock();
-        let life = state.lives.get(&manager).cloned();
-        if let Some(life) = life.filter(|life| !life.is_over()) {
-            life.end();
-            state.died.insert(manager, crash);
+        let incarnation = state.incarnations.get(&manager).cloned();
+        if let Some(incarnation) = incarnation.filter(|incarnation| !incarnation.is_over()) {
+            incarnation.end();
+            state.crashes.insert(manager, crash);
         }
     }
 
     /// Schedules a crash of the first manager at the next step that contains `words`.
     pub(super) fn crash_on(&self, words: String, crash: Crash) {
-        let when = When::Words(words);
-        self.lock().crash = Some(Plan {
+        let when = Trigger::Words(words);
+        self.lock().crash = Some(ScheduledCrash {
             manager: 0,
             when,
             crash,
@@ -188,28 +188,30 @@ impl Steps {
     }
 
     /// Cancels the scheduled crash.
-    pub(super) fn calm(&self) {
+    pub(super) fn cancel_crash(&self) {
         self.lock().crash = None;
     }
 
     /// Returns the step of the latest crash.
-    pub(super) fn died_at(&self) -> Option<String> {
-        self.lock().died_at.clone()
+    pub(super) fn crashed_at(&self) -> Option<String> {
+        self.lock().crashed_at.clone()
     }
 
     /// Takes the crash of a manager that is about to restart.
     pub(super) fn crashed(&self, manager: usize) -> Option<Crash> {
-        self.lock().died.remove(&manager)
+        self.lock().crashes.remove(&manager)
     }
 
     /// Registers a manager's current incarnation as the target of crashes.
-    pub(super) fn live(&self, manager: usize, life: &Arc<Life>) {
-        self.lock().lives.insert(manager, Arc::clone(life));
+    pub(super) fn register(&self, manager: usize, incarnation: &Arc<Incarnation>) {
+        self.lock()
+            .incarnations
+            .insert(manager, Arc::clone(incarnation));
     }
 
     /// Takes the script output since the last call.
-    pub(super) fn story(&self) -> Vec<String> {
-        std::mem::take(&mut self.lock().story)
+    pub(super) fn take_output(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().output)
     }
 
     /// Returns the full trace, one event per line.

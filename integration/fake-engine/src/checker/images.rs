@@ -4,12 +4,12 @@ use super::{Action, Contents, Operation, containers, short};
 
 /// A client's request about an image tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum ImageAction {
     /// Points a tag at an image.
     Tag {
         /// The tag.
         name: String,
-        /// The image's id.
+        /// The image's ID.
         image: String,
     },
     /// Removes a tag.
@@ -21,43 +21,45 @@ pub enum Asked {
 
 /// Reports containers that were created from the wrong image.
 pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (node, container) in containers(engines) {
         let create = history
             .iter()
-            .find(|operation| operation.made() == Some(&container.id));
+            .find(|operation| operation.created_id() == Some(&container.id));
         let Some(create) = create else { continue };
         let Action::Create { with, .. } = &create.action else {
             continue;
         };
-        let meant = meant(history, &with.image, create);
-        if !meant.is_empty() && !meant.contains(&container.image.as_str()) {
-            let meant: Vec<_> = meant.into_iter().map(digits).collect();
+        let candidates = candidates(history, &with.image, create);
+        if !candidates.is_empty() && !candidates.contains(&container.image.as_str()) {
+            let candidates: Vec<_> = candidates.into_iter().map(digits).collect();
             let (name, image) = (&container.name, digits(&container.image));
-            wrong.push(format!(
-                "{name} on {node} was made of {image}, and {} meant {}",
+            violations.push(format!(
+                "{name} on {node} was created from {image}, and {} resolved to {}",
                 with.image,
-                meant.join(" or ")
+                candidates.join(" or ")
             ));
         }
     }
-    wrong
+    violations
 }
 
 /// Returns the images that a tag may have resolved to during an operation. Empty if no client set the tag.
-fn meant<'a>(history: &'a [Operation], name: &str, during: &Operation) -> Vec<&'a str> {
+fn candidates<'a>(history: &'a [Operation], name: &str, during: &Operation) -> Vec<&'a str> {
     let of_name = history.iter().filter(|operation| match &operation.action {
-        Action::Image(Asked::Tag { name: tag, .. } | Asked::Remove { name: tag }) => tag == name,
+        Action::Image(ImageAction::Tag { name: tag, .. } | ImageAction::Remove { name: tag }) => {
+            tag == name
+        }
         _ => false,
     });
     let of_name: Vec<_> = of_name
-        .filter(|operation| operation.may_be_done())
+        .filter(|operation| operation.may_take_effect())
         .collect();
     let is_over = |operation: &Operation| {
         let mut later = of_name.iter();
         later.any(|later| {
             later.is_done()
-                && later.begun > operation.may_be_done_until()
+                && later.begun > operation.may_take_effect_until()
                 && later.ended < during.begun
         })
     };
@@ -67,7 +69,7 @@ fn meant<'a>(history: &'a [Operation], name: &str, during: &Operation) -> Vec<&'
     let valid = in_time.filter(|operation| !is_over(operation));
     valid
         .filter_map(|operation| match &operation.action {
-            Action::Image(Asked::Tag { image, .. }) => Some(image.as_str()),
+            Action::Image(ImageAction::Tag { image, .. }) => Some(image.as_str()),
             _ => None,
         })
         .collect()
@@ -98,11 +100,11 @@ mod tests {
                     .collect();
                 let name = words[1].clone();
                 let action = match words[0].as_str() {
-                    "tag" => Action::Image(Asked::Tag {
+                    "tag" => Action::Image(ImageAction::Tag {
                         name,
                         image: words[2].clone(),
                     }),
-                    "remove" => Action::Image(Asked::Remove { name }),
+                    "remove" => Action::Image(ImageAction::Remove { name }),
                     _ => Action::Create {
                         name: Some(name),
                         auto_remove: false,
@@ -143,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_made_of_what_its_image_meant() {
-        let old = "web on n1 was made of a, and it meant b";
+    fn container_uses_the_image_of_its_tag() {
+        let old = "web on n1 was created from a, and it resolved to b";
         check_that("tag it a, run web it", "a", "");
         check_that("tag it a, tag it b, run web it", "b", "");
         check_that("tag it a, tag it b, run web it", "a", old);

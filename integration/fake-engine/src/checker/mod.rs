@@ -69,16 +69,16 @@ pub enum Action {
         /// The name.
         name: String,
         /// True if the responding manager may still show a removed container.
-        may_be_late: bool,
+        may_be_stale: bool,
     },
     /// A request about a network.
-    Network(networks::Asked),
+    Network(networks::NetworkAction),
     /// A request about a volume.
-    Volume(volumes::Asked),
+    Volume(volumes::VolumeAction),
     /// A request about an image tag.
-    Image(images::Asked),
+    Image(images::ImageAction),
     /// A request about a service.
-    Service(services::Asked),
+    Service(services::ServiceAction),
     /// Any other request that does not create, remove or rename an object.
     Other,
 }
@@ -120,7 +120,7 @@ pub enum Outcome {
 }
 
 impl Operation {
-    fn made(&self) -> Option<&str> {
+    fn created_id(&self) -> Option<&str> {
         match (&self.action, &self.outcome) {
             (Action::Create { .. }, Outcome::Done { made }) => made.as_deref(),
             _ => None,
@@ -134,7 +134,9 @@ impl Operation {
             | Action::Rename { container, .. }
             | Action::Start { container }
             | Action::Stop { container }
-            | Action::Network(networks::Asked::Disconnect { container, .. }) => vec![container],
+            | Action::Network(networks::NetworkAction::Disconnect { container, .. }) => {
+                vec![container]
+            }
             Action::Create { with, .. } => {
                 let made = match &mut self.outcome {
                     Outcome::Done { made } => made.as_mut(),
@@ -160,16 +162,16 @@ impl Operation {
 
     /// Returns the latest time at which the operation may take effect, or 0 if it cannot. There is no bound after a
     /// server error or a missing response.
-    fn may_be_done_until(&self) -> u64 {
+    fn may_take_effect_until(&self) -> u64 {
         match &self.outcome {
             Outcome::Done { .. } => self.ended,
-            _ if self.may_be_done() => u64::MAX,
+            _ if self.may_take_effect() => u64::MAX,
             _ => 0,
         }
     }
 
     /// Returns true if the operation may have taken effect. A server error does not rule that out.
-    fn may_be_done(&self) -> bool {
+    fn may_take_effect(&self) -> bool {
         match &self.outcome {
             Outcome::Done { .. } | Outcome::Unknown => true,
             Outcome::Refused { status, .. } => *status >= 500,
@@ -180,7 +182,7 @@ impl Operation {
 /// A placement of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Placed {
-    /// Its request id.
+    /// Its request ID.
     pub request: String,
     /// The container's name.
     pub name: String,
@@ -188,7 +190,7 @@ pub struct Placed {
     pub node: String,
     /// The container's full ID, once the placement is bound.
     pub container: Option<String>,
-    /// The ids of the networks that it joins.
+    /// The IDs of the networks that it joins.
     pub networks: Vec<String>,
     /// True while it reserves CPU, memory and ports.
     pub holds: bool,
@@ -205,15 +207,15 @@ pub struct Existing {
     pub name: String,
     /// Its request ID, if the cluster created it. Labels copied to an unmanaged container do not count.
     pub request: Option<String>,
-    /// Set while it runs.
+    /// True while it runs.
     pub is_up: bool,
-    /// Set if it has run and exited.
+    /// True if it has run and exited.
     pub has_ended: bool,
     /// The networks that it joins.
-    pub networks: Vec<networks::Made>,
+    pub networks: Vec<networks::EngineNetwork>,
     /// The names of the volumes that it mounts.
     pub volumes: Vec<String>,
-    /// The id of its image.
+    /// The ID of its image.
     pub image: String,
     /// True if at most one instance may run.
     pub is_exclusive: bool,
@@ -229,9 +231,9 @@ pub struct Contents {
     /// All its containers.
     pub containers: Vec<Existing>,
     /// Its networks, except the predefined ones.
-    pub networks: Vec<networks::Made>,
+    pub networks: Vec<networks::EngineNetwork>,
     /// Its volumes.
-    pub volumes: Vec<volumes::Made>,
+    pub volumes: Vec<volumes::EngineVolume>,
     /// The running containers in overlay networks.
     pub members: Vec<overlay::Member>,
     /// The overlay switches, which are not included in `containers`.
@@ -242,28 +244,28 @@ pub struct Contents {
 
 /// Returns the violations of the container invariants.
 pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = contents(engines);
-    wrong.extend(promises(placements, engines));
-    wrong.extend(acknowledged(history, placements, engines));
-    wrong.extend(names_in_turn(history));
-    wrong
+    let mut violations = contents(engines);
+    violations.extend(check_placements(placements, engines));
+    violations.extend(acknowledged(history, placements, engines));
+    violations.extend(check_name_reuse(history));
+    violations
 }
 
 /// Checks that no two containers share a request ID or an overlay address. Valid at any time.
 pub fn contents(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = overlay::given_twice(engines);
+    let mut violations = overlay::duplicate_addresses(engines);
     let mut seen = BTreeMap::new();
     for (node, container) in containers(engines) {
         let Some(request) = &container.request else {
             continue;
         };
         if let Some(other) = seen.insert(request, node) {
-            wrong.push(format!(
+            violations.push(format!(
                 "request {request} has a container on {other} and one on {node}"
             ));
         }
     }
-    wrong
+    violations
 }
 
 /// Returns every container with the name of its node.
@@ -277,8 +279,8 @@ pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &Exist
 }
 
 /// Checks that placements and managed containers match one to one, and that their names are unique.
-fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+fn check_placements(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     let by_request: BTreeMap<_, _> = placements.iter().map(|p| (&p.request, p)).collect();
     let mut names = BTreeMap::new();
     for (node, container) in containers(engines) {
@@ -287,24 +289,24 @@ fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
         };
         let (id, name) = (short(&container.id), &container.name);
         if let Some(other) = names.insert(name, id) {
-            wrong.push(format!("{other} and {id} are both called {name}"));
+            violations.push(format!("{other} and {id} are both called {name}"));
         }
         match by_request.get(request) {
-            None => wrong.push(format!("{name} ({id}) on {node} was promised to nobody")),
+            None => violations.push(format!("{name} ({id}) on {node} has no placement")),
             Some(placed) if placed.container.as_ref() != Some(&container.id) => {
-                wrong.push(format!(
-                    "the promise of {name} is not bound to {id} on {node}"
+                violations.push(format!(
+                    "the placement of {name} is not bound to {id} on {node}"
                 ));
             }
             Some(placed) if placed.node != *node => {
-                wrong.push(format!(
-                    "{name} ({id}) is on {node} and promised on {}",
+                violations.push(format!(
+                    "{name} ({id}) is on {node} but placed on {}",
                     placed.node
                 ));
             }
             Some(placed) if placed.name != *name => {
-                wrong.push(format!(
-                    "{id} is called {name} and promised as {}",
+                violations.push(format!(
+                    "{id} is called {name} but committed as {}",
                     placed.name
                 ));
             }
@@ -314,38 +316,43 @@ fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let existing: BTreeSet<_> = containers(engines).map(|(_, c)| &c.id).collect();
     for placed in placements {
         match &placed.container {
-            None => wrong.push(format!("{} is reserved, and nobody makes it", placed.name)),
+            None => violations.push(format!(
+                "{} is reserved but is not being created",
+                placed.name
+            )),
             Some(id) if !existing.contains(id) => {
                 let (name, id) = (&placed.name, short(id));
-                wrong.push(format!("{name} is bound to {id}, which does not exist"));
+                violations.push(format!("{name} is bound to {id}, which does not exist"));
             }
             Some(_) => {}
         }
     }
-    wrong
+    violations
 }
 
 /// Checks that running containers hold their resources and exited ones hold none.
-pub fn held(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn check_held_resources(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     for placed in placements {
         let mut all = containers(engines).map(|(_, container)| container);
         let container = all.find(|container| placed.container.as_ref() == Some(&container.id));
         let Some(container) = container else { continue };
         let name = &placed.name;
         if placed.holds && container.has_ended && !placed.waits_for_restart {
-            wrong.push(format!("{name} has ended and holds CPU, memory and ports"));
+            violations.push(format!(
+                "{name} has exited but still reserves CPU, memory and ports"
+            ));
         }
         if !placed.holds && container.is_up {
-            wrong.push(format!("{name} runs and holds nothing"));
+            violations.push(format!("{name} runs without a reservation"));
         }
     }
-    wrong
+    violations
 }
 
 /// Checks that acknowledged creates and removals have taken effect.
 fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     let found = |id: &str| {
         containers(engines)
             .filter(|(_, container)| container.id == id)
@@ -359,7 +366,9 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
         }
     }
     for create in history {
-        let Some(id) = create.made() else { continue };
+        let Some(id) = create.created_id() else {
+            continue;
+        };
         let Action::Create {
             name, auto_remove, ..
         } = &create.action
@@ -367,23 +376,31 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
             continue;
         };
         let (found, removals) = (found(id), removals.get(id).map_or(&[][..], Vec::as_slice));
-        let shown = name.as_deref().unwrap_or("a container without a name");
+        let label = name.as_deref().unwrap_or("a container without a name");
         if removals.iter().any(|removal| removal.is_done()) {
             if !found.is_empty()
                 || placements
                     .iter()
                     .any(|p| p.container.as_deref() == Some(id))
             {
-                wrong.push(format!("{shown} ({}) was removed and is there", short(id)));
+                violations.push(format!(
+                    "{label} ({}) was removed but still exists",
+                    short(id)
+                ));
             }
             continue;
         }
-        let may_be_gone = *auto_remove || removals.iter().any(|removal| removal.may_be_done());
+        let may_be_gone = *auto_remove || removals.iter().any(|removal| removal.may_take_effect());
         match found.as_slice() {
             [] if may_be_gone => {}
-            [] => wrong.push(format!("{shown} ({}) was made and is not there", short(id))),
+            [] => violations.push(format!(
+                "{label} ({}) was created but is missing",
+                short(id)
+            )),
             [container] => {
-                let renamed = history.iter().filter(|operation| operation.may_be_done());
+                let renamed = history
+                    .iter()
+                    .filter(|operation| operation.may_take_effect());
                 let renamed = renamed.filter_map(|operation| match &operation.action {
                     Action::Rename {
                         container,
@@ -393,30 +410,33 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
                 });
                 let known: BTreeSet<_> = name.iter().chain(renamed).collect();
                 if name.is_some() && !known.contains(&container.name) {
-                    wrong.push(format!(
-                        "{shown} ({}) is called {}",
+                    violations.push(format!(
+                        "{label} ({}) is called {}",
                         short(id),
                         container.name
                     ));
                 }
             }
-            _ => wrong.push(format!(
-                "{shown} ({}) is there {} times",
+            _ => violations.push(format!(
+                "{label} ({}) exists {} times",
                 short(id),
                 found.len()
             )),
         }
     }
-    wrong
+    violations
 }
 
 /// A name goes to a second container only after the first one may have released it.
 ///
 /// The history is indexed first, because the crash test checks a long one after each kill.
-fn names_in_turn(history: &[Operation]) -> Vec<String> {
+fn check_name_reuse(history: &[Operation]) -> Vec<String> {
     let mut first_release = BTreeMap::<&str, u64>::new();
     let mut creates_by_name = BTreeMap::<&str, Vec<(&Operation, &str, bool)>>::new();
-    for operation in history.iter().filter(|operation| operation.may_be_done()) {
+    for operation in history
+        .iter()
+        .filter(|operation| operation.may_take_effect())
+    {
         match &operation.action {
             Action::Remove { container } | Action::Rename { container, .. } => {
                 let release = first_release.entry(container).or_insert(u64::MAX);
@@ -427,25 +447,27 @@ fn names_in_turn(history: &[Operation]) -> Vec<String> {
                 auto_remove,
                 ..
             } => {
-                let create = operation.made().map(|id| (operation, id, *auto_remove));
+                let create = operation
+                    .created_id()
+                    .map(|id| (operation, id, *auto_remove));
                 creates_by_name.entry(name).or_default().extend(create);
             }
             _ => {}
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, creates) in &creates_by_name {
         for (first, id, _) in creates.iter().filter(|(.., auto_remove)| !auto_remove) {
             let held_until = first_release.get(id).copied().unwrap_or(u64::MAX);
             for (second, other, _) in creates {
                 if second.begun > first.ended && second.ended <= held_until && other != id {
                     let (id, other) = (short(id), short(other));
-                    wrong.push(format!("{name} was given to {other} while {id} had it"));
+                    violations.push(format!("{name} was given to {other} while {id} had it"));
                 }
             }
         }
     }
-    wrong
+    violations
 }
 
 fn short(id: &str) -> &str {
@@ -550,9 +572,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_is_there_until_it_may_have_been_removed() {
+    fn created_container_exists_until_removed() {
         check_that("create web=1", "web=1@n1", "web=1@n1", "");
-        check_that("create web=1", "", "", "web (1) was made and is not there");
+        check_that("create web=1", "", "", "web (1) was created but is missing");
         check_that("create web=1?", "", "", "");
         check_that("create web=1, remove 1", "", "", "");
         check_that("create web=1, remove 1?", "", "", "");
@@ -561,14 +583,14 @@ mod tests {
             "create web=1, remove 1!",
             "",
             "",
-            "web (1) was made and is not there",
+            "web (1) was created but is missing",
         );
         check_that("run web=1", "", "", "");
         check_that(
             "create web=1, remove 1",
             "web=1@n1",
             "web=1@n1",
-            "web (1) was removed and is there",
+            "web (1) was removed but still exists",
         );
         check_that("create web=1, rename 1 site", "site=1@n1", "site=1@n1", "");
         check_that(
@@ -580,26 +602,31 @@ mod tests {
     }
 
     #[test]
-    fn promises_and_containers_belong_together() {
-        check_that("", "web=-@n1", "", "web is reserved, and nobody makes it");
+    fn placements_match_containers() {
+        check_that(
+            "",
+            "web=-@n1",
+            "",
+            "web is reserved but is not being created",
+        );
         check_that(
             "",
             "web=1@n1",
             "",
             "web is bound to 1, which does not exist",
         );
-        check_that("", "", "web=1@n1", "web (1) on n1 was promised to nobody");
+        check_that("", "", "web=1@n1", "web (1) on n1 has no placement");
         check_that(
             "",
             "web=1@n2",
             "web=1@n1",
-            "web (1) is on n1 and promised on n2",
+            "web (1) is on n1 but placed on n2",
         );
         check_that(
             "",
             "site=1@n1",
             "web=1@n1",
-            "1 is called web and promised as site",
+            "1 is called web but committed as site",
         );
         check_that(
             "",
@@ -611,12 +638,12 @@ mod tests {
             "",
             "web=1@n1",
             "web=1@n1 site=1@n2",
-            "request r1 has a container on n1 and one on n2; site (1) is on n2 and promised on n1",
+            "request r1 has a container on n1 and one on n2; site (1) is on n2 but placed on n1",
         );
     }
 
     #[test]
-    fn what_has_ended_holds_nothing() {
+    fn exited_container_reserves_nothing() {
         let check = |holds: bool, is_up: bool, has_ended: bool, expected: &str| {
             let placed = Placed {
                 name: "web".to_owned(),
@@ -634,7 +661,10 @@ mod tests {
                 containers: vec![container],
                 ..Contents::default()
             };
-            assert_eq!(held(&[placed], &[contents]).join("; "), expected);
+            assert_eq!(
+                check_held_resources(&[placed], &[contents]).join("; "),
+                expected
+            );
         };
         check(true, true, false, "");
         check(true, false, false, "");
@@ -643,9 +673,9 @@ mod tests {
             true,
             false,
             true,
-            "web has ended and holds CPU, memory and ports",
+            "web has exited but still reserves CPU, memory and ports",
         );
-        check(false, true, false, "web runs and holds nothing");
+        check(false, true, false, "web runs without a reservation");
     }
 
     #[test]

@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Action, Operation, Outcome, short};
 
 /// A placeholder for all containers whose IDs no client received.
-const UNTOLD: &str = "";
+const UNACKNOWLEDGED: &str = "";
 /// Identifies the error message of a name conflict.
 const IN_USE: &str = "is already in use by";
 
 /// The fact that a response establishes about a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Says<'a> {
+enum Fact<'a> {
     /// This container acquired the name.
-    Given(&'a str),
+    Acquired(&'a str),
     /// This container released the name.
-    Left(&'a str),
+    Released(&'a str),
     /// The name is in use.
     Taken,
     /// The name is free.
@@ -27,65 +27,67 @@ enum Says<'a> {
     /// This container holds the name.
     Found(&'a str),
     /// This container holds the name, or held it earlier.
-    FoundLate(&'a str),
+    FoundStale(&'a str),
 }
 
 /// A response about one name.
 #[derive(Debug, Clone, Copy)]
-struct Answer<'a> {
+struct Response<'a> {
     begun: u64,
     ended: u64,
-    says: Says<'a>,
+    fact: Fact<'a>,
 }
 
 /// The history of one name.
 #[derive(Debug)]
-struct Name<'a> {
-    answers: Vec<Answer<'a>>,
+struct NameHistory<'a> {
+    responses: Vec<Response<'a>>,
     /// The time of the first create with this name. If a create is retried, lookups may return the container of an
     /// earlier attempt until it is removed.
-    tried: u64,
+    first_create: u64,
     /// The containers that may have acquired the name without a response, each with the earliest time.
     may_get: BTreeMap<&'a str, u64>,
     /// The containers that may have released the name without a response, each with the earliest time.
     may_lose: BTreeMap<&'a str, u64>,
     /// The renamed containers whose IDs no create has returned.
-    untold: BTreeSet<&'a str>,
+    unacknowledged: BTreeSet<&'a str>,
 }
 
-impl Default for Name<'_> {
+impl Default for NameHistory<'_> {
     fn default() -> Self {
         Self {
-            answers: Vec::new(),
-            tried: u64::MAX,
+            responses: Vec::new(),
+            first_create: u64::MAX,
             may_get: BTreeMap::new(),
             may_lose: BTreeMap::new(),
-            untold: BTreeSet::new(),
+            unacknowledged: BTreeSet::new(),
         }
     }
 }
 
 /// Reports the names whose history is not linearizable.
 pub fn check(history: &[Operation]) -> Vec<String> {
-    let names = gathered(history);
-    let wrong = names.iter().filter_map(|(name, known)| {
+    let names = group_by_name(history);
+    let violations = names.iter().filter_map(|(name, known)| {
         let stuck = known.contradiction()?;
-        Some(format!("no order explains who had {name}: {stuck}"))
+        Some(format!(
+            "the history of the name {name} is not linearizable: {stuck}"
+        ))
     });
-    wrong.collect()
+    violations.collect()
 }
 
 /// Groups the history by name.
-fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
-    let mut names = BTreeMap::<&str, Name<'_>>::new();
-    let had = had_by_each(history);
+fn group_by_name(history: &[Operation]) -> BTreeMap<&str, NameHistory<'_>> {
+    let mut names = BTreeMap::<&str, NameHistory<'_>>::new();
+    let had = names_by_container(history);
     let had_by = |id: &str| had.get(id).into_iter().flatten().copied();
     for operation in history {
-        if let Some((name, says)) = said(operation)
-            && !(says == Says::Taken && is_reserved_meanwhile(history, &had, operation, name))
+        if let Some((name, fact)) = fact_of(operation)
+            && !(fact == Fact::Taken && is_reserved_meanwhile(history, &had, operation, name))
             && !is_held_by_an_attempt(history, operation, name)
         {
-            names.entry(name).or_default().hear(operation, says);
+            names.entry(name).or_default().record(operation, fact);
         }
         match &operation.action {
             Action::Create {
@@ -94,7 +96,7 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                 if let Some(name) = name {
                     names.entry(name).or_default().after_create(operation);
                 }
-                if let Some(id) = operation.made()
+                if let Some(id) = operation.created_id()
                     && *auto_remove
                 {
                     for name in had_by(id) {
@@ -116,8 +118,8 @@ fn gathered(history: &[Operation]) -> BTreeMap<&str, Name<'_>> {
                 for name in had_by(container) {
                     let known = names.entry(name).or_default();
                     known.after_rename(operation, container, name == new_name);
-                    if is_untold(history, container) {
-                        known.untold.insert(container);
+                    if is_unacknowledged(history, container) {
+                        known.unacknowledged.insert(container);
                         known.may_lose(container, operation.begun);
                     }
                 }
@@ -136,7 +138,8 @@ fn is_held_by_an_attempt(history: &[Operation], refused: &Operation, name: &str)
         matches!(&other.action, Action::Create { name: Some(its), .. } if its == name)
             && other.begun < refused.ended
     };
-    holder(refused, name).is_some_and(|id| is_untold(history, id)) && history.iter().any(has_tried)
+    holder(refused, name).is_some_and(|id| is_unacknowledged(history, id))
+        && history.iter().any(has_tried)
 }
 
 /// Returns the container that a conflict message names as the holder.
@@ -150,18 +153,20 @@ fn holder<'a>(refused: &'a Operation, name: &str) -> Option<&'a str> {
 
 /// Returns true if no create returned this container's ID. A container that is created late is removed, whether its
 /// create failed or was retried elsewhere. A client that lists it may rename it while the removal is in flight.
-fn is_untold(history: &[Operation], container: &str) -> bool {
-    history.iter().all(|other| other.made() != Some(container))
+fn is_unacknowledged(history: &[Operation], container: &str) -> bool {
+    history
+        .iter()
+        .all(|other| other.created_id() != Some(container))
 }
 
 /// Returns the names that each container may have had.
-fn had_by_each(history: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
+fn names_by_container(history: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
     let mut had = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for operation in history.iter().filter(|one| one.may_be_done()) {
+    for operation in history.iter().filter(|one| one.may_take_effect()) {
         let (id, name) = match &operation.action {
             Action::Create {
                 name: Some(name), ..
-            } => (operation.made(), name),
+            } => (operation.created_id(), name),
             Action::Rename {
                 container,
                 new_name,
@@ -176,7 +181,7 @@ fn had_by_each(history: &[Operation]) -> BTreeMap<&str, BTreeSet<&str>> {
 }
 
 /// Returns the name in a request, and the fact that the response establishes about it.
-fn said(operation: &Operation) -> Option<(&str, Says<'_>)> {
+fn fact_of(operation: &Operation) -> Option<(&str, Fact<'_>)> {
     let is_in_use =
         matches!(&operation.outcome, Outcome::Refused { message, .. } if message.contains(IN_USE));
     match (&operation.action, &operation.outcome) {
@@ -185,30 +190,30 @@ fn said(operation: &Operation) -> Option<(&str, Says<'_>)> {
                 name: Some(name), ..
             },
             _,
-        ) if is_in_use => Some((name, Says::Taken)),
+        ) if is_in_use => Some((name, Fact::Taken)),
         (
             Action::Create {
                 name: Some(name), ..
             },
             _,
-        ) => Some((name, Says::Given(operation.made()?))),
-        (Action::Rename { new_name, .. }, _) if is_in_use => Some((new_name, Says::Taken)),
+        ) => Some((name, Fact::Acquired(operation.created_id()?))),
+        (Action::Rename { new_name, .. }, _) if is_in_use => Some((new_name, Fact::Taken)),
         (
             Action::Rename {
                 container,
                 new_name,
             },
             Outcome::Done { .. },
-        ) => Some((new_name, Says::Given(container))),
-        (Action::LookUp { name, may_be_late }, Outcome::Done { made: Some(id) }) => {
-            let says = match may_be_late {
-                true => Says::FoundLate(id),
-                false => Says::Found(id),
+        ) => Some((new_name, Fact::Acquired(container))),
+        (Action::LookUp { name, may_be_stale }, Outcome::Done { made: Some(id) }) => {
+            let fact = match may_be_stale {
+                true => Fact::FoundStale(id),
+                false => Fact::Found(id),
             };
-            Some((name, says))
+            Some((name, fact))
         }
         (Action::LookUp { name, .. }, Outcome::Refused { status: 404, .. }) => {
-            Some((name, Says::Free))
+            Some((name, Fact::Free))
         }
         _ => None,
     }
@@ -235,44 +240,44 @@ fn is_reserved_meanwhile(
             _ => None,
         };
         let is_meanwhile = other.begun < refused.ended && refused.begun < other.ended;
-        let is_refused = said(other).is_some_and(|(_, says)| says == Says::Taken);
+        let is_refused = fact_of(other).is_some_and(|(_, fact)| fact == Fact::Taken);
         (wanted == Some(name) || is_losing) && is_meanwhile && !is_refused
     })
 }
 
-impl<'a> Name<'a> {
-    fn hear(&mut self, operation: &Operation, says: Says<'a>) {
-        self.answers.push(Answer {
+impl<'a> NameHistory<'a> {
+    fn record(&mut self, operation: &Operation, fact: Fact<'a>) {
+        self.responses.push(Response {
             begun: operation.begun,
             ended: operation.ended,
-            says,
+            fact,
         });
     }
 
     /// Records a create. If its outcome is unknown, an unacknowledged container may hold the name.
     fn after_create(&mut self, create: &Operation) {
-        self.tried = self.tried.min(create.begun);
-        if create.made().is_none() && create.may_be_done() {
-            self.may_get(UNTOLD, create.begun);
-            self.may_lose(UNTOLD, create.begun);
+        self.first_create = self.first_create.min(create.begun);
+        if create.created_id().is_none() && create.may_take_effect() {
+            self.may_get(UNACKNOWLEDGED, create.begun);
+            self.may_lose(UNACKNOWLEDGED, create.begun);
         }
     }
 
     fn after_remove(&mut self, removal: &Operation, container: &'a str) {
         if removal.is_done() {
-            self.hear(removal, Says::Left(container));
-        } else if removal.may_be_done() {
+            self.record(removal, Fact::Released(container));
+        } else if removal.may_take_effect() {
             self.may_lose(container, removal.begun);
         }
     }
 
     fn after_rename(&mut self, rename: &Operation, container: &'a str, is_new_name: bool) {
-        if !rename.is_done() && rename.may_be_done() {
+        if !rename.is_done() && rename.may_take_effect() {
             // The rename may also be reverted, if another container acquired the name meanwhile.
             self.may_get(container, rename.begun);
             self.may_lose(container, rename.begun);
         } else if rename.is_done() && !is_new_name {
-            self.hear(rename, Says::Left(container));
+            self.record(rename, Fact::Released(container));
         }
     }
 
@@ -288,71 +293,77 @@ impl<'a> Name<'a> {
 
     /// Searches for a linearization. If there is none, describes where the longest valid prefix ends.
     fn contradiction(&self) -> Option<String> {
-        let none = vec![false; self.answers.len()];
+        let none = vec![false; self.responses.len()];
         let mut longest = (0, none.clone(), None);
         let mut seen = BTreeSet::new();
         let mut open = vec![(none, None)];
-        while let Some((explained, holder)) = open.pop() {
-            if !seen.insert((explained.clone(), holder)) {
+        while let Some((linearized, holder)) = open.pop() {
+            if !seen.insert((linearized.clone(), holder)) {
                 continue;
             }
-            let count = explained
+            let count = linearized
                 .iter()
-                .filter(|is_explained| **is_explained)
+                .filter(|is_linearized| **is_linearized)
                 .count();
-            if count == self.answers.len() {
+            if count == self.responses.len() {
                 return None;
             }
-            for (index, answer) in self.candidates(&explained) {
-                let mut explained = explained.clone();
-                explained[index] = true;
-                let after = self.after(holder, answer, &explained).into_iter();
-                open.extend(after.map(|holder| (explained.clone(), holder)));
+            for (index, response) in self.candidates(&linearized) {
+                let mut linearized = linearized.clone();
+                linearized[index] = true;
+                let after = self.after(holder, response, &linearized).into_iter();
+                open.extend(after.map(|holder| (linearized.clone(), holder)));
             }
             if count >= longest.0 {
-                longest = (count, explained, holder);
+                longest = (count, linearized, holder);
             }
         }
-        let (count, explained, holder) = longest;
-        let next = self.candidates(&explained);
-        let next: Vec<_> = next.map(|(_, answer)| answer.in_words()).collect();
+        let (count, linearized, holder) = longest;
+        let next = self.candidates(&linearized);
+        let next: Vec<_> = next.map(|(_, response)| response.summary()).collect();
         let holder = holder.map_or("nobody", short);
-        let all: Vec<_> = self.answers.iter().map(Answer::in_words).collect();
+        let all: Vec<_> = self.responses.iter().map(Response::summary).collect();
         Some(format!(
-            "after {count} answers {holder} has it, and then {}, of: {}",
+            "after {count} responses {holder} has it, and then {}, of: {}",
             next.join(" or "),
             all.join(", ")
         ))
     }
 
     /// Returns the responses that may come next: those whose requests began before any remaining one ended.
-    fn candidates(&self, explained: &[bool]) -> impl Iterator<Item = (usize, &Answer<'a>)> {
-        let open = self.answers.iter().enumerate();
-        let open: Vec<_> = open.filter(|(index, _)| !explained[*index]).collect();
-        let first_end = open.iter().map(|(_, answer)| answer.ended).min();
-        let is_next = move |answer: &Answer<'_>| first_end.is_some_and(|end| answer.begun <= end);
-        open.into_iter().filter(move |(_, answer)| is_next(answer))
+    fn candidates(&self, linearized: &[bool]) -> impl Iterator<Item = (usize, &Response<'a>)> {
+        let open = self.responses.iter().enumerate();
+        let open: Vec<_> = open.filter(|(index, _)| !linearized[*index]).collect();
+        let first_end = open.iter().map(|(_, response)| response.ended).min();
+        let is_next =
+            move |response: &Response<'_>| first_end.is_some_and(|end| response.begun <= end);
+        open.into_iter()
+            .filter(move |(_, response)| is_next(response))
     }
 
     /// Returns the possible holders after a response, given the previous `holder`. Empty if the two conflict.
     fn after(
         &self,
         holder: Option<&'a str>,
-        answer: &Answer<'a>,
-        explained: &[bool],
+        response: &Response<'a>,
+        linearized: &[bool],
     ) -> Vec<Option<&'a str>> {
-        let holders = self.holders(holder, answer.ended, explained).into_iter();
-        let after = holders.filter_map(|holder| match answer.says {
-            Says::Given(id) => (holder.is_none() || holder == Some(id)).then_some(Some(id)),
-            Says::Left(id) => Some(holder.filter(|holder| *holder != id)),
-            Says::Taken => holder.map(Some),
+        let holders = self.holders(holder, response.ended, linearized).into_iter();
+        let after = holders.filter_map(|holder| match response.fact {
+            Fact::Acquired(id) => (holder.is_none() || holder == Some(id)).then_some(Some(id)),
+            Fact::Released(id) => Some(holder.filter(|holder| *holder != id)),
+            Fact::Taken => holder.map(Some),
             // An unacknowledged container may exist only as a reservation.
-            Says::Free => holder.is_none_or(|id| id == UNTOLD).then_some(holder),
-            Says::Found(id) | Says::FoundLate(id) if self.is_of_an_attempt(id, answer.ended) => {
+            Fact::Free => holder
+                .is_none_or(|id| id == UNACKNOWLEDGED)
+                .then_some(holder),
+            Fact::Found(id) | Fact::FoundStale(id) if self.is_of_an_attempt(id, response.ended) => {
                 Some(holder)
             }
-            Says::Found(id) => (holder == Some(id)).then_some(holder),
-            Says::FoundLate(id) => self.had_it(id, answer.ended, explained).then_some(holder),
+            Fact::Found(id) => (holder == Some(id)).then_some(holder),
+            Fact::FoundStale(id) => self
+                .had_it(id, response.ended, linearized)
+                .then_some(holder),
         });
         let after: BTreeSet<_> = after.collect();
         after.into_iter().collect()
@@ -363,7 +374,7 @@ impl<'a> Name<'a> {
         &self,
         holder: Option<&'a str>,
         by: u64,
-        explained: &[bool],
+        linearized: &[bool],
     ) -> BTreeSet<Option<&'a str>> {
         let mut holders = BTreeSet::from([holder]);
         let may_lose = |id| self.may_lose.get(id).is_some_and(|since| *since < by);
@@ -374,7 +385,7 @@ impl<'a> Name<'a> {
         }
         if holder.is_none() {
             let lost = self.may_lose.iter().filter(|(_, since)| **since < by);
-            let back = lost.filter(|(id, _)| self.may_be_back(id, explained));
+            let back = lost.filter(|(id, _)| self.may_be_back(id, linearized));
             holders.extend(back.map(|(id, _)| Some(*id)));
         }
         holders
@@ -383,45 +394,47 @@ impl<'a> Name<'a> {
     /// Returns true if a container that released the name without a response may appear to hold it again. A crashed
     /// manager loses its uncommitted observations, and its successor assumes that the container exists while the node
     /// is down. Once another container has acquired the name, the removal is committed.
-    fn may_be_back(&self, id: &str, explained: &[bool]) -> bool {
-        let explained = || self.answers.iter().zip(explained).filter(|(_, is)| **is);
-        let gets = |answer: &Answer<'_>| answer.says == Says::Given(id);
-        let given = explained().find(|(answer, _)| gets(answer));
+    fn may_be_back(&self, id: &str, linearized: &[bool]) -> bool {
+        let linearized = || self.responses.iter().zip(linearized).filter(|(_, is)| **is);
+        let gets = |response: &Response<'_>| response.fact == Fact::Acquired(id);
+        let given = linearized().find(|(response, _)| gets(response));
         given.is_some_and(|(given, _)| {
-            let is_next = |answer: &Answer<'_>| {
-                matches!(answer.says, Says::Given(other) if other != id)
-                    && answer.begun > given.ended
+            let is_next = |response: &Response<'_>| {
+                matches!(response.fact, Fact::Acquired(other) if other != id)
+                    && response.begun > given.ended
             };
-            !explained().any(|(answer, _)| is_next(answer))
+            !linearized().any(|(response, _)| is_next(response))
         })
     }
 
     /// Returns true if the container is unacknowledged and may stem from a create attempt before `by`.
     fn is_of_an_attempt(&self, id: &str, by: u64) -> bool {
         // A client may rename it later, and back to this name.
-        let is_later = |answer: &Answer<'_>| self.untold.contains(id) && answer.begun > by;
-        let mut answers = self.answers.iter().filter(|answer| !is_later(answer));
-        self.tried < by && !answers.any(|answer| answer.says == Says::Given(id))
+        let is_later =
+            |response: &Response<'_>| self.unacknowledged.contains(id) && response.begun > by;
+        let mut responses = self.responses.iter().filter(|response| !is_later(response));
+        self.first_create < by && !responses.any(|response| response.fact == Fact::Acquired(id))
     }
 
     /// Returns true if the container may have held the name within the linearized prefix.
-    fn had_it(&self, id: &str, by: u64, explained: &[bool]) -> bool {
-        let mut before = self.answers.iter().zip(explained);
-        let was_given = before.any(|(answer, before)| *before && answer.says == Says::Given(id));
+    fn had_it(&self, id: &str, by: u64, linearized: &[bool]) -> bool {
+        let mut before = self.responses.iter().zip(linearized);
+        let was_given =
+            before.any(|(response, before)| *before && response.fact == Fact::Acquired(id));
         was_given || self.may_get.get(id).is_some_and(|since| *since < by)
     }
 }
 
-impl Answer<'_> {
-    fn in_words(&self) -> String {
-        let says = match self.says {
-            Says::Given(id) => format!("{} gets it", short(id)),
-            Says::Left(id) => format!("{} leaves it", short(id)),
-            Says::Taken => "somebody has it".to_owned(),
-            Says::Free => "nobody has it".to_owned(),
-            Says::Found(id) | Says::FoundLate(id) => format!("{} has it", short(id)),
+impl Response<'_> {
+    fn summary(&self) -> String {
+        let fact = match self.fact {
+            Fact::Acquired(id) => format!("{} gets it", short(id)),
+            Fact::Released(id) => format!("{} leaves it", short(id)),
+            Fact::Taken => "somebody has it".to_owned(),
+            Fact::Free => "nobody has it".to_owned(),
+            Fact::Found(id) | Fact::FoundStale(id) => format!("{} has it", short(id)),
         };
-        format!("{says} ({} to {})", self.begun, self.ended)
+        format!("{fact} ({} to {})", self.begun, self.ended)
     }
 }
 
@@ -464,7 +477,7 @@ mod tests {
             made = (found != "-").then(|| id(found));
             Action::LookUp {
                 name: id(name),
-                may_be_late: bare.contains('~'),
+                may_be_stale: bare.contains('~'),
             }
         };
         let refused = |status, message: &str| Outcome::Refused {
@@ -491,89 +504,91 @@ mod tests {
     }
 
     #[track_caller]
-    fn right(history: &str) {
+    fn assert_linearizable(history: &str) {
         assert_eq!(verdict(history), "", "{history}");
     }
 
     #[track_caller]
-    fn wrong(history: &str) {
+    fn assert_violation(history: &str) {
         assert_ne!(verdict(history), "", "{history}");
     }
 
     #[test]
-    fn a_name_is_given_to_one_after_the_other() {
-        right("1-2 web=a, 3-4 rm a, 5-6 web=b");
-        wrong("1-2 web=a, 3-4 web=b");
+    fn name_is_reused_only_after_release() {
+        assert_linearizable("1-2 web=a, 3-4 rm a, 5-6 web=b");
+        assert_violation("1-2 web=a, 3-4 web=b");
         // Concurrent requests may take effect in any order.
-        right("1-4 web=b, 2-3 rm a, 0-1 web=a");
-        right("1-2 web=a, 3-6 web=b, 4-5 rm a");
-        wrong("1-2 web=a, 3-6 web=b, 7-8 rm a");
-        wrong("1-9 web=a, 2-8 web=b");
-        right("1-2 web=a*, 3-4 web=b");
+        assert_linearizable("1-4 web=b, 2-3 rm a, 0-1 web=a");
+        assert_linearizable("1-2 web=a, 3-6 web=b, 4-5 rm a");
+        assert_violation("1-2 web=a, 3-6 web=b, 7-8 rm a");
+        assert_violation("1-9 web=a, 2-8 web=b");
+        assert_linearizable("1-2 web=a*, 3-4 web=b");
     }
 
     #[test]
-    fn what_was_only_observed_may_be_forgotten() {
-        right("1-2 web=a*, 3-4 web:-, 5-6 web:a, 7-8 web=b!, 9-10 web:-");
-        right("1-2 web=a, 3-4 rm a?, 5-6 web:-, 7-8 web:a");
-        wrong("1-2 web=a*, 3-4 web=b, 5-6 rm b, 7-8 web:a");
-        wrong("1-2 web=a, 3-4 rm a, 5-6 web:-, 7-8 web:a");
+    fn uncommitted_observations_may_be_lost() {
+        assert_linearizable("1-2 web=a*, 3-4 web:-, 5-6 web:a, 7-8 web=b!, 9-10 web:-");
+        assert_linearizable("1-2 web=a, 3-4 rm a?, 5-6 web:-, 7-8 web:a");
+        assert_violation("1-2 web=a*, 3-4 web=b, 5-6 rm b, 7-8 web:a");
+        assert_violation("1-2 web=a, 3-4 rm a, 5-6 web:-, 7-8 web:a");
     }
 
     #[test]
-    fn a_rename_takes_one_name_and_leaves_the_other() {
-        right("1-2 web=a, 3-4 a>db, 5-6 web=b, 7-8 b>db!");
-        wrong("1-2 web=a, 3-4 a>db, 5-6 db=b");
-        wrong("1-2 web=a, 3-4 a>db, 5-6 web=b!");
-        right("1-2 web=a, 3-4 a>db, 5-6 rm a, 7-8 db=b, 9-10 web=c");
-        right("1-2 web=a, 3-8 a>db, 5-6 web=b!, 7-9 a>web, 10-11 web~a, 12-13 rm a, 14-15 web=c");
+    fn rename_acquires_one_name_and_releases_the_other() {
+        assert_linearizable("1-2 web=a, 3-4 a>db, 5-6 web=b, 7-8 b>db!");
+        assert_violation("1-2 web=a, 3-4 a>db, 5-6 db=b");
+        assert_violation("1-2 web=a, 3-4 a>db, 5-6 web=b!");
+        assert_linearizable("1-2 web=a, 3-4 a>db, 5-6 rm a, 7-8 db=b, 9-10 web=c");
+        assert_linearizable(
+            "1-2 web=a, 3-8 a>db, 5-6 web=b!, 7-9 a>web, 10-11 web~a, 12-13 rm a, 14-15 web=c",
+        );
     }
 
     #[test]
-    fn a_name_is_refused_only_if_somebody_has_it() {
-        right("1-2 web=a, 3-4 web=b!");
-        wrong("3-4 web=b!");
-        wrong("1-2 web=a, 3-4 rm a, 5-6 web=b!");
-        right("1-2 web=a, 3-6 rm a, 4-5 web=b!");
+    fn conflict_requires_a_holder() {
+        assert_linearizable("1-2 web=a, 3-4 web=b!");
+        assert_violation("3-4 web=b!");
+        assert_violation("1-2 web=a, 3-4 rm a, 5-6 web=b!");
+        assert_linearizable("1-2 web=a, 3-6 rm a, 4-5 web=b!");
         // During a create, the name is reserved but lookups do not find it yet.
-        right("1-9 web=a, 2-3 web=b!, 4-5 web:-, 10-11 web:a");
-        // It stays reserved until a rename has ended, while look-ups no longer find it.
-        right("1-2 web=a, 3-9 a>db, 4-5 web:-, 6-7 web=b!");
+        assert_linearizable("1-9 web=a, 2-3 web=b!, 4-5 web:-, 10-11 web:a");
+        // It stays reserved until a rename has ended, while lookups no longer find it.
+        assert_linearizable("1-2 web=a, 3-9 a>db, 4-5 web:-, 6-7 web=b!");
         // The same goes for a removal.
-        right("1-2 web=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
-        wrong("1-2 db=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
+        assert_linearizable("1-2 web=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
+        assert_violation("1-2 db=a, 3-9 rm a, 4-5 web:-, 6-7 web=b!");
         // An attempt that was repeated elsewhere may have left a container.
-        right("1-2 web=a, 3-4 rm a, 5-6 web=b! by c");
-        wrong("1-2 web=a, 3-4 rm a, 5-6 web=b! by a");
-        wrong("1-2 db=a, 3-4 a>web! by c");
+        assert_linearizable("1-2 web=a, 3-4 rm a, 5-6 web=b! by c");
+        assert_violation("1-2 web=a, 3-4 rm a, 5-6 web=b! by a");
+        assert_violation("1-2 db=a, 3-4 a>web! by c");
     }
 
     #[test]
-    fn what_was_not_answered_may_be_done_later_or_never() {
-        right("1-2 web=a?, 3-4 web=b");
-        right("1-2 web=a?, 3-4 web=b!");
-        right("1-2 web=a?, 3-4 web:-, 5-6 web:a");
-        right("1-2 web=a, 3-4 rm a?, 5-6 web=b!, 7-8 web=b");
-        wrong("1-2 web=a, 3-4 web=b, 5-6 rm a?");
-        right("1-2 web=a, 3-4 a>db?, 5-6 db=b!, 7-8 web=c");
-        right("1-2 web=a, 3-4 a>db?, 5-6 db=b, 7-8 web=c!");
+    fn unknown_outcome_may_apply_later_or_never() {
+        assert_linearizable("1-2 web=a?, 3-4 web=b");
+        assert_linearizable("1-2 web=a?, 3-4 web=b!");
+        assert_linearizable("1-2 web=a?, 3-4 web:-, 5-6 web:a");
+        assert_linearizable("1-2 web=a, 3-4 rm a?, 5-6 web=b!, 7-8 web=b");
+        assert_violation("1-2 web=a, 3-4 web=b, 5-6 rm a?");
+        assert_linearizable("1-2 web=a, 3-4 a>db?, 5-6 db=b!, 7-8 web=c");
+        assert_linearizable("1-2 web=a, 3-4 a>db?, 5-6 db=b, 7-8 web=c!");
     }
 
     #[test]
-    fn a_look_up_finds_who_has_the_name() {
-        right("1-2 web=a, 3-4 web:a, 5-6 rm a, 7-8 web:-");
-        wrong("1-2 web=a, 3-4 web:-");
-        wrong("1-2 web=a, 3-4 rm a, 5-6 web:a");
-        wrong("1-2 web=a, 3-4 a>db, 5-6 db:b");
+    fn lookup_returns_the_holder() {
+        assert_linearizable("1-2 web=a, 3-4 web:a, 5-6 rm a, 7-8 web:-");
+        assert_violation("1-2 web=a, 3-4 web:-");
+        assert_violation("1-2 web=a, 3-4 rm a, 5-6 web:a");
+        assert_violation("1-2 web=a, 3-4 a>db, 5-6 db:b");
         // The container of an abandoned attempt is visible until it is removed.
-        right("1-4 web=a, 2-3 web:b");
-        right("1-2 web=a?, 3-4 web:a, 5-6 a>db, 7-8 a>web, 9-10 web:a");
-        wrong("1-2 db=a, 3-4 web=b?, 5-6 web:a, 7-8 a>web");
-        wrong("1-2 web=a, 3-4 rm a, 5-6 web=b, 7-8 web:a");
+        assert_linearizable("1-4 web=a, 2-3 web:b");
+        assert_linearizable("1-2 web=a?, 3-4 web:a, 5-6 a>db, 7-8 a>web, 9-10 web:a");
+        assert_violation("1-2 db=a, 3-4 web=b?, 5-6 web:a, 7-8 a>web");
+        assert_violation("1-2 web=a, 3-4 rm a, 5-6 web=b, 7-8 web:a");
         // A follower may show a removed container, but never shows one early or misses an existing one.
-        right("1-2 web=a, 3-4 rm a, 5-6 web~a");
-        wrong("1-2 web~a, 3-4 web=a");
-        wrong("1-2 web=a, 3-4 web~-");
-        wrong("1-2 web=a, 3-4 a>db, 5-6 db~b");
+        assert_linearizable("1-2 web=a, 3-4 rm a, 5-6 web~a");
+        assert_violation("1-2 web~a, 3-4 web=a");
+        assert_violation("1-2 web=a, 3-4 web~-");
+        assert_violation("1-2 web=a, 3-4 a>db, 5-6 db~b");
     }
 }

@@ -6,7 +6,7 @@ use super::{Action, Contents, Operation, Outcome, Placed, containers, short};
 
 /// A client's request about a network. Networks and containers are identified by their full IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum NetworkAction {
     /// Creates a network.
     Create {
         /// Its name.
@@ -28,8 +28,8 @@ pub enum Asked {
 
 /// A network in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
-    /// Its id.
+pub struct NetworkRecord {
+    /// Its ID.
     pub id: String,
     /// Its name.
     pub name: String,
@@ -39,82 +39,89 @@ pub struct Known {
 
 /// A network on an engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub struct EngineNetwork {
     /// The cluster's ID for a managed network, otherwise the engine's.
     pub id: String,
     /// Its name.
     pub name: String,
     /// True if the cluster created it.
-    pub is_ours: bool,
+    pub is_managed: bool,
     /// True for an overlay network.
-    pub crosses_hosts: bool,
+    pub is_overlay: bool,
 }
 
 /// Returns the violations of the network invariants.
 pub fn check(
     history: &[Operation],
-    known: &[Known],
+    known: &[NetworkRecord],
     placements: &[Placed],
     engines: &[Contents],
 ) -> Vec<String> {
-    let mut wrong = acknowledged(history, known, engines);
-    wrong.extend(left_over(known, engines));
-    wrong.extend(on_two_nodes(engines));
-    wrong.extend(joined(history, placements, engines));
-    wrong
+    let mut violations = acknowledged(history, known, engines);
+    violations.extend(left_over(known, engines));
+    violations.extend(on_two_nodes(engines));
+    violations.extend(joined(history, placements, engines));
+    violations
 }
 
 /// Checks that each network exists until a client removes it, and no longer.
-fn acknowledged(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+fn acknowledged(
+    history: &[Operation],
+    known: &[NetworkRecord],
+    engines: &[Contents],
+) -> Vec<String> {
+    let mut violations = Vec::new();
     for create in history {
-        let (Action::Network(Asked::Create { name }), Outcome::Done { made: Some(id) }) =
+        let (Action::Network(NetworkAction::Create { name }), Outcome::Done { made: Some(id) }) =
             (&create.action, &create.outcome)
         else {
             continue;
         };
-        let is_removal = |operation: &&Operation| matches!(&operation.action, Action::Network(Asked::Remove { network }) if network == id);
+        let is_removal = |operation: &&Operation| matches!(&operation.action, Action::Network(NetworkAction::Remove { network }) if network == id);
         let removals = || history.iter().filter(is_removal);
         let mut having = engines.iter().filter(|engine| {
             let mut made = engine.networks.iter();
             made.any(|network| network.id == *id)
         });
         let is_known = known.iter().any(|network| network.id == *id);
-        let shown = format!("network {name} ({})", short(id));
+        let label = format!("network {name} ({})", short(id));
         if removals().any(Operation::is_done) {
             if is_known {
-                wrong.push(format!("{shown} was removed and is known"));
+                violations.push(format!("{label} was removed and is known"));
             } else if let Some(engine) = having.next() {
-                wrong.push(format!("{shown} was removed and is on {}", engine.node));
+                violations.push(format!("{label} was removed and is on {}", engine.node));
             }
-        } else if !removals().any(Operation::may_be_done) && !is_known && having.next().is_none() {
-            wrong.push(format!("{shown} was made and is not there"));
+        } else if !removals().any(Operation::may_take_effect)
+            && !is_known
+            && having.next().is_none()
+        {
+            violations.push(format!("{label} was created but is missing"));
         }
     }
-    wrong
+    violations
 }
 
 /// Checks that engines have only those networks of the cluster that they need.
-fn left_over(known: &[Known], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+fn left_over(known: &[NetworkRecord], engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     for engine in engines {
-        for made in engine.networks.iter().filter(|network| network.is_ours) {
-            let record = known.iter().find(|network| network.id == made.id);
+        for created in engine.networks.iter().filter(|network| network.is_managed) {
+            let record = known.iter().find(|network| network.id == created.id);
             let bound = record.and_then(|record| record.node.as_ref());
             let mut members = engine.containers.iter().filter(|container| {
                 let mut joined = container.networks.iter();
-                joined.any(|network| network.id == made.id)
+                joined.any(|network| network.id == created.id)
             });
             let is_needed = members.any(|container| record.is_some() || container.is_up);
             if bound != Some(&engine.node) && !is_needed {
-                wrong.push(format!(
+                violations.push(format!(
                     "network {} is left over on {}",
-                    made.name, engine.node
+                    created.name, engine.node
                 ));
             }
         }
     }
-    wrong
+    violations
 }
 
 /// Checks that all containers of a managed non-overlay network are on one node.
@@ -122,66 +129,67 @@ fn on_two_nodes(engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<_, BTreeSet<_>>::new();
     for (node, container) in containers(engines) {
         let bound = container.networks.iter();
-        for network in bound.filter(|network| network.is_ours && !network.crosses_hosts) {
+        for network in bound.filter(|network| network.is_managed && !network.is_overlay) {
             let of = nodes.entry((&network.id, &network.name));
             of.or_default().insert(node.as_str());
         }
     }
     let several = nodes.into_iter().filter(|(_, nodes)| nodes.len() > 1);
-    let told = several.map(|((_, name), nodes)| {
+    let messages = several.map(|((_, name), nodes)| {
         let nodes: Vec<_> = nodes.into_iter().collect();
         format!("network {name} has containers on {}", nodes.join(" and "))
     });
-    told.collect()
+    messages.collect()
 }
 
 /// Checks that each running container is in the networks of its create request and its placement, and in no other
 /// managed network.
 fn joined(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (_, container) in containers(engines).filter(|(_, container)| container.is_up) {
         let (id, name) = (&container.id, &container.name);
         let placed = placements
             .iter()
             .find(|placed| placed.container.as_ref() == Some(id));
         if let Some(placed) = placed {
-            let ours = container.networks.iter().filter(|network| network.is_ours);
-            let seen: BTreeSet<_> = ours.map(|network| &network.id).collect();
-            let promised: BTreeSet<_> = placed.networks.iter().collect();
-            if seen != promised {
+            let managed = container
+                .networks
+                .iter()
+                .filter(|network| network.is_managed);
+            let seen: BTreeSet<_> = managed.map(|network| &network.id).collect();
+            let committed: BTreeSet<_> = placed.networks.iter().collect();
+            if seen != committed {
                 let short = |ids: &BTreeSet<&String>| {
                     let ids: Vec<_> = ids.iter().map(|id| short(id)).collect();
                     ids.join(" ")
                 };
-                let (promised, seen) = (short(&promised), short(&seen));
-                wrong.push(format!(
-                    "{name} is promised networks [{promised}] and is in [{seen}]"
+                let (committed, seen) = (short(&committed), short(&seen));
+                violations.push(format!(
+                    "{name} has the committed networks [{committed}] and is in [{seen}]"
                 ));
             }
         }
         let create = history
             .iter()
-            .find(|operation| operation.made() == Some(id));
+            .find(|operation| operation.created_id() == Some(id));
         let Some(Action::Create { with, .. }) = create.map(|create| &create.action) else {
             continue;
         };
         for network in &with.networks {
             let is_cut_off = |operation: &Operation| {
-                let of = matches!(&operation.action, Action::Network(Asked::Disconnect { container, network: left }) if container == id && left == network);
-                of && operation.may_be_done()
+                let of = matches!(&operation.action, Action::Network(NetworkAction::Disconnect { container, network: left }) if container == id && left == network);
+                of && operation.may_take_effect()
             };
             let is_in = container
                 .networks
                 .iter()
                 .any(|joined| joined.name == *network);
             if !is_in && !history.iter().any(is_cut_off) {
-                wrong.push(format!(
-                    "{name} was made to be in network {network} and is not"
-                ));
+                violations.push(format!("{name} should be in network {network} and is not"));
             }
         }
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]
@@ -204,11 +212,14 @@ mod tests {
                 "create" => {
                     let (name, id) = words[1].split_once('=').expect("name=id");
                     let name = name.to_owned();
-                    (Action::Network(Asked::Create { name }), Some(id.to_owned()))
+                    (
+                        Action::Network(NetworkAction::Create { name }),
+                        Some(id.to_owned()),
+                    )
                 }
                 "remove" => {
                     let network = words[1].clone();
-                    (Action::Network(Asked::Remove { network }), None)
+                    (Action::Network(NetworkAction::Remove { network }), None)
                 }
                 "run" => {
                     let with = With {
@@ -226,7 +237,7 @@ mod tests {
                 _ => {
                     let (container, network) = (words[1].clone(), words[2].clone());
                     (
-                        Action::Network(Asked::Disconnect { container, network }),
+                        Action::Network(NetworkAction::Disconnect { container, network }),
                         None,
                     )
                 }
@@ -243,18 +254,18 @@ mod tests {
         });
         let made = |text: &str| {
             let (name, id) = text.split_once('=').expect("name=id");
-            Made {
+            EngineNetwork {
                 id: id.to_owned(),
                 name: name.to_owned(),
-                is_ours: true,
-                crosses_hosts: false,
+                is_managed: true,
+                is_overlay: false,
             }
         };
         let records = known.split_whitespace().map(|text| {
             let (network, node) = text.split_once('@').expect("@node");
-            let Made { id, name, .. } = made(network);
+            let EngineNetwork { id, name, .. } = made(network);
             let node = Some(node.to_owned()).filter(|node| node != "-");
-            Known { id, name, node }
+            NetworkRecord { id, name, node }
         });
         let records: Vec<_> = records.collect();
         let name_of = |id: &str| {
@@ -270,11 +281,11 @@ mod tests {
                     rest.split(' ').partition(|text| text.contains('='));
                 let members = members.into_iter().map(|text| {
                     let (name, id) = text.split_once(['+', '-']).expect("+ or -");
-                    let network = Made {
+                    let network = EngineNetwork {
                         id: id.to_owned(),
                         name: name_of(id),
-                        is_ours: true,
-                        crosses_hosts: false,
+                        is_managed: true,
+                        is_overlay: false,
                     };
                     Existing {
                         id: name.to_owned(),
@@ -305,20 +316,20 @@ mod tests {
         });
         let (operations, contents, placed): (Vec<_>, Vec<_>, Vec<_>) =
             (operations.collect(), contents.collect(), placed.collect());
-        let wrong = check(&operations, &records, &placed, &contents).join("; ");
-        assert_eq!(wrong, expected, "{history} | {known} | {engines}");
+        let violations = check(&operations, &records, &placed, &contents).join("; ");
+        assert_eq!(violations, expected, "{history} | {known} | {engines}");
     }
 
     #[test]
-    fn a_network_is_there_until_it_may_have_been_removed() {
-        let made = "create front=1";
-        check_that(made, "front=1@-", "", "", "");
+    fn network_exists_until_removed() {
+        let created = "create front=1";
+        check_that(created, "front=1@-", "", "", "");
         check_that(
-            made,
+            created,
             "",
             "",
             "",
-            "network front (1) was made and is not there",
+            "network front (1) was created but is missing",
         );
         check_that("create front=1, remove 1?", "", "", "", "");
         check_that("create front=1, remove 1", "", "", "", "");
@@ -334,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_where_something_needs_it() {
+    fn network_exists_only_where_needed() {
         let left_over = "network front is left over on n1";
         check_that("", "front=1@n1", "", "n1: front=1 web+1", "");
         check_that("", "front=1@-", "", "n1: front=1 web-1", "");
@@ -351,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_in_the_networks_that_it_was_promised() {
+    fn container_joins_its_committed_networks() {
         let known = "front=1@n1";
         check_that("run web front", known, "web+1", "n1: front=1 web+1", "");
         check_that("run web front", known, "web+1", "n1: front=1 web-", "");
@@ -360,9 +371,9 @@ mod tests {
             known,
             "web+1",
             "n1: front=1 web+",
-            "web is promised networks [1] and is in []",
+            "web has the committed networks [1] and is in []",
         );
-        let missing = "web was made to be in network front and is not";
+        let missing = "web should be in network front and is not";
         check_that("run web front", known, "", "n1: front=1 web+", missing);
         check_that(
             "run web front, leave web front?",

@@ -8,7 +8,7 @@ use super::{Contents, short};
 /// A running container in a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The cluster's id of the network.
+    /// The cluster's ID of the network.
     pub network: String,
     /// The container's name.
     pub name: String,
@@ -19,9 +19,9 @@ pub struct Member {
 /// The switch of a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Switch {
-    /// The cluster's id of the network.
+    /// The cluster's ID of the network.
     pub network: String,
-    /// Set while it runs.
+    /// True while it runs.
     pub is_up: bool,
     /// The names and addresses of the configured members.
     pub known: BTreeSet<(String, Ipv4Addr)>,
@@ -35,35 +35,35 @@ pub struct Switch {
 type Members<'a> = BTreeMap<Ipv4Addr, Vec<&'a str>>;
 
 /// Reports addresses that are assigned to several containers of a network, on any nodes. Valid at any time.
-pub fn given_twice(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn duplicate_addresses(engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     for (network, members) in by_network(engines) {
         let several = members.iter().filter(|(_, holders)| holders.len() > 1);
-        wrong.extend(several.map(|(address, holders)| {
+        violations.extend(several.map(|(address, holders)| {
             let (holders, network) = (holders.join(" and "), short(network));
             format!("{holders} have address {address} of network {network}")
         }));
     }
-    wrong
+    violations
 }
 
 /// Returns the overlay violations of a settled cluster.
 pub fn check(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = left_over(engines);
+    let mut violations = left_over(engines);
     for (network, members) in by_network(engines) {
         let names = members.iter().flat_map(|(address, holders)| {
             let holders = holders.iter();
             holders.map(|name| ((*name).to_owned(), *address))
         });
         let names = names.collect();
-        let told = engines.iter().filter_map(|engine| {
-            let why = not_joined(engine, engines, network, &names)?;
+        let messages = engines.iter().filter_map(|engine| {
+            let reason = connectivity_problem(engine, engines, network, &names)?;
             let (network, node) = (short(network), &engine.node);
-            Some(format!("network {network} on {node}: {why}"))
+            Some(format!("network {network} on {node}: {reason}"))
         });
-        wrong.extend(told);
+        violations.extend(messages);
     }
-    wrong
+    violations
 }
 
 fn by_network(engines: &[Contents]) -> BTreeMap<&str, Members<'_>> {
@@ -77,7 +77,7 @@ fn by_network(engines: &[Contents]) -> BTreeMap<&str, Members<'_>> {
 }
 
 /// Returns the reason why a node's containers cannot reach all other members of a network, if any.
-fn not_joined(
+fn connectivity_problem(
     engine: &Contents,
     others: &[Contents],
     network: &str,
@@ -113,14 +113,14 @@ fn has_members(engine: &Contents, network: &str) -> bool {
 
 /// Reports switches without a network, and switch images on engines without a switch.
 fn left_over(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for engine in engines {
         let is_needed = |switch: &&Switch| {
             let mut networks = engine.networks.iter();
             networks.any(|network| network.id == switch.network)
         };
         let left = engine.switches.iter().filter(|switch| !is_needed(switch));
-        wrong.extend(left.map(|switch| {
+        violations.extend(left.map(|switch| {
             let network = short(&switch.network);
             format!(
                 "the switch of network {network} is left over on {}",
@@ -129,10 +129,10 @@ fn left_over(engines: &[Contents]) -> Vec<String> {
         }));
         if engine.has_switch_image && engine.switches.is_empty() {
             let node = &engine.node;
-            wrong.push(format!("the image of switches is left over on {node}"));
+            violations.push(format!("the switch image is left over on {node}"));
         }
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]
@@ -165,11 +165,11 @@ mod tests {
                     peers: peers.split(',').map(str::to_owned).collect(),
                 }
             });
-            let made = networks::Made {
+            let made = networks::EngineNetwork {
                 id: network(),
                 name: "ov".to_owned(),
-                is_ours: true,
-                crosses_hosts: true,
+                is_managed: true,
+                is_overlay: true,
             };
             let members: Vec<_> = members
                 .map(|(name, address)| Member {
@@ -187,12 +187,12 @@ mod tests {
             }
         });
         let contents: Vec<_> = contents.collect();
-        let wrong = [given_twice(&contents), check(&contents)].concat();
-        assert_eq!(wrong.join("; "), expected, "{engines}");
+        let violations = [duplicate_addresses(&contents), check(&contents)].concat();
+        assert_eq!(violations.join("; "), expected, "{engines}");
     }
 
     #[test]
-    fn all_know_all_and_no_address_is_there_twice() {
+    fn switches_match_members_and_addresses_are_unique() {
         let good = "n1: web=2 sees web=2,db=3 on n2; n2: db=3 sees web=2,db=3 on n1";
         check_that(good, "");
         check_that(

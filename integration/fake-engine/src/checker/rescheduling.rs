@@ -6,9 +6,9 @@ use super::{Action, Contents, Operation, containers, short};
 
 /// Reports containers with a restart policy that were started and not stopped, but do not run exactly once.
 pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for create in history {
-        let Some(id) = create.made().filter(|id| is_to_run(history, id)) else {
+        let Some(id) = create.created_id().filter(|id| should_run(history, id)) else {
             continue;
         };
         let up = containers(engines).filter(|(_, one)| one.id == id && one.is_up);
@@ -16,38 +16,38 @@ pub fn check(history: &[Operation], engines: &[Contents]) -> Vec<String> {
         let id = short(id);
         match nodes.as_slice() {
             [_] => {}
-            [] => wrong.push(format!("{id} is to run and does not")),
-            nodes => wrong.push(format!("{id} runs on {}", nodes.join(" and on "))),
+            [] => violations.push(format!("{id} should be running but is not")),
+            nodes => violations.push(format!("{id} runs on {}", nodes.join(" and on "))),
         }
     }
-    wrong
+    violations
 }
 
 /// Reports exclusive containers that run more than once. Valid at any time.
-pub fn run_twice(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn exclusive_duplicates(engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     let mut seen = BTreeMap::new();
     let exclusive = containers(engines).filter(|(_, one)| one.is_exclusive && one.is_up);
     for (node, one) in exclusive {
         if let Some(other) = seen.insert(&one.id, node) {
             let name = &one.name;
-            wrong.push(format!(
-                "{name} must not run twice, and runs on {other} and on {node}"
+            violations.push(format!(
+                "{name} is exclusive but runs on {other} and on {node}"
             ));
         }
     }
-    wrong
+    violations
 }
 
-fn is_to_run(history: &[Operation], id: &str) -> bool {
+fn should_run(history: &[Operation], id: &str) -> bool {
     let restarts = history.iter().any(|create| {
         let Action::Create { with, .. } = &create.action else {
             return false;
         };
         let needs = with.needs.as_deref();
-        create.made() == Some(id)
+        create.created_id() == Some(id)
             && with.restarts
-            && needs.is_none_or(|needed| is_to_run(history, needed))
+            && needs.is_none_or(|needed| should_run(history, needed))
     });
     let starts = |one: &&Operation| {
         one.is_done() && matches!(&one.action, Action::Start { container } if container == id)
@@ -60,7 +60,7 @@ fn is_to_run(history: &[Operation], id: &str) -> bool {
     restarts
         && last.is_some_and(|start| {
             let mut all = history.iter();
-            !all.any(|one| ends(one) && one.may_be_done_until() > start.begun)
+            !all.any(|one| ends(one) && one.may_take_effect_until() > start.begun)
         })
 }
 
@@ -117,12 +117,12 @@ mod tests {
             ..Contents::default()
         });
         let engines: Vec<_> = engines.collect();
-        let wrong = check(&operations, &engines).join("; ");
-        assert_eq!(wrong, expected, "{history} on {nodes}");
+        let violations = check(&operations, &engines).join("; ");
+        assert_eq!(violations, expected, "{history} on {nodes}");
     }
 
     #[test]
-    fn what_must_not_run_twice_does_not() {
+    fn duplicate_exclusive_container_is_reported() {
         let check = |exclusive: [bool; 2], up: [bool; 2], expected: usize| {
             let engine = |at: usize| Contents {
                 node: format!("n{at}"),
@@ -134,7 +134,10 @@ mod tests {
                 }],
                 ..Contents::default()
             };
-            assert_eq!(run_twice(&[engine(0), engine(1)]).len(), expected);
+            assert_eq!(
+                exclusive_duplicates(&[engine(0), engine(1)]).len(),
+                expected
+            );
         };
         check([true, true], [true, true], 1);
         check([true, true], [true, false], 0);
@@ -142,16 +145,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_run_runs_once() {
+    fn restartable_container_runs_exactly_once() {
         check_that("start", "n1", "");
-        check_that("start", "", "1 is to run and does not");
+        check_that("start", "", "1 should be running but is not");
         check_that("start", "n1 n2", "1 runs on n1 and on n2");
         check_that("", "", "");
         check_that("start?", "", "");
         check_that("start stop", "", "");
         check_that("start stop?", "", "");
         check_that("stop? start", "", "");
-        check_that("stop start", "", "1 is to run and does not");
+        check_that("stop start", "", "1 should be running but is not");
         check_that("start remove", "", "");
     }
 }

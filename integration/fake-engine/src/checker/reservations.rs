@@ -10,19 +10,19 @@ use std::collections::BTreeSet;
 use super::{Action, Operation, Outcome};
 
 /// Identifies the error message for insufficient memory.
-const LACKS: &str = "lacks memory";
+const LACKS_MEMORY: &str = "lacks memory";
 
 /// The operations linearized so far, identified by their start times.
-type Explained = BTreeSet<u64>;
+type Prefix = BTreeSet<u64>;
 
 /// Reports a violation if the history of a node with this capacity is not linearizable.
 pub fn check(history: &[Operation], capacity_gib: u64) -> Vec<String> {
     let node = Node::new(history, capacity_gib);
     let longest = node.longest_order();
-    let stuck = node.candidates(&longest).map(|answer| {
-        let Operation { begun, ended, outcome, .. } = answer;
-        let held: u64 = node.holders(&longest).map(claim).sum();
-        format!("no order explains the reservations: {held} GiB are held, and {} more are {outcome:?} ({begun} to {ended})", claim(answer))
+    let stuck = node.candidates(&longest).map(|operation| {
+        let Operation { begun, ended, outcome, .. } = operation;
+        let held: u64 = node.holders(&longest).map(requested_gib).sum();
+        format!("the reservations are not linearizable: {held} GiB are held, and {} more are {outcome:?} ({begun} to {ended})", requested_gib(operation))
     });
     stuck.collect()
 }
@@ -32,78 +32,82 @@ struct Node<'a> {
     history: &'a [Operation],
     capacity_gib: u64,
     /// The creates that succeeded or lacked capacity, and the removals of their containers.
-    answers: Vec<&'a Operation>,
+    operations: Vec<&'a Operation>,
 }
 
 impl<'a> Node<'a> {
     fn new(history: &'a [Operation], capacity_gib: u64) -> Self {
-        let creates = history.iter().filter(|one| claim(one) > 0);
+        let creates = history.iter().filter(|one| requested_gib(one) > 0);
         let removals = history
             .iter()
             .filter(|one| creates.clone().any(|create| removes(one, create)));
         let clear = creates
             .clone()
-            .filter(|one| one.is_done() || lacks_room(one));
-        let answers = clear.chain(removals).collect();
+            .filter(|one| one.is_done() || lacks_capacity(one));
+        let operations = clear.chain(removals).collect();
         Self {
             history,
             capacity_gib,
-            answers,
+            operations,
         }
     }
 
     /// Returns the longest linearizable prefix.
-    fn longest_order(&self) -> Explained {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![Explained::new()]);
-        while let Some(explained) = open.pop() {
-            if explained.len() == self.answers.len() {
-                return explained;
+    fn longest_order(&self) -> Prefix {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![Prefix::new()]);
+        while let Some(prefix) = open.pop() {
+            if prefix.len() == self.operations.len() {
+                return prefix;
             }
-            if seen.insert(explained.clone()) {
+            if seen.insert(prefix.clone()) {
                 let next = self
-                    .candidates(&explained)
-                    .filter(|answer| self.may_follow(&explained, answer));
-                open.extend(next.map(|answer| &explained | &Explained::from([answer.begun])));
+                    .candidates(&prefix)
+                    .filter(|operation| self.may_follow(&prefix, operation));
+                open.extend(next.map(|operation| &prefix | &Prefix::from([operation.begun])));
             }
         }
-        seen.into_iter()
-            .max_by_key(Explained::len)
-            .unwrap_or_default()
+        seen.into_iter().max_by_key(Prefix::len).unwrap_or_default()
     }
 
     /// Returns the operations that may come next: those that began before any remaining one ended.
-    fn candidates(&self, explained: &Explained) -> impl Iterator<Item = &'a Operation> {
+    fn candidates(&self, prefix: &Prefix) -> impl Iterator<Item = &'a Operation> {
         let open = self
-            .answers
+            .operations
             .iter()
             .copied()
-            .filter(|one| !explained.contains(&one.begun));
+            .filter(|one| !prefix.contains(&one.begun));
         let first_end = open.clone().map(|one| one.ended).min();
         open.filter(move |one| Some(one.begun) <= first_end)
     }
 
     /// Returns the creates whose containers exist after the prefix.
-    fn holders(&self, explained: &Explained) -> impl Iterator<Item = &'a Operation> {
+    fn holders(&self, prefix: &Prefix) -> impl Iterator<Item = &'a Operation> {
         let done = self
-            .answers
+            .operations
             .iter()
             .copied()
-            .filter(|one| explained.contains(&one.begun));
-        let made = done.clone().filter(|one| one.made().is_some());
-        made.filter(move |create| !done.clone().any(|other| removes(other, create)))
+            .filter(|one| prefix.contains(&one.begun));
+        let created = done.clone().filter(|one| one.created_id().is_some());
+        created.filter(move |create| !done.clone().any(|other| removes(other, create)))
     }
 
-    fn may_follow(&self, explained: &Explained, answer: &Operation) -> bool {
-        let holders: Vec<_> = self.holders(explained).collect();
-        if lacks_room(answer) {
-            let may_hold = |one: &&Operation| holders.contains(one) || is_unclear(one, answer);
-            let most: u64 = self.history.iter().filter(may_hold).map(claim).sum();
-            return most + claim(answer) > self.capacity_gib;
+    fn may_follow(&self, prefix: &Prefix, operation: &Operation) -> bool {
+        let holders: Vec<_> = self.holders(prefix).collect();
+        if lacks_capacity(operation) {
+            let may_hold = |one: &&Operation| holders.contains(one) || is_unclear(one, operation);
+            let most: u64 = self
+                .history
+                .iter()
+                .filter(may_hold)
+                .map(requested_gib)
+                .sum();
+            return most + requested_gib(operation) > self.capacity_gib;
         }
         let sure = holders
             .into_iter()
-            .filter(|create| !self.may_have_ended(create, answer.ended));
-        claim(answer) == 0 || sure.map(claim).sum::<u64>() + claim(answer) <= self.capacity_gib
+            .filter(|create| !self.may_have_ended(create, operation.ended));
+        requested_gib(operation) == 0
+            || sure.map(requested_gib).sum::<u64>() + requested_gib(operation) <= self.capacity_gib
     }
 
     /// Returns true if a container may have released its memory before `by` without an acknowledged removal.
@@ -111,35 +115,35 @@ impl<'a> Node<'a> {
         let mut earlier = self.history.iter().filter(|one| one.begun < by);
         earlier.any(|one| match &one.action {
             Action::Start { container } | Action::Stop { container } => {
-                create.made() == Some(container)
+                create.created_id() == Some(container)
             }
             Action::Remove { container } => {
-                create.made() == Some(container) && !one.is_done() && one.may_be_done()
+                create.created_id() == Some(container) && !one.is_done() && one.may_take_effect()
             }
             _ => false,
         })
     }
 }
 
-fn claim(operation: &Operation) -> u64 {
+fn requested_gib(operation: &Operation) -> u64 {
     match &operation.action {
         Action::Create { with, .. } => with.memory_gib,
         _ => 0,
     }
 }
 
-fn lacks_room(create: &Operation) -> bool {
-    matches!(&create.outcome, Outcome::Refused { message, .. } if message.contains(LACKS))
+fn lacks_capacity(create: &Operation) -> bool {
+    matches!(&create.outcome, Outcome::Refused { message, .. } if message.contains(LACKS_MEMORY))
 }
 
 fn removes(removal: &Operation, create: &Operation) -> bool {
     removal.is_done()
-        && matches!(&removal.action, Action::Remove { container } if create.made() == Some(container))
+        && matches!(&removal.action, Action::Remove { container } if create.created_id() == Some(container))
 }
 
 /// Returns true if a create, whatever its outcome, may have held a reservation when another one was rejected.
 fn is_unclear(create: &Operation, refused: &Operation) -> bool {
-    let until = create.ended.max(create.may_be_done_until());
+    let until = create.ended.max(create.may_take_effect_until());
     create.begun != refused.begun && create.begun < refused.ended && refused.begun < until
 }
 
@@ -158,7 +162,7 @@ mod tests {
             Some('?') => Outcome::Unknown,
             Some('!') => Outcome::Refused {
                 status: 409,
-                message: LACKS.to_owned(),
+                message: LACKS_MEMORY.to_owned(),
             },
             _ => Outcome::Done {
                 made: Some(container.clone()),
@@ -185,35 +189,35 @@ mod tests {
     }
 
     /// Checks the history of a node with 10 GiB.
-    fn is_right(history: &str) -> bool {
+    fn is_linearizable(history: &str) -> bool {
         let history: Vec<_> = history.split(',').map(operation).collect();
         check(&history, 10).is_empty()
     }
 
     #[test]
-    fn room_is_given_once() {
-        assert!(is_right("1-2 a 6, 3-4 b 4"));
-        assert!(!is_right("1-4 a 6, 2-3 b 6"));
-        assert!(is_right("1-2 a 6, 3-6 b 6, 4-5 a rm"));
-        assert!(!is_right("1-2 a 6, 3-4 b 6, 5-6 a rm"));
-        assert!(!is_right("1-2 a 6, 3-9 a rm, 4-7 b 6, 5-8 c 6"));
-        assert!(is_right("1-2 a 6, 3-4 a start, 5-6 b 6"));
+    fn capacity_is_not_overcommitted() {
+        assert!(is_linearizable("1-2 a 6, 3-4 b 4"));
+        assert!(!is_linearizable("1-4 a 6, 2-3 b 6"));
+        assert!(is_linearizable("1-2 a 6, 3-6 b 6, 4-5 a rm"));
+        assert!(!is_linearizable("1-2 a 6, 3-4 b 6, 5-6 a rm"));
+        assert!(!is_linearizable("1-2 a 6, 3-9 a rm, 4-7 b 6, 5-8 c 6"));
+        assert!(is_linearizable("1-2 a 6, 3-4 a start, 5-6 b 6"));
     }
 
     #[test]
-    fn only_what_does_not_fit_is_refused() {
-        assert!(is_right("1-2 a 6, 3-4 b 6!"));
-        assert!(!is_right("1-2 a 6, 3-4 b 4!"));
-        assert!(!is_right("1-2 a 6, 3-4 a rm, 5-6 b 6!"));
-        assert!(is_right("1-2 a 6, 3-9 a rm, 4-5 b 5!, 6-7 c 5"));
+    fn request_that_fits_is_not_rejected() {
+        assert!(is_linearizable("1-2 a 6, 3-4 b 6!"));
+        assert!(!is_linearizable("1-2 a 6, 3-4 b 4!"));
+        assert!(!is_linearizable("1-2 a 6, 3-4 a rm, 5-6 b 6!"));
+        assert!(is_linearizable("1-2 a 6, 3-9 a rm, 4-5 b 5!, 6-7 c 5"));
         // Each response is possible, but the removal cannot be both before and after them.
-        assert!(!is_right("1-2 a 6, 3-9 a rm, 4-5 b 5, 6-7 c 5!"));
+        assert!(!is_linearizable("1-2 a 6, 3-9 a rm, 4-5 b 5, 6-7 c 5!"));
     }
 
     #[test]
-    fn what_was_not_answered_may_hold_room_or_not() {
-        assert!(is_right("1-2 a 6?, 3-4 b 6!, 5-6 c 6"));
-        assert!(is_right("1-2 a 6, 3-4 a rm?, 5-6 b 6!, 7-8 c 6"));
-        assert!(!is_right("1-2 b 6!, 3-4 a 6?"));
+    fn unknown_outcome_may_reserve_capacity() {
+        assert!(is_linearizable("1-2 a 6?, 3-4 b 6!, 5-6 c 6"));
+        assert!(is_linearizable("1-2 a 6, 3-4 a rm?, 5-6 b 6!, 7-8 c 6"));
+        assert!(!is_linearizable("1-2 b 6!, 3-4 a 6?"));
     }
 }

@@ -65,7 +65,7 @@ pub struct Hosts {
 pub struct Instance {
     /// The node's name.
     pub node: String,
-    /// The container's id on its engine.
+    /// The container's ID on its engine.
     pub id: String,
     /// The identity shared with a replacement: the name of a plain container, or the service and slot of a task.
     pub work: String,
@@ -98,20 +98,20 @@ pub struct Change {
 /// Reports the `running` containers that were needlessly stopped, removed or duplicated. `changes` lists all later
 /// changes in chronological order, from a period in which no client or operator changed anything.
 pub fn check(running: &[Instance], changes: &[Change], hosts: &Hosts) -> Vec<String> {
-    let harmed = running.iter().filter_map(|original| {
+    let disrupted = running.iter().filter_map(|original| {
         let allowed_from = hosts.failed_at(original).unwrap_or(Duration::MAX);
         let mut early = changes.iter().filter(|change| change.at < allowed_from);
-        let harm = early.find_map(|change| harm(original, change))?;
+        let disruption = early.find_map(|change| disruption(original, change))?;
         let Instance { work, node, .. } = original;
         Some(format!(
-            "{work} {harm}, though {node} had not failed and was not unreachable on its own"
+            "{work} {disruption}, though {node} had not failed and was not unreachable on its own"
         ))
     });
-    harmed.collect()
+    disrupted.collect()
 }
 
 /// Describes how a change disrupted a protected container. Returns `None` if it did not.
-pub fn harm(original: &Instance, change: &Change) -> Option<String> {
+pub fn disruption(original: &Instance, change: &Change) -> Option<String> {
     let other = &change.container;
     let is_same = other.id == original.id && other.node == original.node;
     match change.verb {
@@ -125,7 +125,7 @@ pub fn harm(original: &Instance, change: &Change) -> Option<String> {
 }
 
 impl Hosts {
-    /// The time from which the container's host counts as failed.
+    /// Returns the time from which the container's host counts as failed.
     fn failed_at(&self, container: &Instance) -> Option<Duration> {
         let own = self.outages.iter().filter(|one| one.node == container.node);
         let failures = own.filter_map(|outage| {
@@ -143,7 +143,7 @@ impl Hosts {
         failures.min()
     }
 
-    /// The time from which an unreachable host counts as unreachable on its own, if it is not back by then.
+    /// Returns the time from which an unreachable host counts as unreachable on its own, if it is not back by then.
     fn alone_from(&self, outage: &Outage) -> Duration {
         let mut returns = BTreeMap::new();
         for one in &self.outages {
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn stops_removals_and_duplicates_are_harm() {
+    fn stops_removals_and_duplicates_are_reported() {
         let verdict = |verb, container, at, outages| {
             let at = Duration::from_secs(at);
             let change = Change {
@@ -275,8 +275,8 @@ mod tests {
                 container,
             };
             let running = [instance("web", "1", "n1")];
-            let wrong = check(&running, &[change], &hosts(3, outages)).join("; ");
-            wrong.split(',').next().unwrap_or_default().to_owned()
+            let violations = check(&running, &[change], &hosts(3, outages)).join("; ");
+            violations.split(',').next().unwrap_or_default().to_owned()
         };
         let (original, copy) = (instance("web", "1", "n1"), instance("web", "2", "n2"));
         let other = instance("db", "3", "n1");

@@ -2,26 +2,26 @@
 
 /// A rescheduled container that still exists on its former node, and that no user has started or renamed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct RetainedContainer {
     /// The node's name.
     pub node: String,
     /// The container's name on its engine.
     pub name: String,
-    /// Set if that name marks it as superseded.
+    /// True if that name marks it as superseded.
     pub is_renamed: bool,
-    /// Set while it runs.
+    /// True while it runs.
     pub is_up: bool,
-    /// Set if its engine has a restart policy for it.
+    /// True if its engine has a restart policy for it.
     pub restarts: bool,
     /// True if the cluster has scheduled its removal.
     pub expires: bool,
-    /// Set if that time has passed.
+    /// True if that time has passed.
     pub is_overdue: bool,
 }
 
 /// Returns the violations among the retained containers of a settled cluster.
-pub fn check(all: &[Kept]) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn check(all: &[RetainedContainer]) -> Vec<String> {
+    let mut violations = Vec::new();
     for kept in all {
         let faults = [
             (!kept.is_renamed, "has an ordinary name"),
@@ -31,13 +31,13 @@ pub fn check(all: &[Kept]) -> Vec<String> {
             (kept.is_overdue, "has expired"),
         ];
         for (_, fault) in faults.iter().filter(|(is_so, _)| *is_so) {
-            wrong.push(format!(
+            violations.push(format!(
                 "{} is kept on {} and {fault}",
                 kept.name, kept.node
             ));
         }
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]
@@ -45,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kept_container_is_stopped_and_expires() {
-        let verdict = |change: fn(&mut Kept)| {
-            let mut kept = Kept {
+    fn retained_container_is_stopped_and_expires() {
+        let verdict = |change: fn(&mut RetainedContainer)| {
+            let mut kept = RetainedContainer {
                 node: "n1".to_owned(),
                 name: "web".to_owned(),
                 is_renamed: true,
                 expires: true,
-                ..Kept::default()
+                ..RetainedContainer::default()
             };
             change(&mut kept);
             check(&[kept])

@@ -7,7 +7,7 @@ use super::{Action, Contents, Operation, containers};
 
 /// A client's request about a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum VolumeAction {
     /// Creates a volume unless it exists.
     Create {
         /// Its name.
@@ -22,24 +22,24 @@ pub enum Asked {
 
 /// A volume in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct VolumeRecord {
     /// Its name.
     pub name: String,
     /// The node that it is bound to.
     pub node: Option<String>,
-    /// Set once that node is known to have it.
-    pub is_made: bool,
+    /// True once that node is known to have it.
+    pub is_created: bool,
     /// The position in the history at which the cluster last confirmed that. `None` for a stray that was kept.
     pub confirmed: Option<u64>,
 }
 
 /// A volume of an engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Made {
+pub struct EngineVolume {
     /// Its name.
     pub name: String,
     /// True if the cluster state ever resolved the name to this instance.
-    pub is_meant: bool,
+    pub is_tracked: bool,
     /// True if the removal of this instance was acknowledged.
     pub is_removed: bool,
     /// True if a container that mounts it has run or was renamed. Either turns the container of an abandoned create
@@ -50,7 +50,7 @@ pub struct Made {
 }
 
 /// Returns the violations of the volume invariants.
-pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Vec<String> {
+pub fn check(history: &[Operation], known: &[VolumeRecord], engines: &[Contents]) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, BTreeSet<&str>>::new();
     let mut taken_into_use = BTreeSet::new();
     let mut leaked = Vec::new();
@@ -59,7 +59,7 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
         for volume in engine.volumes.iter().filter(|it| it.name.len() < 64) {
             let (name, node) = (volume.name.as_str(), engine.node.as_str());
             nodes.entry(name).or_default().insert(node);
-            if volume.is_meant {
+            if volume.is_tracked {
                 continue;
             }
             let mut users = engine.containers.iter();
@@ -72,25 +72,25 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
             }
         }
     }
-    let mut wrong = acknowledged(history, known, &nodes, &taken_into_use);
-    wrong.extend(leaked);
+    let mut violations = acknowledged(history, known, &nodes, &taken_into_use);
+    violations.extend(leaked);
     for (name, nodes) in nodes.iter().filter(|(_, nodes)| nodes.len() > 1) {
         let nodes: Vec<_> = nodes.iter().copied().collect();
-        wrong.push(format!("volume {name} is on {}", nodes.join(" and on ")));
+        violations.push(format!("volume {name} is on {}", nodes.join(" and on ")));
     }
     for engine in engines {
-        let back = |volume: &&Made| volume.is_removed && volume.is_meant;
-        for Made { name, .. } in engine.volumes.iter().filter(back) {
+        let back = |volume: &&EngineVolume| volume.is_removed && volume.is_tracked;
+        for EngineVolume { name, .. } in engine.volumes.iter().filter(back) {
             let node = &engine.node;
-            wrong.push(format!(
+            violations.push(format!(
                 "volume {name} was removed, and {node} has its data still"
             ));
         }
     }
-    for Known {
+    for VolumeRecord {
         name,
         node,
-        is_made,
+        is_created,
         ..
     } in known
     {
@@ -98,41 +98,49 @@ pub fn check(history: &[Operation], known: &[Known], engines: &[Contents]) -> Ve
         let is_there = |engine: &Contents| {
             engine.node == *node && engine.volumes.iter().any(|volume| volume.name == *name)
         };
-        if *is_made && !engines.iter().any(is_there) {
-            wrong.push(format!("volume {name} is to be on {node} and is not there"));
+        if *is_created && !engines.iter().any(is_there) {
+            violations.push(format!(
+                "volume {name} should be on {node} and is not there"
+            ));
         }
         for (at, container) in containers(engines).filter(|(at, _)| *at != node) {
             if container.volumes.contains(name) && container.request.is_some() {
                 let user = &container.name;
-                wrong.push(format!(
+                violations.push(format!(
                     "{user} on {at} mounts volume {name}, which is on {node}"
                 ));
             }
         }
     }
-    wrong
+    violations
 }
 
 /// Returns true if a client's `volume create` may have created a volume of this name.
 fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
     history.iter().any(|operation| {
-        matches!(&operation.action, Action::Volume(Asked::Create { name }) if name == wanted)
-            && operation.may_be_done()
+        matches!(&operation.action, Action::Volume(VolumeAction::Create { name }) if name == wanted)
+            && operation.may_take_effect()
     })
 }
 
 /// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before its record
 /// goes. If a late create brings it back in between, the record stays, and clients can list, mount and remove the volume.
 /// The removal must lie between the last confirmation of the record and the creation of this volume.
-fn took_over_record(history: &[Operation], known: &[Known], node: &str, volume: &Made) -> bool {
-    let is_record =
-        |it: &&Known| it.name == volume.name && it.is_made && it.node.as_deref() == Some(node);
+fn took_over_record(
+    history: &[Operation],
+    known: &[VolumeRecord],
+    node: &str,
+    volume: &EngineVolume,
+) -> bool {
+    let is_record = |it: &&VolumeRecord| {
+        it.name == volume.name && it.is_created && it.node.as_deref() == Some(node)
+    };
     let Some(confirmed) = known.iter().find(is_record).and_then(|it| it.confirmed) else {
         return false;
     };
     history.iter().any(|operation| {
-        matches!(&operation.action, Action::Volume(Asked::Remove { name }) if *name == volume.name)
-            && operation.may_be_done()
+        matches!(&operation.action, Action::Volume(VolumeAction::Remove { name }) if *name == volume.name)
+            && operation.may_take_effect()
             && operation.ended > confirmed
             && operation.begun <= volume.first_seen
     })
@@ -142,54 +150,56 @@ fn took_over_record(history: &[Operation], known: &[Known], node: &str, volume: 
 /// creates whose containers a client has used. These hold new data, which an earlier removal does not cover.
 fn acknowledged(
     history: &[Operation],
-    known: &[Known],
+    known: &[VolumeRecord],
     nodes: &BTreeMap<&str, BTreeSet<&str>>,
     taken_into_use: &BTreeSet<&str>,
 ) -> Vec<String> {
-    let makes = |operation: &Operation, wanted: &str| match &operation.action {
-        Action::Volume(Asked::Create { name }) => name == wanted,
+    let creates = |operation: &Operation, wanted: &str| match &operation.action {
+        Action::Volume(VolumeAction::Create { name }) => name == wanted,
         Action::Create { with, .. } => with.volumes.iter().any(|name| name == wanted),
         _ => false,
     };
-    let removes = |operation: &Operation, wanted: &str| matches!(&operation.action, Action::Volume(Asked::Remove { name }) if name == wanted);
+    let removes = |operation: &Operation, wanted: &str| matches!(&operation.action, Action::Volume(VolumeAction::Remove { name }) if name == wanted);
     let names = history
         .iter()
         .flat_map(|operation| match &operation.action {
-            Action::Volume(Asked::Create { name } | Asked::Remove { name }) => vec![name],
+            Action::Volume(VolumeAction::Create { name } | VolumeAction::Remove { name }) => {
+                vec![name]
+            }
             Action::Create { with, .. } => with.volumes.iter().collect(),
             _ => Vec::new(),
         });
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for name in names.collect::<BTreeSet<_>>() {
         let is_known = known.iter().any(|volume| volume.name == *name);
         let is_there = is_known || nodes.contains_key(name.as_str());
         // An operation is final if no concurrent or later one may have undone it.
         let is_final = |done: &Operation, undoes: &dyn Fn(&Operation) -> bool| {
-            let is_later = |other: &Operation| other.may_be_done_until() > done.begun;
+            let is_later = |other: &Operation| other.may_take_effect_until() > done.begun;
             done.is_done() && !history.iter().any(|other| undoes(other) && is_later(other))
         };
         let by = |does: &dyn Fn(&Operation) -> bool, undoes: &dyn Fn(&Operation) -> bool| {
             let mut all = history.iter();
             all.any(|operation| does(operation) && is_final(operation, undoes))
         };
-        let (makes, removes) = (
-            |o: &Operation| makes(o, name),
+        let (creates, removes) = (
+            |o: &Operation| creates(o, name),
             |o: &Operation| removes(o, name),
         );
-        if !is_there && by(&makes, &removes) {
-            wrong.push(format!("volume {name} was made and is not there"));
+        if !is_there && by(&creates, &removes) {
+            violations.push(format!("volume {name} was created but is missing"));
         }
-        if is_there && !taken_into_use.contains(name.as_str()) && by(&removes, &makes) {
+        if is_there && !taken_into_use.contains(name.as_str()) && by(&removes, &creates) {
             let nodes = nodes.get(name.as_str()).into_iter().flatten();
             let nodes: Vec<_> = nodes.copied().collect();
             let nodes = match nodes.as_slice() {
                 [] => "known".to_owned(),
                 nodes => format!("on {}", nodes.join(" and ")),
             };
-            wrong.push(format!("volume {name} was removed and is {nodes}"));
+            violations.push(format!("volume {name} was removed and is {nodes}"));
         }
     }
-    wrong
+    violations
 }
 
 #[cfg(test)]
@@ -218,8 +228,8 @@ mod tests {
                 let words: Vec<_> = text.trim_end_matches(['?', '5']).split(' ').collect();
                 let name = words[words.len() - 1].to_owned();
                 let action = match words[0] {
-                    "create" => Action::Volume(Asked::Create { name }),
-                    "remove" => Action::Volume(Asked::Remove { name }),
+                    "create" => Action::Volume(VolumeAction::Create { name }),
+                    "remove" => Action::Volume(VolumeAction::Remove { name }),
                     _ => Action::Create {
                         name: Some(words[1].to_owned()),
                         auto_remove: false,
@@ -243,14 +253,14 @@ mod tests {
         let confirmed = runs.next().map(|run| run.ended);
         let records = known.split_whitespace().map(|text| {
             let (name, node) = text.split_once('@').expect("@node");
-            let (node, is_made) = match node.strip_suffix('?') {
+            let (node, is_created) = match node.strip_suffix('?') {
                 Some(node) => (node, false),
                 None => (node, true),
             };
-            Known {
+            VolumeRecord {
                 name: name.to_owned(),
                 node: Some(node.to_owned()).filter(|node| node != "-"),
-                is_made,
+                is_created,
                 confirmed,
             }
         });
@@ -275,9 +285,9 @@ mod tests {
                     containers: users.collect(),
                     volumes: volumes
                         .into_iter()
-                        .map(|name| Made {
+                        .map(|name| EngineVolume {
                             name: name.trim_end_matches(['!', '*', '-']).to_owned(),
-                            is_meant: !name.ends_with(['!', '*']),
+                            is_tracked: !name.ends_with(['!', '*']),
                             was_used: name.ends_with('*'),
                             is_removed: name.ends_with('-'),
                             first_seen: 5,
@@ -287,13 +297,13 @@ mod tests {
                 }
             });
         let (records, contents): (Vec<_>, Vec<_>) = (records.collect(), contents.collect());
-        let wrong = check(&operations, &records, &contents).join("; ");
-        assert_eq!(wrong, expected, "{history} | {known} | {engines}");
+        let violations = check(&operations, &records, &contents).join("; ");
+        assert_eq!(violations, expected, "{history} | {known} | {engines}");
     }
 
     #[test]
-    fn a_volume_is_there_until_it_may_have_been_removed() {
-        let lost = "volume data was made and is not there";
+    fn volume_exists_until_removed() {
+        let lost = "volume data was created but is missing";
         check_that("create data", "data@-", "", "");
         check_that("create data", "", "", lost);
         check_that("run web data", "", "", lost);
@@ -346,14 +356,14 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_on_one_node_with_all_that_mounts_it() {
+    fn volume_and_its_containers_share_one_node() {
         check_that("", "data@n1", "n1: data web+data", "");
         check_that("", "data@n1?", "n1: web", "");
         check_that(
             "",
             "data@n1",
             "n1: web",
-            "volume data is to be on n1 and is not there",
+            "volume data should be on n1 and is not there",
         );
         check_that(
             "",

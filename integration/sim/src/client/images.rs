@@ -1,16 +1,16 @@
 //! Image requests.
 
 use fake_engine::checker::Action;
-use fake_engine::checker::images::Asked;
+use fake_engine::checker::images::ImageAction;
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::{Answer, Client, id};
+use super::{Client, Reply, id};
 
 impl Client {
     /// Tags `source`, whose image ID is `image`, as `name`.
-    pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Answer {
-        let action = Action::Image(Asked::Tag {
+    pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Reply {
+        let action = Action::Image(ImageAction::Tag {
             name: name.to_owned(),
             image: image.to_owned(),
         });
@@ -22,11 +22,11 @@ impl Client {
     }
 
     /// Removes a tag, and the image if that was its last tag.
-    pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Answer {
+    pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Reply {
         let target = format!("/images/{name}?force={force}");
         let what = format!("rmi {name}");
         let name = name.to_owned();
-        let action = Action::Image(Asked::Remove { name });
+        let action = Action::Image(ImageAction::Remove { name });
         self.act(action, &what, Method::DELETE, &target, Value::Null)
             .await
     }
@@ -34,8 +34,8 @@ impl Client {
     /// Resolves an image name to its ID.
     pub(crate) async fn find_image(&self, name: &str) -> Option<String> {
         let target = format!("/images/{name}/json");
-        match self.ask(Method::GET, &target, Value::Null).await {
-            Answer::Given(StatusCode::OK, body) => id(&body),
+        match self.send(Method::GET, &target, Value::Null).await {
+            Reply::Received(StatusCode::OK, body) => id(&body),
             _ => None,
         }
     }

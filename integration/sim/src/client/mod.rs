@@ -19,57 +19,57 @@ mod networks;
 mod services;
 mod volumes;
 
-pub(super) use services::{Kind, ServiceWanted};
+pub(super) use services::{ServiceMode, ServiceOptions};
 
 /// The response timeout, longer than a manager ever needs.
-const PATIENCE: Duration = Duration::from_secs(400);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The prefix of the network mode that shares another container's network namespace.
-const OF_ANOTHER: &str = "container:";
+const CONTAINER_MODE_PREFIX: &str = "container:";
 
 /// The result of a request.
 #[derive(Debug, Clone)]
-pub(super) enum Answer {
+pub(super) enum Reply {
     /// No manager was serving, so nothing was sent.
-    Nobody,
+    NoManager,
     /// The connection failed before the response arrived.
     Broken,
     /// A complete response.
-    Given(StatusCode, Bytes),
+    Received(StatusCode, Bytes),
 }
 
-impl Answer {
-    pub(super) fn is(&self, wanted: u16) -> bool {
-        matches!(self, Self::Given(status, _) if status.as_u16() == wanted)
+impl Reply {
+    pub(super) fn is(&self, expected: u16) -> bool {
+        matches!(self, Self::Received(status, _) if status.as_u16() == expected)
     }
 
     /// Returns the status and, for an error, its message.
-    pub(super) fn in_words(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         match self {
-            Self::Nobody => "nobody serves".to_owned(),
+            Self::NoManager => "nobody serves".to_owned(),
             Self::Broken => "the connection broke".to_owned(),
-            Self::Given(status, body) if status.as_u16() >= 400 => {
+            Self::Received(status, body) if status.as_u16() >= 400 => {
                 format!("{} {}", status.as_u16(), without_ids(&message(body)))
             }
-            Self::Given(status, _) => status.as_u16().to_string(),
+            Self::Received(status, _) => status.as_u16().to_string(),
         }
     }
 
     fn outcome(&self) -> Outcome {
         match self {
-            Self::Nobody | Self::Broken => Outcome::Unknown,
-            Self::Given(status, body) if status.as_u16() >= 400 => Outcome::Refused {
+            Self::NoManager | Self::Broken => Outcome::Unknown,
+            Self::Received(status, body) if status.as_u16() >= 400 => Outcome::Refused {
                 status: status.as_u16(),
                 message: message(body),
             },
-            Self::Given(_, body) => Outcome::Done { made: id(body) },
+            Self::Received(_, body) => Outcome::Done { made: id(body) },
         }
     }
 
     /// Returns the outcome of a lookup by name. A match by ID prefix counts as not found.
     fn found(&self, name: &str) -> Outcome {
         match self {
-            Self::Given(StatusCode::OK, body) if !has_name(body, name) => Outcome::Refused {
+            Self::Received(StatusCode::OK, body) if !has_name(body, name) => Outcome::Refused {
                 status: 404,
                 message: "found by its id".to_owned(),
             },
@@ -106,7 +106,7 @@ fn id(body: &[u8]) -> Option<String> {
 
 /// The options of a container create.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wanted {
+pub(super) struct ContainerOptions {
     pub(super) name: Option<String>,
     /// How long it runs once started.
     pub(super) seconds: f64,
@@ -132,7 +132,7 @@ pub(super) struct Wanted {
     pub(super) ports: Vec<u16>,
 }
 
-impl Wanted {
+impl ContainerOptions {
     /// Returns the body of the create request.
     fn body(&self) -> Value {
         let mut labels = json!({});
@@ -187,7 +187,7 @@ impl Wanted {
     /// Returns the networks, without `container:` modes.
     fn joined(&self) -> impl Iterator<Item = &String> {
         let networks = self.networks.iter();
-        networks.filter(|name| !name.starts_with(OF_ANOTHER))
+        networks.filter(|name| !name.starts_with(CONTAINER_MODE_PREFIX))
     }
 
     fn image(&self) -> &str {
@@ -204,37 +204,37 @@ pub(super) struct Client {
 
 impl Client {
     /// Creates a container. Also returns its ID on success.
-    pub(super) async fn create(&self, wanted: &Wanted) -> (Answer, Option<String>) {
+    pub(super) async fn create(&self, options: &ContainerOptions) -> (Reply, Option<String>) {
         let action = Action::Create {
-            name: wanted.name.clone(),
-            auto_remove: wanted.auto_remove,
+            name: options.name.clone(),
+            auto_remove: options.auto_remove,
             with: With {
-                networks: wanted.joined().cloned().collect(),
-                needs: wanted
+                networks: options.joined().cloned().collect(),
+                needs: options
                     .networks
                     .iter()
-                    .find_map(|name| name.strip_prefix(OF_ANOTHER).map(str::to_owned)),
-                volumes: wanted.volumes.clone(),
-                image: wanted.image().to_owned(),
-                restarts: wanted.restarts,
-                memory_gib: wanted.memory_gib,
+                    .find_map(|name| name.strip_prefix(CONTAINER_MODE_PREFIX).map(str::to_owned)),
+                volumes: options.volumes.clone(),
+                image: options.image().to_owned(),
+                restarts: options.restarts,
+                memory_gib: options.memory_gib,
             },
         };
-        let query = wanted.name.as_ref().map(|name| format!("?name={name}"));
+        let query = options.name.as_ref().map(|name| format!("?name={name}"));
         let target = format!("/containers/create{}", query.unwrap_or_default());
-        let body = wanted.body();
-        let shown = wanted.name.as_deref().unwrap_or("(any)");
+        let body = options.body();
+        let shown = options.name.as_deref().unwrap_or("(any)");
         let what = format!("create {shown}");
-        let answer = self.act(action, &what, Method::POST, &target, body).await;
-        let made = match &answer {
-            Answer::Given(status, body) if status.is_success() => id(body),
+        let response = self.act(action, &what, Method::POST, &target, body).await;
+        let created = match &response {
+            Reply::Received(status, body) if status.is_success() => id(body),
             _ => None,
         };
-        (answer, made)
+        (response, created)
     }
 
     /// Sends a container action without parameters, such as `start`. `id` identifies the container in the history.
-    pub(super) async fn verb(&self, verb: &str, reference: &str, id: &str) -> Answer {
+    pub(super) async fn verb(&self, verb: &str, reference: &str, id: &str) -> Reply {
         let container = id.to_owned();
         let action = match verb {
             "start" => Action::Start { container },
@@ -248,7 +248,7 @@ impl Client {
     }
 
     /// Removes a container. `id` identifies it in the history.
-    pub(super) async fn remove(&self, reference: &str, id: &str, force: bool) -> Answer {
+    pub(super) async fn remove(&self, reference: &str, id: &str, force: bool) -> Reply {
         let action = Action::Remove {
             container: id.to_owned(),
         };
@@ -259,7 +259,7 @@ impl Client {
     }
 
     /// Renames a container. `id` identifies it in the history.
-    pub(super) async fn rename(&self, reference: &str, id: &str, new_name: &str) -> Answer {
+    pub(super) async fn rename(&self, reference: &str, id: &str, new_name: &str) -> Reply {
         let action = Action::Rename {
             container: id.to_owned(),
             new_name: new_name.to_owned(),
@@ -271,7 +271,7 @@ impl Client {
     }
 
     /// Updates a container's CPU limit.
-    pub(super) async fn update(&self, reference: &str, cpus: f64) -> Answer {
+    pub(super) async fn update(&self, reference: &str, cpus: f64) -> Reply {
         let target = format!("/containers/{reference}/update");
         let what = format!("update {}", short(reference));
         let body = json!({ "NanoCpus": nanos(cpus) });
@@ -280,25 +280,25 @@ impl Client {
     }
 
     /// Removes a node by force.
-    pub(super) async fn remove_node(&self, node: &str) -> Answer {
+    pub(super) async fn remove_node(&self, node: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}?force=1");
-        self.ask(Method::DELETE, &target, Value::Null).await
+        self.send(Method::DELETE, &target, Value::Null).await
     }
 
     /// Sets a node's availability to `active` or `drain`.
-    pub(super) async fn set_availability(&self, node: &str, availability: &str) -> Answer {
+    pub(super) async fn set_availability(&self, node: &str, availability: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}/update");
         let body = json!({ "Availability": availability });
-        self.ask(Method::POST, &target, body).await
+        self.send(Method::POST, &target, body).await
     }
 
     /// Sets the nodes' addresses and makes `overlay` the default network driver. Returns false on failure.
-    pub(super) async fn cross_hosts(&self) -> bool {
+    pub(super) async fn enable_overlay(&self) -> bool {
         for (host, number) in self.world.hosts.iter().zip(1..) {
             let target = format!("/flotilla/v1/nodes/{}/update", host.name);
             let body = json!({ "Address": format!("192.0.2.{number}") });
-            let said = self.ask(Method::POST, &target, body).await;
-            if !said.is(200) && !said.is(204) {
+            let response = self.send(Method::POST, &target, body).await;
+            if !response.is(200) && !response.is(204) {
                 return false;
             }
         }
@@ -308,38 +308,38 @@ impl Client {
     /// Changes a cluster setting. Returns false on failure.
     pub(super) async fn set(&self, name: &str, value: &str) -> bool {
         let body = json!({ name: value });
-        let set = self.ask(Method::POST, "/flotilla/v1/settings", body);
+        let set = self.send(Method::POST, "/flotilla/v1/settings", body);
         set.await.is(200)
     }
 
     /// Confirms that a node is powered off.
-    pub(super) async fn confirm_lost(&self, node: &str) -> Answer {
-        let lives = self.world.host(node).is_some_and(|host| host.runs());
+    pub(super) async fn confirm_lost(&self, node: &str) -> Reply {
+        let is_running = self.world.host(node).is_some_and(|host| host.runs());
         let target = format!("/flotilla/v1/nodes/{node}/confirm-lost");
-        let answer = self.ask(Method::POST, &target, Value::Null).await;
-        if lives && !answer.is(409) {
-            self.world.note_misled();
+        let response = self.send(Method::POST, &target, Value::Null).await;
+        if is_running && !response.is(409) {
+            self.world.record_false_confirmation();
         }
-        answer
+        response
     }
 
     /// Changes a node's endpoint.
-    pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Answer {
+    pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}/endpoint");
         let body = json!({ "Endpoint": endpoint });
-        self.ask(Method::POST, &target, body).await
+        self.send(Method::POST, &target, body).await
     }
 
     /// Adds an engine to the cluster.
-    pub(super) async fn add_node(&self, endpoint: &str) -> Answer {
+    pub(super) async fn add_node(&self, endpoint: &str) -> Reply {
         let body = json!({ "Endpoint": endpoint });
-        self.ask(Method::POST, "/flotilla/v1/nodes", body).await
+        self.send(Method::POST, "/flotilla/v1/nodes", body).await
     }
 
     /// Lists the IDs and names of all containers.
     pub(super) async fn list(&self) -> Option<Vec<(String, String)>> {
-        let answer = self.ask(Method::GET, "/containers/json?all=1", Value::Null);
-        let Answer::Given(StatusCode::OK, body) = answer.await else {
+        let response = self.send(Method::GET, "/containers/json?all=1", Value::Null);
+        let Reply::Received(StatusCode::OK, body) = response.await else {
             return None;
         };
         let items: Value = serde_json::from_slice(&body).ok()?;
@@ -353,35 +353,35 @@ impl Client {
     /// Resolves a container reference to its ID.
     pub(super) async fn find(&self, reference: &str) -> Option<String> {
         match self.inspect(reference).await {
-            Answer::Given(StatusCode::OK, body) => id(&body),
+            Reply::Received(StatusCode::OK, body) => id(&body),
             _ => None,
         }
     }
 
-    pub(super) async fn inspect(&self, reference: &str) -> Answer {
+    pub(super) async fn inspect(&self, reference: &str) -> Reply {
         let target = format!("/containers/{reference}/json");
-        self.ask(Method::GET, &target, Value::Null).await
+        self.send(Method::GET, &target, Value::Null).await
     }
 
     /// Inspects a container by name and records the result in the history.
     pub(super) async fn look_up(&self, name: &str) {
         let action = Action::LookUp {
             name: name.to_owned(),
-            may_be_late: self.world.managers() > 1,
+            may_be_stale: self.world.managers() > 1,
         };
-        let place = self.world.history.begin(action);
-        let answer = self.inspect(name).await;
-        let words = answer.in_words();
-        self.world.history.end(place, answer.found(name));
+        let index = self.world.history.begin(action);
+        let response = self.inspect(name).await;
+        let words = response.summary();
+        self.world.history.end(index, response.found(name));
         self.world
             .steps
-            .tell(format!("{}: look at {name}: {words}", self.name));
+            .print(format!("{}: look at {name}: {words}", self.name));
     }
 
     /// Waits until a container is removed.
-    pub(super) async fn wait_removed(&self, reference: &str) -> Answer {
+    pub(super) async fn wait_removed(&self, reference: &str) -> Reply {
         let target = format!("/containers/{reference}/wait?condition=removed");
-        self.ask(Method::POST, &target, Value::Null).await
+        self.send(Method::POST, &target, Value::Null).await
     }
 
     async fn act(
@@ -391,36 +391,36 @@ impl Client {
         method: Method,
         target: &str,
         body: Value,
-    ) -> Answer {
+    ) -> Reply {
         let history = &self.world.history;
         let takes_over = matches!(action, Action::Start { .. } | Action::Rename { .. });
         let request = match action {
             Action::Create { .. } => String::new(),
             _ => format!("{target} {body}"),
         };
-        let was_kept = self.world.reaches_kept(&request, takes_over);
-        let place = history.begin(action);
+        let was_retained = self.world.targets_retained(&request, takes_over);
+        let index = history.begin(action);
         self.world.steps.take(format!("{} asks: {what}", self.name));
-        let answer = self.ask(method, target, body).await;
+        let response = self.send(method, target, body).await;
         // A response about a retained container does not apply to its replacement.
-        let outcome = match self.world.reaches_kept(&request, takes_over) || was_kept {
+        let outcome = match self.world.targets_retained(&request, takes_over) || was_retained {
             true => Outcome::Unknown,
-            false => answer.outcome(),
+            false => response.outcome(),
         };
-        history.end(place, outcome);
-        let words = answer.in_words();
+        history.end(index, outcome);
+        let words = response.summary();
         self.world
             .steps
-            .tell(format!("{}: {what}: {words}", self.name));
-        answer
+            .print(format!("{}: {what}: {words}", self.name));
+        response
     }
 
     /// Sends a request without recording it in the history.
-    pub(super) async fn ask(&self, method: Method, target: &str, body: Value) -> Answer {
-        let Some(end) = self.world.enter(&self.name) else {
-            return Answer::Nobody;
+    pub(super) async fn send(&self, method: Method, target: &str, body: Value) -> Reply {
+        let Some(end) = self.world.connect(&self.name) else {
+            return Reply::NoManager;
         };
-        let answer = async {
+        let response = async {
             let io = TokioIo::new(end);
             let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.ok()?;
             self.world.spawn(async move {
@@ -445,14 +445,14 @@ impl Client {
             let reply = sender.send_request(request).await.ok()?;
             let status = reply.status();
             let body = reply.into_body().collect().await.ok()?;
-            Some(Answer::Given(status, body.to_bytes()))
+            Some(Reply::Received(status, body.to_bytes()))
         };
-        match tokio::time::timeout(PATIENCE, answer).await {
-            Ok(answer) => answer.unwrap_or(Answer::Broken),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(response) => response.unwrap_or(Reply::Broken),
             Err(_) => {
-                let what = format!("{} was not answered: {target}", self.name);
-                self.world.steps.break_off(what);
-                Answer::Broken
+                let what = format!("{} got no response: {target}", self.name);
+                self.world.steps.record_violation(what);
+                Reply::Broken
             }
         }
     }

@@ -1,16 +1,16 @@
 //! Network requests.
 
 use fake_engine::checker::Action;
-use fake_engine::checker::networks::Asked;
+use fake_engine::checker::networks::NetworkAction;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{Answer, Client, id, short};
+use super::{Client, Reply, id, short};
 
 impl Client {
     /// Creates a network.
-    pub(crate) async fn create_network(&self, name: &str) -> Answer {
-        let action = Action::Network(Asked::Create {
+    pub(crate) async fn create_network(&self, name: &str) -> Reply {
+        let action = Action::Network(NetworkAction::Create {
             name: name.to_owned(),
         });
         let (what, body) = (format!("network create {name}"), json!({ "Name": name }));
@@ -19,17 +19,17 @@ impl Client {
     }
 
     /// Resolves a network name and removes the network by ID. Returns `None` if it is not found.
-    pub(crate) async fn remove_network(&self, name: &str) -> Option<Answer> {
+    pub(crate) async fn remove_network(&self, name: &str) -> Option<Reply> {
         let network = self.find_network(name).await?;
         let target = format!("/networks/{network}");
-        let action = Action::Network(Asked::Remove { network });
+        let action = Action::Network(NetworkAction::Remove { network });
         let what = format!("network rm {name}");
         let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
         Some(removed.await)
     }
 
     /// Connects a container to a network.
-    pub(crate) async fn connect(&self, network: &str, container: &str) -> Answer {
+    pub(crate) async fn connect(&self, network: &str, container: &str) -> Reply {
         let target = format!("/networks/{network}/connect");
         let what = format!("network connect {network} {}", short(container));
         let body = json!({ "Container": container });
@@ -44,8 +44,8 @@ impl Client {
         container: &str,
         id: &str,
         force: bool,
-    ) -> Answer {
-        let action = Action::Network(Asked::Disconnect {
+    ) -> Reply {
+        let action = Action::Network(NetworkAction::Disconnect {
             container: id.to_owned(),
             network: network.to_owned(),
         });
@@ -58,8 +58,8 @@ impl Client {
     /// Resolves a network name to its ID.
     pub(crate) async fn find_network(&self, name: &str) -> Option<String> {
         let target = format!("/networks/{name}");
-        match self.ask(Method::GET, &target, Value::Null).await {
-            Answer::Given(StatusCode::OK, body) => id(&body),
+        match self.send(Method::GET, &target, Value::Null).await {
+            Reply::Received(StatusCode::OK, body) => id(&body),
             _ => None,
         }
     }

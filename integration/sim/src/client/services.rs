@@ -5,22 +5,22 @@ use std::time::Duration;
 use api_compat::labels::{EXCLUSIVE, SCHEDULE};
 use api_compat::swarm::service_spec::ServiceSpec;
 use fake_engine::checker::Action;
-use fake_engine::checker::services::{Asked, Listed, MARK, Service, Task};
+use fake_engine::checker::services::{MARK, Service, ServiceAction, ServiceListing, Task};
 use flotilla_runtime::clock;
 use http::{Method, StatusCode};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{Answer, Client, nanos};
+use super::{Client, Reply, nanos};
 
 /// Swarm mode's default task history limit per slot.
-const HISTORY: u64 = 5;
+const DEFAULT_HISTORY_LIMIT: u64 = 5;
 
 /// The options of a service create or update.
 #[derive(Debug, Clone)]
-pub(crate) struct ServiceWanted {
+pub(crate) struct ServiceOptions {
     pub(crate) name: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ServiceMode,
     pub(crate) image: String,
     /// The run time of each task.
     pub(crate) seconds: f64,
@@ -51,7 +51,7 @@ pub(crate) struct ServiceWanted {
 
 /// The mode of a service.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum ServiceMode {
     Replicas(u64),
     Global,
     /// A replicated job: maximum concurrency and total completions.
@@ -59,11 +59,11 @@ pub(crate) enum Kind {
     GlobalJob,
 }
 
-impl ServiceWanted {
+impl ServiceOptions {
     pub(crate) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
-            kind: Kind::Replicas(1),
+            kind: ServiceMode::Replicas(1),
             image: "busybox".to_owned(),
             seconds: 1000.0,
             fails: false,
@@ -86,12 +86,12 @@ impl ServiceWanted {
     /// Returns the request body. `mark` identifies this spec.
     fn body(&self, mark: &str) -> Value {
         let mode = match self.kind {
-            Kind::Replicas(replicas) => json!({"Replicated": {"Replicas": replicas}}),
-            Kind::Global => json!({"Global": {}}),
-            Kind::Job(at_once, total) => {
+            ServiceMode::Replicas(replicas) => json!({"Replicated": {"Replicas": replicas}}),
+            ServiceMode::Global => json!({"Global": {}}),
+            ServiceMode::Job(at_once, total) => {
                 json!({"ReplicatedJob": {"MaxConcurrent": at_once, "TotalCompletions": total}})
             }
-            Kind::GlobalJob => json!({"GlobalJob": {}}),
+            ServiceMode::GlobalJob => json!({"GlobalJob": {}}),
         };
         let program = if self.fails { "fail" } else { "sleep" };
         let ports = self.port.iter().map(|port| {
@@ -101,9 +101,9 @@ impl ServiceWanted {
         let networks = self.networks.iter().map(|name| json!({ "Target": name }));
         let change = json!({
             "Parallelism": self.parallelism,
-            "Delay": whole(self.delay),
+            "Delay": duration_nanos(self.delay),
             "FailureAction": self.on_failure,
-            "Monitor": whole(Duration::from_secs(2)),
+            "Monitor": duration_nanos(Duration::from_secs(2)),
             "Order": self.order,
         });
         let mut back = change.clone();
@@ -122,7 +122,7 @@ impl ServiceWanted {
                 "Resources": {"Reservations": {"NanoCPUs": nanos(self.cpus)}},
                 "RestartPolicy": {
                     "Condition": self.restart,
-                    "Delay": whole(self.restart_delay),
+                    "Delay": duration_nanos(self.restart_delay),
                     "MaxAttempts": self.attempts,
                 },
                 "Networks": networks.collect::<Vec<_>>(),
@@ -138,10 +138,10 @@ impl ServiceWanted {
         if let Some(healthy) = self.healthy {
             body["TaskTemplate"]["ContainerSpec"]["Healthcheck"] = json!({
                 "Test": ["CMD", healthy.to_string()],
-                "Interval": whole(Duration::from_secs(1)),
+                "Interval": duration_nanos(Duration::from_secs(1)),
             });
         }
-        if !matches!(self.kind, Kind::Job(..) | Kind::GlobalJob) {
+        if !matches!(self.kind, ServiceMode::Job(..) | ServiceMode::GlobalJob) {
             body["UpdateConfig"] = change;
             body["RollbackConfig"] = back;
         }
@@ -149,13 +149,13 @@ impl ServiceWanted {
     }
 }
 
-fn whole(time: Duration) -> u64 {
+fn duration_nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl Client {
     /// Enables swarm mode with the given task history limit.
-    pub(crate) async fn init_swarm(&self, history: u64) -> Answer {
+    pub(crate) async fn init_swarm(&self, history: u64) -> Reply {
         let body = json!({"Spec": {"Orchestration": {"TaskHistoryRetentionLimit": history}}});
         self.act(
             Action::Other,
@@ -168,32 +168,32 @@ impl Client {
     }
 
     /// Leaves swarm mode, which removes all services.
-    pub(crate) async fn leave_swarm(&self) -> Answer {
-        let action = Action::Service(Asked::Leave);
+    pub(crate) async fn leave_swarm(&self) -> Reply {
+        let action = Action::Service(ServiceAction::Leave);
         let target = "/swarm/leave?force=1";
         self.act(action, "swarm leave", Method::POST, target, Value::Null)
             .await
     }
 
     /// Creates a service.
-    pub(crate) async fn create_service(&self, wanted: &ServiceWanted) -> Answer {
-        let (mark, what) = (self.mark(), format!("service create {}", wanted.name));
-        let body = wanted.body(&mark);
-        let action = Action::Service(Asked::Create { mark });
+    pub(crate) async fn create_service(&self, options: &ServiceOptions) -> Reply {
+        let (mark, what) = (self.mark(), format!("service create {}", options.name));
+        let body = options.body(&mark);
+        let action = Action::Service(ServiceAction::Create { mark });
         self.act(action, &what, Method::POST, "/services/create", body)
             .await
     }
 
     /// Updates a service by name. Returns `None` if it is not found.
-    pub(crate) async fn update_service(&self, wanted: &ServiceWanted) -> Option<Answer> {
-        let known = self.find_service(&wanted.name).await?;
-        let (mark, what) = (self.mark(), format!("update {}", wanted.name));
-        let body = wanted.body(&mark);
+    pub(crate) async fn update_service(&self, options: &ServiceOptions) -> Option<Reply> {
+        let known = self.find_service(&options.name).await?;
+        let (mark, what) = (self.mark(), format!("update {}", options.name));
+        let body = options.body(&mark);
         Some(self.change_service(&what, &known, mark, body).await)
     }
 
     /// Changes how many tasks a replicated service has, as `docker service scale` does.
-    pub(crate) async fn scale_service(&self, name: &str, replicas: u64) -> Option<Answer> {
+    pub(crate) async fn scale_service(&self, name: &str, replicas: u64) -> Option<Reply> {
         let known = self.find_service(name).await?;
         let (mark, mut body) = (self.mark(), known["Spec"].clone());
         body["Mode"].get("Replicated")?;
@@ -203,30 +203,30 @@ impl Client {
         Some(self.change_service(&what, &known, mark, body).await)
     }
 
-    async fn change_service(&self, what: &str, known: &Value, mark: String, body: Value) -> Answer {
+    async fn change_service(&self, what: &str, known: &Value, mark: String, body: Value) -> Reply {
         let (id, what) = (text(&known["ID"]), format!("service {what}"));
         let version = &known["Version"]["Index"];
         let target = format!("/services/{id}/update?version={version}");
-        let action = Action::Service(Asked::Update { service: id, mark });
+        let action = Action::Service(ServiceAction::Update { service: id, mark });
         self.act(action, &what, Method::POST, &target, body).await
     }
 
     /// Rolls a service back to its previous spec.
-    pub(crate) async fn roll_back_service(&self, name: &str) -> Option<Answer> {
+    pub(crate) async fn roll_back_service(&self, name: &str) -> Option<Reply> {
         let known = self.find_service(name).await?;
         let (service, version) = (text(&known["ID"]), &known["Version"]["Index"]);
         let target = format!("/services/{service}/update?version={version}&rollback=previous");
-        let action = Action::Service(Asked::Rollback { service });
+        let action = Action::Service(ServiceAction::Rollback { service });
         let what = format!("service rollback {name}");
         let body = known["Spec"].clone();
         Some(self.act(action, &what, Method::POST, &target, body).await)
     }
 
     /// Resolves a service name and removes the service by ID. Returns `None` if it is not found.
-    pub(crate) async fn remove_service(&self, name: &str) -> Option<Answer> {
+    pub(crate) async fn remove_service(&self, name: &str) -> Option<Reply> {
         let service = text(&self.find_service(name).await?["ID"]);
         let target = format!("/services/{service}");
-        let action = Action::Service(Asked::Remove { service });
+        let action = Action::Service(ServiceAction::Remove { service });
         let what = format!("service rm {name}");
         let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
         Some(removed.await)
@@ -238,15 +238,15 @@ impl Client {
     }
 
     /// Lists all services and tasks. Returns `None` on failure, and empty lists if swarm mode is off.
-    pub(crate) async fn services(&self) -> Option<Listed> {
+    pub(crate) async fn services(&self) -> Option<ServiceListing> {
         let Some(swarm) = self.read("/swarm").await else {
-            let answer = self.ask(Method::GET, "/swarm", Value::Null).await;
-            return answer.is(503).then(Listed::default);
+            let response = self.send(Method::GET, "/swarm", Value::Null).await;
+            return response.is(503).then(ServiceListing::default);
         };
         let kept = &swarm["Spec"]["Orchestration"]["TaskHistoryRetentionLimit"];
-        let shown = self.read("/services?status=1").await?;
-        let shown = shown.as_array()?;
-        let services = shown.iter().filter_map(read_service);
+        let object = self.read("/services?status=1").await?;
+        let object = object.as_array()?;
+        let services = object.iter().filter_map(read_service);
         let services: Vec<_> = services.collect();
         let global = services.iter().filter(|one| one.spec.mode.is_global());
         let global: Vec<_> = global.map(|one| one.id.clone()).collect();
@@ -254,7 +254,7 @@ impl Client {
         let current = "/tasks?filters=%7B%22_up-to-date%22%3A%5B%22true%22%5D%7D";
         let current = self.read(current).await?;
         let current = current.as_array()?.iter();
-        let current = current.filter(|task| is_of_latest_run(task, shown));
+        let current = current.filter(|task| is_of_latest_run(task, object));
         let current = current.map(|task| text(&task["ID"]));
         let current: Vec<_> = current.collect();
         let seen = self.world.seen();
@@ -273,16 +273,16 @@ impl Client {
         // Simulated time does not pass during a commit, so a task and its successor can have the same age.
         let number = |task: &Task| known(task).map(|known| known.number);
         tasks.sort_by_cached_key(|task| (std::cmp::Reverse(task.age), number(task)));
-        Some(Listed {
+        Some(ServiceListing {
             services,
             tasks,
-            history: usize::try_from(kept.as_u64().unwrap_or(HISTORY)).ok()?,
+            history: usize::try_from(kept.as_u64().unwrap_or(DEFAULT_HISTORY_LIMIT)).ok()?,
         })
     }
 
     async fn read(&self, target: &str) -> Option<Value> {
-        match self.ask(Method::GET, target, Value::Null).await {
-            Answer::Given(StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
+        match self.send(Method::GET, target, Value::Null).await {
+            Reply::Received(StatusCode::OK, body) => serde_json::from_slice(&body).ok(),
             _ => None,
         }
     }
@@ -304,17 +304,17 @@ fn is_of_latest_run(task: &Value, services: &[Value]) -> bool {
     own.all(|service| run(&service["JobStatus"]["JobIteration"]) == run(&task["JobIteration"]))
 }
 
-fn read_service(shown: &Value) -> Option<Service> {
+fn read_service(object: &Value) -> Option<Service> {
     Some(Service {
-        id: text(&shown["ID"]),
-        spec: ServiceSpec::parse(&shown["Spec"].to_string()).ok()?,
-        update: text(&shown["UpdateStatus"]["State"]),
+        id: text(&object["ID"]),
+        spec: ServiceSpec::parse(&object["Spec"].to_string()).ok()?,
+        update: text(&object["UpdateStatus"]["State"]),
     })
 }
 
 /// Parses a task. The API omits the slot of a job's first task, which is 0.
 fn read_task(
-    shown: &Value,
+    object: &Value,
     current: &[String],
     global: &[String],
     node: &dyn Fn(&str) -> String,
@@ -323,23 +323,23 @@ fn read_task(
         let at: Timestamp = at.as_str()?.parse().ok()?;
         Duration::try_from(clock::now().duration_since(at)).ok()
     };
-    let (id, service) = (text(&shown["ID"]), text(&shown["ServiceID"]));
-    let reserved = &shown["Spec"]["Resources"]["Reservations"];
+    let (id, service) = (text(&object["ID"]), text(&object["ServiceID"]));
+    let reserved = &object["Spec"]["Resources"]["Reservations"];
     Some(Task {
         is_current: current.contains(&id),
         cpu_nanos: reserved["NanoCPUs"].as_u64().unwrap_or_default(),
         ports: Vec::new(),
         id,
-        place: match global.contains(&service) {
-            true => text(&shown["NodeID"]),
-            false => shown["Slot"].as_u64().unwrap_or_default().to_string(),
+        slot: match global.contains(&service) {
+            true => text(&object["NodeID"]),
+            false => object["Slot"].as_u64().unwrap_or_default().to_string(),
         },
         service,
-        node: node(&text(&shown["NodeID"])),
-        desired: shown["DesiredState"].as_str()?.parse().ok()?,
-        state: shown["Status"]["State"].as_str()?.parse().ok()?,
-        error: text(&shown["Status"]["Err"]),
-        idle: since(&shown["UpdatedAt"])?,
-        age: since(&shown["CreatedAt"])?,
+        node: node(&text(&object["NodeID"])),
+        desired: object["DesiredState"].as_str()?.parse().ok()?,
+        state: object["Status"]["State"].as_str()?.parse().ok()?,
+        error: text(&object["Status"]["Err"]),
+        idle: since(&object["UpdatedAt"])?,
+        age: since(&object["CreatedAt"])?,
     })
 }

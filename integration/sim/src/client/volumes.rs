@@ -1,29 +1,29 @@
 //! Volume requests.
 
 use fake_engine::checker::Action;
-use fake_engine::checker::volumes::Asked;
+use fake_engine::checker::volumes::VolumeAction;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Answer, Client};
+use super::{Client, Reply};
 
 impl Client {
     /// Creates a volume unless it exists.
-    pub(crate) async fn create_volume(&self, name: &str) -> Answer {
+    pub(crate) async fn create_volume(&self, name: &str) -> Reply {
         let (body, what) = (json!({ "Name": name }), format!("volume create {name}"));
         let name = name.to_owned();
-        let action = Action::Volume(Asked::Create { name });
+        let action = Action::Volume(VolumeAction::Create { name });
         self.act(action, &what, Method::POST, "/volumes/create", body)
             .await
     }
 
     /// Removes a volume.
-    pub(crate) async fn remove_volume(&self, name: &str, force: bool) -> Answer {
+    pub(crate) async fn remove_volume(&self, name: &str, force: bool) -> Reply {
         let target = format!("/volumes/{name}?force={force}");
-        let (what, there) = (format!("volume rm {name}"), self.world.volumes_called(name));
+        let (what, there) = (format!("volume rm {name}"), self.world.volumes_named(name));
         self.world.note_seen(&there);
         let name = name.to_owned();
-        let action = Action::Volume(Asked::Remove { name });
+        let action = Action::Volume(VolumeAction::Remove { name });
         let removed = self.act(action, &what, Method::DELETE, &target, Value::Null);
         let removed = removed.await;
         if removed.is(204) {

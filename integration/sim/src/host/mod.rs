@@ -34,14 +34,14 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
-use self::request_kind::{Work, short};
+use self::request_kind::{RequestKind, short};
 use crate::faults::Effect;
 use crate::link::{Condition, Link};
 use crate::network::{End, Handle, connect_over};
-use crate::steps::{Life, Steps};
+use crate::steps::{Incarnation, Steps};
 
 /// The connect timeout of the real transports.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The path suffix of an attach request.
 const ATTACH: &str = "/attach";
 
@@ -90,8 +90,8 @@ pub struct Rates {
 
 /// How an event is delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Telling {
-    AtOnce,
+enum Delivery {
+    Immediate,
     Late(Duration),
     Never,
 }
@@ -119,7 +119,7 @@ struct State {
     wires: Vec<Handle>,
     rates: Rates,
     planned: VecDeque<Planned>,
-    dice: Dice,
+    rng: Dice,
 }
 
 /// A machine with an engine.
@@ -143,14 +143,14 @@ impl Host {
     pub(super) fn new(
         identity: Identity,
         managers: usize,
-        dice: Dice,
+        rng: Dice,
         steps: Arc<Steps>,
         world: Process,
     ) -> Self {
-        let mut seeds = dice.clone();
+        let mut seeds = rng.clone();
         let link = |_| {
-            let dice = Dice::new(seeds.roll());
-            Arc::new(Link::new(identity.name.clone(), dice, Arc::clone(&steps)))
+            let rng = Dice::new(seeds.roll());
+            Arc::new(Link::new(identity.name.clone(), rng, Arc::clone(&steps)))
         };
         Self {
             links: (0..managers).map(link).collect(),
@@ -166,7 +166,7 @@ impl Host {
                 wires: Vec::new(),
                 rates: Rates::default(),
                 planned: VecDeque::new(),
-                dice,
+                rng,
             }),
             hung: watch::Sender::new(false),
             reachable: watch::Sender::new(true),
@@ -178,13 +178,13 @@ impl Host {
 
     pub(super) fn endpoint(&self) -> Endpoint {
         let text = format!("tcp://{}:2375", self.name);
-        text.parse().expect("a host's name makes an endpoint")
+        text.parse().expect("the host name is valid in an endpoint")
     }
 
     /// Another endpoint of the same engine.
     pub(super) fn second_endpoint(&self) -> Endpoint {
         let text = format!("tcp://{}-new:2375", self.name);
-        text.parse().expect("a host's name makes an endpoint")
+        text.parse().expect("the host name is valid in an endpoint")
     }
 
     /// Removes the address of the first endpoint. Packets to it are dropped from now on.
@@ -193,7 +193,8 @@ impl Host {
         state.is_renumbered = true;
         state.wires.drain(..).for_each(|wire| wire.hold(true));
         drop(state);
-        self.steps.tell(format!("{}: has a new address", self.name));
+        self.steps
+            .print(format!("{}: has a new address", self.name));
     }
 
     /// Sets the fault rates.
@@ -208,7 +209,7 @@ impl Host {
     }
 
     /// Returns true if every manager could reach the engine now.
-    pub(super) fn answers(&self) -> bool {
+    pub(super) fn is_responsive(&self) -> bool {
         let is_cut = self.links.iter().any(|link| link.condition().is_cut());
         let state = self.lock();
         state.up && !state.cut && !is_cut && !*self.hung.borrow()
@@ -261,7 +262,7 @@ impl Host {
         drop(state);
         self.engine.restart();
         self.note_outage(Cause::EngineStopped, true);
-        self.steps.tell(format!("{}: engine ends", self.name));
+        self.steps.print(format!("{}: engine ends", self.name));
     }
 
     /// Shuts the engine down gracefully. Like a real one, it serves no requests while it stops its containers.
@@ -278,10 +279,10 @@ impl Host {
         // Connections from before a loss of power are unknown now.
         self.lock().wires.drain(..).for_each(|wire| wire.reset());
         self.note_outage(Cause::EngineStopped, false);
-        self.steps.tell(format!("{}: engine starts", self.name));
+        self.steps.print(format!("{}: engine starts", self.name));
         for name in self.engine.start_all() {
             self.steps
-                .tell(format!("{}: {name} starts by itself", self.name));
+                .print(format!("{}: {name} starts by itself", self.name));
         }
     }
 
@@ -297,7 +298,7 @@ impl Host {
         self.reachable.send_replace(!cut);
         self.note_outage(Cause::Unreachable, cut);
         let what = if cut { "is cut off" } else { "is reachable" };
-        self.steps.tell(format!("{}: {what}", self.name));
+        self.steps.print(format!("{}: {what}", self.name));
     }
 
     /// Suspends or resumes the engine.
@@ -305,7 +306,7 @@ impl Host {
         if *self.hung.send_replace(hung) != hung {
             self.note_outage(Cause::EngineHung, hung);
             let what = if hung { "hangs" } else { "goes on" };
-            self.steps.tell(format!("{}: engine {what}", self.name));
+            self.steps.print(format!("{}: engine {what}", self.name));
         }
     }
 
@@ -313,18 +314,18 @@ impl Host {
     pub(super) fn silence_events(&self, silent: bool) {
         if std::mem::replace(&mut self.lock().silent, silent) != silent {
             let what = if silent { "no events" } else { "events" };
-            self.steps.tell(format!("{}: tells of {what}", self.name));
+            self.steps.print(format!("{}: tells of {what}", self.name));
         }
     }
 
     /// Closes all event streams.
     pub(super) fn break_events(&self) {
-        if self.engine.has_followers() {
+        if self.engine.has_subscribers() {
             self.steps.faults.count(Effect::BrokenEventStream);
         }
-        self.engine.drop_followers();
+        self.engine.drop_subscribers();
         self.steps
-            .tell(format!("{}: event streams break", self.name));
+            .print(format!("{}: event streams break", self.name));
     }
 
     fn note_outage(&self, cause: Cause, is_out: bool) {
@@ -355,7 +356,7 @@ impl Host {
             link.handshake().await;
             let _ = self.reachable.subscribe().wait_for(|it| *it).await;
         };
-        let reached = tokio::time::timeout(CONNECT_PATIENCE, reached).await;
+        let reached = tokio::time::timeout(CONNECT_TIMEOUT, reached).await;
         reached.map_err(|_| io::ErrorKind::TimedOut.into())
     }
 
@@ -404,7 +405,7 @@ impl Host {
     async fn serve(self: Arc<Self>, end: End, handle: Handle, run: u64) {
         let service = service_fn(move |request| {
             let (host, handle) = (Arc::clone(&self), handle.clone());
-            async move { Ok::<_, Infallible>(host.take(request, handle, run).await) }
+            async move { Ok::<_, Infallible>(host.handle(request, handle, run).await) }
         });
         // The client sees connection errors at its own end.
         let _ = hyper::server::conn::http1::Builder::new()
@@ -414,7 +415,7 @@ impl Host {
     }
 
     /// Attaches the client to the standard input and output of a switch.
-    fn attach(self: &Arc<Self>, request: Request<Incoming>, run: u64) -> Response<Told> {
+    fn attach(self: &Arc<Self>, request: Request<Incoming>, run: u64) -> Response<FaultyBody> {
         let path = unversioned(request.uri().path());
         let id = path.trim_start_matches("/containers/");
         let id = id.trim_end_matches(ATTACH).to_owned();
@@ -422,28 +423,28 @@ impl Host {
         self.world.spawn(async move {
             if let Ok(stream) = hyper::upgrade::on(request).await {
                 // The client may have disconnected.
-                let _ = host.talk(TokioIo::new(stream), &id, run).await;
+                let _ = host.serve_switch(TokioIo::new(stream), &id, run).await;
             }
         });
-        let said = Said::Whole(Bytes::new());
+        let body = Said::Whole(Bytes::new());
         let host = Arc::clone(self);
-        let mut reply = Response::new(Told {
-            said,
+        let mut response = Response::new(FaultyBody {
+            body,
             host,
-            is_of_events: false,
+            is_event_stream: false,
             late: None,
         });
-        *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        let headers = reply.headers_mut();
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
-        reply
+        response
     }
 
-    async fn talk(&self, stream: TokioIo<Upgraded>, id: &str, run: u64) -> io::Result<()> {
+    async fn serve_switch(&self, stream: TokioIo<Upgraded>, id: &str, run: u64) -> io::Result<()> {
         let (input, mut output) = tokio::io::split(stream);
         let mut lines = BufReader::new(input).lines();
-        let what = Work::Change {
+        let what = RequestKind::Change {
             verb: "tell".to_owned(),
             object: short(id),
         };
@@ -455,28 +456,28 @@ impl Host {
                 Some(Fault::Slow(by, _) | Fault::Late(by)) => tokio::time::sleep(by).await,
                 Some(Fault::ReplyLost | Fault::Long(_)) | None => {}
             }
-            if !self.runs_still(run) {
+            if !self.is_current_run(run) {
                 break;
             }
-            let answer = self.engine.tell_switch(id, &line);
+            let response = self.engine.tell_switch(id, &line);
             if fault == Some(Fault::ReplyLost) {
                 break;
             }
-            if let Some(answer) = answer {
+            if let Some(response) = response {
                 self.steps.take(format!("{}: a switch is told", self.name));
-                output.write_all(format!("{answer}\n").as_bytes()).await?;
+                output.write_all(format!("{response}\n").as_bytes()).await?;
             }
         }
         Ok(())
     }
 
     /// Reads a request and executes it, even if the connection fails meanwhile.
-    async fn take(
+    async fn handle(
         self: Arc<Self>,
         request: Request<Incoming>,
         wire: Handle,
         run: u64,
-    ) -> Response<Told> {
+    ) -> Response<FaultyBody> {
         if request.uri().path().ends_with(ATTACH) {
             return self.attach(request, run);
         }
@@ -484,45 +485,46 @@ impl Host {
         let Ok(body) = body.collect().await else {
             return std::future::pending().await;
         };
-        let asked = Asked {
+        let buffered = Asked {
             method: parts.method,
             path: parts.uri.path().to_owned(),
             query: parts.uri.query().unwrap_or_default().to_owned(),
             body: body.to_bytes(),
         };
-        let path = unversioned(&asked.path);
-        let is_of_events = path == "/events";
+        let path = unversioned(&buffered.path);
+        let is_event_stream = path == "/events";
         // Most requests are pings. They change nothing, so they need no task that outlives the connection.
-        let reply = if path == "/_ping" {
+        let response = if path == "/_ping" {
             self.while_hung().await;
-            self.runs_still(run).then(|| self.engine.answer(&asked))
+            self.is_current_run(run)
+                .then(|| self.engine.answer(&buffered))
         } else {
-            let (answer, answered) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             let host = Arc::clone(&self);
             self.world.spawn(async move {
-                let _ = answer.send(host.perform(asked, &wire, run).await);
+                let _ = sender.send(host.execute(buffered, &wire, run).await);
             });
-            answered.await.ok().flatten()
+            receiver.await.ok().flatten()
         };
         // There is no response if the connection was reset or the engine has stopped.
-        let Some(reply) = reply else {
+        let Some(response) = response else {
             return std::future::pending().await;
         };
-        reply.map(|said| Told {
-            said,
+        response.map(|body| FaultyBody {
+            body,
             host: self,
-            is_of_events,
+            is_event_stream,
             late: None,
         })
     }
 
-    async fn perform(
+    async fn execute(
         self: &Arc<Self>,
-        asked: Asked,
+        request: Asked,
         wire: &Handle,
         run: u64,
     ) -> Option<Response<Said>> {
-        let what = Work::of(&asked, &self.engine);
+        let what = RequestKind::of(&request, &self.engine);
         self.while_hung().await;
         self.steps.take(format!("{} is asked to {what}", self.name));
         let (mut fault, pause) = self.draw(&what);
@@ -554,29 +556,29 @@ impl Host {
                 wire.reset();
                 before += by;
             }
-            Some(Fault::Long(until_done)) => self.drag_removal_out(&asked, until_done).await,
+            Some(Fault::Long(until_done)) => self.delay_removal(&request, until_done).await,
             Some(Fault::ReplyLost) => {}
         }
         tokio::time::sleep(before).await;
         self.while_hung().await;
-        if !self.runs_still(run) {
+        if !self.is_current_run(run) {
             return None;
         }
-        let reply = self.engine.answer(&asked);
-        self.done(&what, &asked, &reply);
+        let response = self.engine.answer(&request);
+        self.after_request(&what, &request, &response);
         if fault == Some(Fault::ReplyLost) {
             self.steps
-                .note(format!("{}: the answer is lost", self.name));
+                .note(format!("{}: the response is lost", self.name));
             wire.reset();
             return None;
         }
         tokio::time::sleep(after).await;
-        self.runs_still(run).then_some(reply)
+        self.is_current_run(run).then_some(response)
     }
 
     /// Keeps a removal in progress for `until_done`. Returns immediately if another one is in progress.
-    async fn drag_removal_out(&self, asked: &Asked, until_done: Duration) {
-        let path = unversioned(&asked.path);
+    async fn delay_removal(&self, request: &Asked, until_done: Duration) {
+        let path = unversioned(&request.path);
         let reference = path.strip_prefix("/containers/").unwrap_or_default();
         if self.engine.begin_removal(reference) {
             tokio::time::sleep(until_done).await;
@@ -585,21 +587,26 @@ impl Host {
     }
 
     /// Traces an executed request. After a start, schedules the container's health check and exit.
-    fn done(self: &Arc<Self>, what: &Work, asked: &Asked, reply: &Response<Said>) {
-        let status = reply.status();
+    fn after_request(
+        self: &Arc<Self>,
+        what: &RequestKind,
+        request: &Asked,
+        response: &Response<Said>,
+    ) {
+        let status = response.status();
         let text = format!("{}: {what} {}", self.name, status.as_u16());
         match what {
-            Work::Change { .. } if status.is_success() => self.steps.tell(text.clone()),
-            Work::Change { .. } | Work::Read { .. } => {}
+            RequestKind::Change { .. } if status.is_success() => self.steps.print(text.clone()),
+            RequestKind::Change { .. } | RequestKind::Read { .. } => {}
         }
-        if let Said::Whole(body) = reply.body()
+        if let Said::Whole(body) = response.body()
             && status.as_u16() >= 400
         {
-            let why = String::from_utf8_lossy(body);
-            self.steps.note(format!("{text}: {}", why.trim_end()));
+            let reason = String::from_utf8_lossy(body);
+            self.steps.note(format!("{text}: {}", reason.trim_end()));
         }
         self.steps.take(format!("{text} is done"));
-        let path = unversioned(&asked.path);
+        let path = unversioned(&request.path);
         let Some(reference) = path
             .strip_prefix("/containers/")
             .and_then(|rest| rest.strip_suffix("/start"))
@@ -607,7 +614,7 @@ impl Host {
         else {
             return;
         };
-        if let Some((id, started, after)) = self.engine.checked_after(reference) {
+        if let Some((id, started, after)) = self.engine.scheduled_health_check(reference) {
             let host = Arc::clone(self);
             self.world.spawn(async move {
                 tokio::time::sleep(after).await;
@@ -615,7 +622,7 @@ impl Host {
                 host.engine.check_health(&id, started);
             });
         }
-        let Some((id, started, seconds, code)) = self.engine.running_for(reference) else {
+        let Some((id, started, seconds, code)) = self.engine.scheduled_exit(reference) else {
             return;
         };
         let host = Arc::clone(self);
@@ -623,7 +630,7 @@ impl Host {
             tokio::time::sleep(seconds).await;
             host.while_frozen().await;
             if let Some(name) = host.engine.exit(&id, started, code) {
-                host.steps.tell(format!("{}: {name} exits", host.name));
+                host.steps.print(format!("{}: {name} exits", host.name));
             }
         });
     }
@@ -639,18 +646,18 @@ impl Host {
         let _ = self.frozen.subscribe().wait_for(|frozen| !*frozen).await;
     }
 
-    fn runs_still(&self, run: u64) -> bool {
+    fn is_current_run(&self, run: u64) -> bool {
         let state = self.lock();
         state.up && state.run == run
     }
 
     /// Draws the fault and the processing time of a request.
-    fn draw(&self, what: &Work) -> (Option<Fault>, Duration) {
+    fn draw(&self, what: &RequestKind) -> (Option<Fault>, Duration) {
         let mut state = self.lock();
-        let pause = Duration::from_millis(state.dice.below(4));
+        let pause = Duration::from_millis(state.rng.below(4));
         let (verb, changes) = match what {
-            Work::Change { verb, .. } => (verb.as_str(), true),
-            Work::Read { verb, .. } => (*verb, false),
+            RequestKind::Change { verb, .. } => (verb.as_str(), true),
+            RequestKind::Read { verb, .. } => (*verb, false),
         };
         let place = state
             .planned
@@ -669,8 +676,8 @@ impl Host {
             };
         }
         let rates = state.rates;
-        let roll = state.dice.below(1000);
-        let long = Duration::from_millis(state.dice.below(6000));
+        let roll = state.rng.below(1000);
+        let long = Duration::from_millis(state.rng.below(6000));
         let fault = if !changes {
             match roll {
                 roll if roll < rates.reads / 2 => Some(Fault::Slow(long, Duration::ZERO)),
@@ -695,18 +702,18 @@ impl Host {
     }
 
     /// Draws the delivery of the next event.
-    fn draw_event(&self) -> Telling {
+    fn draw_event(&self) -> Delivery {
         let mut state = self.lock();
         if state.silent {
-            return Telling::Never;
+            return Delivery::Never;
         }
         let rate = state.rates.events;
-        if rate == 0 || state.dice.below(1000) >= rate {
-            return Telling::AtOnce;
+        if rate == 0 || state.rng.below(1000) >= rate {
+            return Delivery::Immediate;
         }
-        match state.dice.below(2) {
-            0 => Telling::Never,
-            _ => Telling::Late(Duration::from_millis(state.dice.below(3000))),
+        match state.rng.below(2) {
+            0 => Delivery::Never,
+            _ => Delivery::Late(Duration::from_millis(state.rng.below(3000))),
         }
     }
 
@@ -716,15 +723,15 @@ impl Host {
 }
 
 /// A response body that injects event faults. Each streamed line is a step.
-struct Told {
-    said: Said,
+struct FaultyBody {
+    body: Said,
     host: Arc<Host>,
-    is_of_events: bool,
+    is_event_stream: bool,
     /// A delayed event, which also holds back all later ones.
     late: Option<(Pin<Box<Sleep>>, Frame<Bytes>)>,
 }
 
-impl Told {
+impl FaultyBody {
     fn take_late(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
         if let Some((time, _)) = &mut self.late {
             ready!(time.as_mut().poll(cx));
@@ -733,7 +740,7 @@ impl Told {
     }
 }
 
-impl Body for Told {
+impl Body for FaultyBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -741,29 +748,29 @@ impl Body for Told {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        if !matches!(self.said, Said::Following(_)) {
-            return Pin::new(&mut self.said).poll_frame(cx);
+        if !matches!(self.body, Said::Stream(_)) {
+            return Pin::new(&mut self.body).poll_frame(cx);
         }
         let frame = loop {
             if let Some(frame) = ready!(self.take_late(cx)) {
                 break frame;
             }
-            let Some(Ok(frame)) = ready!(Pin::new(&mut self.said).poll_frame(cx)) else {
+            let Some(Ok(frame)) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
                 return Poll::Ready(None);
             };
-            let telling = match self.is_of_events {
+            let delivery = match self.is_event_stream {
                 true => self.host.draw_event(),
-                false => Telling::AtOnce,
+                false => Delivery::Immediate,
             };
-            match telling {
-                Telling::AtOnce => break frame,
-                Telling::Late(by) => {
+            match delivery {
+                Delivery::Immediate => break frame,
+                Delivery::Late(by) => {
                     self.host.steps.faults.count(Effect::LateEvent);
                     self.late = Some((Box::pin(tokio::time::sleep(by)), frame));
                 }
-                Telling::Never => {
+                Delivery::Never => {
                     self.host.steps.faults.count(Effect::LostEvent);
-                    let missed = format!("{}: an event is never told", self.host.name);
+                    let missed = format!("{}: an event is dropped", self.host.name);
                     self.host.steps.note(missed);
                 }
             }
@@ -775,11 +782,11 @@ impl Body for Told {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.said.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.said.size_hint()
+        self.body.size_hint()
     }
 }
 
@@ -792,20 +799,20 @@ pub(super) struct DialHost {
     pub(super) is_first: bool,
     /// The manager's number.
     pub(super) manager: usize,
-    pub(super) life: Arc<Life>,
+    pub(super) incarnation: Arc<Incarnation>,
 }
 
 impl Dial for DialHost {
     fn dial(&self) -> Dialling {
-        let (host, life) = (self.host.clone(), Arc::clone(&self.life));
+        let (host, incarnation) = (self.host.clone(), Arc::clone(&self.incarnation));
         let (manager, is_first) = (self.manager, self.is_first);
         Box::pin(async move {
             let host = host.ok_or(io::ErrorKind::ConnectionRefused)?;
             if is_first && host.lock().is_renumbered {
-                tokio::time::sleep(CONNECT_PATIENCE).await;
+                tokio::time::sleep(CONNECT_TIMEOUT).await;
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            Ok(Box::new(host.dial(manager).await?.of(&life)) as Connection)
+            Ok(Box::new(host.dial(manager).await?.of(&incarnation)) as Connection)
         })
     }
 

@@ -1,48 +1,86 @@
-//! Scenarios: a script goes in, the same script with what came of it goes out.
+//! Runs scenario scripts. The result is the same script with its actual output, for comparison with the golden file.
 //!
-//! A script has blocks: commands up to a line `---`, then what happens up to an empty line. The commands:
+//! A script is a sequence of blocks separated by empty lines. Each block has commands, a line `---`, and the output.
+//! Commands that begin with `#` are comments.
 //!
-//! | command | |
+//! **Invariant**: the same script always produces the same output.
+//!
+//! # Setup and control
+//!
+//! | command | effect |
 //! | --- | --- |
-//! | `engines 2`, `cpus 4`, `managers 3` | in the first block: so many engines, each with so many CPUs, and so many managers |
-//! | `create web`, with `sleep=2`, `cpus=1`, `gpus=2` (of the 4 of each engine), `net=front`, `vol=data`, `port=8080` (or `any`), `image=it:1`, `rm`, `restart` (its policy is `unless-stopped`), `exclusive` (it must not run twice) and `leaves-data` (if its node is lost) | as a client |
-//! | `start`, `stop`, `inspect`, `remove`, `remove -f`, `rename web site` | as a client |
-//! | `network-create front`, `network-rm`, `connect front web`, `disconnect front web`, `disconnect -f` | as a client |
-//! | `volume-create data`, `volume-rm`, `volume-rm -f` | as a client |
-//! | `tag busybox it:1`, `rmi it:1`, `rmi -f` | as a client |
-//! | `network-on n1 back` | an engine has a network that was made on it, and not for the cluster |
-//! | `outdate-switches n1` | the switches of an engine are of an earlier release, as the manager sees at its next start |
-//! | `build n1 it:1` | an engine has another image under this name, as if it was built there |
-//! | `service create web`, `service update web`, with `replicas=3`, `global`, `job=2/5` (2 at once, 5 in all) or `global-job`, `every=2` (minutes); `sleep=2`, `fail=2`, `healthy` or `sick` (by its health check, after 1 s), `cpus=1`, `port=8080`, `net=front`, `image=it:1`; `restart=on-failure`, `pause=5s`, `attempts=3`; `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback`; `exclusive` | as a client, after `POST /swarm/init {}` |
-//! | `service scale web 5`, `service rollback web`, `service rm web`, `service ps web` | as a client |
-//! | `list` | the names of all containers |
-//! | `running` | what runs where, on the engines themselves |
-//! | `drain n1`, `activate n1` | an operator has a node give its containers away, or take some again |
-//! | `confirm-lost n1` | an operator says that its machine is off |
-//! | `node-rm n1`, `node-add n1` | an operator takes a node out by force, and adds it again |
-//! | `GET /networks -> Name Driver`, `POST /volumes/create {"Name":"data"}` | any request to the manager; after `->` the fields to show of each element of the answer, or `.` for all |
-//! | `begin create web`, `begin as admin create web` | any of these, not waited for; requests joined by `&` begin at the same instant |
-//! | `as admin inspect web` | any of these, by a client with this name; of three managers, `admin` asks the third |
-//! | `advance 5s` | time passes |
-//! | `fault n1 create late 5s` | the next request like this is `late`, `slow 1s 1s` (`slow 0s 0s` takes no time at all), `reset`, `lost` or, of a removal, `long 5s`; those that change nothing are `inspect`, `list` and `read` |
-//! | `stop-engine n1`, `start-engine`, `hang`, `go-on`, `cut`, `heal`, `break-events`, `hide-events` (their stream stays open), `tell-events` | what happens to a host |
-//! | `shut-down-engine n1` | an engine stops its containers, which exit with 0, and ends |
-//! | `renumber n1` | a host is no longer reached at `tcp://n1:2375`, only at `tcp://n1-new:2375` |
-//! | `network cut`, `network drops-requests`, `network drops-responses`, `network loss 15%`, `network latency 300ms`, `network works`; host names may follow | what happens between all managers and these hosts, or all hosts |
-//! | `over-ssh n1` | new connections to a host behave like those of an ssh endpoint |
-//! | `power-off n1`, `blackout`, `boot n1`, `boot managers`, `boot manager 2` | a host loses power, or all hosts and managers do; they come up again |
-//! | `protect-work` | `check` fails if a container that runs now is restarted although its host has not failed |
-//! | `kill`, `power-off` | the manager dies, and is away for 2 s |
-//! | `kill-at n1: create`, `power-off-at …` | it dies at the next step with these words |
-//! | `write data text`, `data data` | a container that runs writes to a volume; what the engines have of it |
-//! | `disk-full`, `disk-room` | the disk of the log takes no writes, or takes them again |
-//! | `partition-first-manager` | the first manager, which the client asks if there are three, exchanges no messages with the others |
-//! | `new-term` | the manager loses what it has for its term of leadership |
-//! | `shut-down` | the first manager stops its background tasks and finishes its requests; `kill` ends it |
-//! | `step-down` | another manager becomes the leader; the client stays with the first manager |
-//! | `check` | all faults end, time passes, and the checker looks at everything |
+//! | `engines 2`, `cpus 4`, `managers 3` | in the first block: the number of engines, CPUs per engine and managers |
+//! | `advance 5s` | advances the clock |
+//! | `running` | prints the running containers, read directly from the engines |
+//! | `write data text` | writes to a volume that a running container mounts |
+//! | `data data` | prints a volume's contents on each engine |
+//! | `protect-work` | makes `check` fail if a container that runs now is restarted although its host has not failed |
+//! | `check` | clears all faults, lets the cluster settle and runs the checker |
 //!
-//! **Invariant**: the same script gives the same text.
+//! # Client requests
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `create web OPTIONS`, `start`, `stop`, `inspect`, `remove [-f]`, `rename web site`, `list` | container requests |
+//! | `network-create front`, `network-rm`, `connect front web`, `disconnect [-f] front web` | network requests |
+//! | `volume-create data`, `volume-rm [-f]` | volume requests |
+//! | `tag busybox it:1`, `rmi [-f] it:1` | image requests |
+//! | `service create web OPTIONS`, `service update web OPTIONS` | service requests, after `POST /swarm/init {}` |
+//! | `service scale web 5`, `service rollback web`, `service rm web`, `service ps web` | as in the Docker CLI |
+//! | `POST /volumes/create {"Name":"data"}` | sends any request |
+//! | `GET /networks -> Name Driver` | also prints these fields of each element of the response; `.` prints all |
+//! | `as admin inspect web` | sends a request as this client; with three managers, `admin` uses the third |
+//! | `begin create web`, `begin as admin create web` | does not wait for the response; `&` joins simultaneous requests |
+//!
+//! Container options: `sleep=2`, `cpus=1`, `gpus=2` (each engine has 4), `net=front`, `vol=data`, `port=8080` or
+//! `port=any`, `image=it:1`, `rm`, `restart` (the policy `unless-stopped`), `exclusive`, and `leaves-data` (reschedule
+//! from a lost node without the volumes).
+//!
+//! Service options:
+//!
+//! - Mode: `replicas=3`, `global`, `job=2/5` (2 concurrent, 5 in total), `global-job`, `every=2` (minutes).
+//! - Tasks: `sleep=2`, `fail=2`, `healthy` or `sick` (the health check's result, after 1 s), `cpus=1`, `port=8080`,
+//!   `net=front`, `image=it:1`, `exclusive`.
+//! - Restart policy: `restart=on-failure`, `pause=5s`, `attempts=3`.
+//! - Updates: `order=start-first`, `at-once=2`, `delay=5s`, `on-failure=rollback`.
+//!
+//! # Nodes and engines
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `drain n1`, `activate n1` | sets a node's availability |
+//! | `confirm-lost n1` | confirms that a node is powered off |
+//! | `node-rm n1`, `node-add n1` | removes a node by force, or adds it |
+//! | `network-on n1 back` | creates an unmanaged network directly on an engine |
+//! | `build n1 it:1` | creates a new image with this tag directly on an engine |
+//! | `outdate-switches n1` | marks an engine's switches as an earlier release; the manager notices at its next start |
+//! | `over-ssh n1` | makes new connections to a host behave like those of an ssh endpoint |
+//! | `renumber n1` | makes a host reachable only at `tcp://n1-new:2375`, no longer at `tcp://n1:2375` |
+//!
+//! # Faults
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `fault n1 create FAULT` | affects the next request with this verb; reads are `inspect`, `list` and `read` |
+//! | `stop-engine n1`, `start-engine n1` | kills or starts an engine |
+//! | `shut-down-engine n1` | stops an engine gracefully; its containers exit with 0 |
+//! | `hang n1`, `go-on n1` | suspends or resumes an engine |
+//! | `cut n1`, `heal n1` | partitions or reconnects a host |
+//! | `break-events n1` | closes the event streams |
+//! | `hide-events n1`, `tell-events n1` | starts or stops dropping events; the streams stay open |
+//! | `network CONDITION [HOST …]` | sets the links between all managers and these hosts, by default all hosts |
+//! | `power-off n1`, `blackout` | powers off one host, or all hosts and managers |
+//! | `boot n1`, `boot managers`, `boot manager 2` | powers them on |
+//! | `kill`, `power-off` | crashes the first manager, which restarts after 2 s |
+//! | `kill-at n1: create`, `power-off-at …` | crashes it at the next step that contains this text |
+//! | `disk-full`, `disk-room` | fills or frees the first manager's disk |
+//! | `partition-first-manager` | isolates the first manager, which the client uses if there are three, from its peers |
+//! | `new-term` | discards the leader's per-term state |
+//! | `shut-down` | stops the first manager's background tasks while its requests finish; `kill` ends it |
+//! | `step-down` | transfers leadership; the client stays with the first manager |
+//!
+//! `FAULT` is `late 5s`, `slow 1s 1s` (`slow 0s 0s` takes no time at all), `reset`, `lost` or, for a removal, `long 5s`;
+//! see [`Fault`]. `CONDITION` is `cut`, `drops-requests`, `drops-responses`, `loss 15%`, `latency 300ms` or `works`.
 
 mod services;
 mod site;
@@ -56,12 +94,12 @@ use futures_util::future::LocalBoxFuture;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
-use crate::client::{Answer, Client, Wanted};
+use crate::client::{Client, ContainerOptions, Reply};
 use crate::host::Fault;
 use crate::render;
-use crate::seed::{beginning, heal, serving, wrong_services};
+use crate::seed::{heal, service_violations, serving, start_time};
 use crate::steps::Crash;
-use crate::world::{Shape, World};
+use crate::world::{World, WorldConfig};
 
 /// The JSON characters that must be percent-encoded in a query.
 const JSON_IN_A_QUERY: &AsciiSet = &CONTROLS
@@ -72,9 +110,9 @@ const JSON_IN_A_QUERY: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'}');
 /// The manager's downtime after a crash.
-const AWAY: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 /// The time allowed for all operations in progress to finish.
-const SETTLING: Duration = Duration::from_secs(150);
+const SETTLE_TIME: Duration = Duration::from_secs(150);
 
 /// Runs a script and returns it with the actual output, or an error if it is invalid. Requires the same runtime as
 /// [`run`](crate::run).
@@ -92,22 +130,22 @@ async fn play_script(script: &str) -> Result<String, String> {
             number.map_err(|_| format!("{name}: not a number"))
         })
     };
-    let _clock = clock::simulate(beginning(), 1);
+    let _clock = clock::simulate(start_time(), 1);
     let managers = usize::try_from(setting("managers ", 1)?).unwrap_or(1);
-    let world = World::new(Shape {
+    let world = World::new(WorldConfig {
         seed: 1,
         engines: setting("engines ", 1)?,
         cpus: setting("cpus ", 4)?,
         managers: managers.max(1),
     });
-    world.set_downtime(AWAY);
+    world.set_downtime(DOWNTIME);
     world.spawn(Arc::clone(&world).supervise());
     if managers > 1 {
-        let joining = Arc::clone(&world).keep_managers();
-        let joined = tokio::time::timeout(SETTLING, joining).await;
+        let joining = Arc::clone(&world).reconcile_members();
+        let joined = tokio::time::timeout(SETTLE_TIME, joining).await;
         joined.map_err(|_| "the managers do not join")?;
     }
-    let stage = Stage {
+    let runner = Runner {
         client: Client {
             name: "client".to_owned(),
             world: Arc::clone(&world),
@@ -116,12 +154,12 @@ async fn play_script(script: &str) -> Result<String, String> {
     };
     serving(&world).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mut played = vec![shown(&first, &world.steps.story())];
+    let mut played = vec![render_text(&first, &world.steps.take_output())];
     for block in blocks {
         for line in &block {
-            stage.perform(line).await?;
+            runner.execute(line).await?;
         }
-        played.push(shown(&block, &world.steps.story()));
+        played.push(render_text(&block, &world.steps.take_output()));
     }
     world.end().await;
     Ok(played.join("\n"))
@@ -135,23 +173,23 @@ pub fn create_cut_short(crash: Crash) -> LocalBoxFuture<'static, String> {
 async fn crash_at_each_step(crash: Crash) -> String {
     let mut lines: Vec<(u64, String, u64, String, String)> = Vec::new();
     for step in 1.. {
-        let _clock = clock::simulate(beginning(), 1);
-        let world = World::new(Shape {
+        let _clock = clock::simulate(start_time(), 1);
+        let world = World::new(WorldConfig {
             seed: 1,
             engines: 2,
             cpus: 4,
             managers: 1,
         });
-        world.set_downtime(AWAY);
+        world.set_downtime(DOWNTIME);
         world.spawn(Arc::clone(&world).supervise());
-        let Some((died_at, outcome)) = cut_short(&world, step, crash).await else {
+        let Some((crashed_at, outcome)) = crash_during_create(&world, step, crash).await else {
             break;
         };
         match lines.last_mut() {
             Some((_, _, last, last_at, same)) if *same == outcome => {
-                (*last, *last_at) = (step, died_at);
+                (*last, *last_at) = (step, crashed_at);
             }
-            _ => lines.push((step, died_at.clone(), step, died_at, outcome)),
+            _ => lines.push((step, crashed_at.clone(), step, crashed_at, outcome)),
         }
     }
     let line = |(first, first_at, last, last_at, outcome): &(u64, String, u64, String, String)| {
@@ -162,31 +200,35 @@ async fn crash_at_each_step(crash: Crash) -> String {
 
 /// Runs a create with a crash at `step`. Returns the step's description and the outcome, or `None` if the create has
 /// fewer steps.
-async fn cut_short(world: &Arc<World>, step: u64, crash: Crash) -> Option<(String, String)> {
+async fn crash_during_create(
+    world: &Arc<World>,
+    step: u64,
+    crash: Crash,
+) -> Option<(String, String)> {
     let client = Client {
         name: "client".to_owned(),
         world: Arc::clone(world),
     };
-    let wanted = Wanted {
+    let options = ContainerOptions {
         name: Some("web".to_owned()),
         seconds: 1000.0,
-        ..Wanted::default()
+        ..ContainerOptions::default()
     };
     serving(world).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     world.steps.crash_at(world.steps.taken() + step, crash, 0);
-    let (answer, _) = client.create(&wanted).await;
+    let (response, _) = client.create(&options).await;
     // The binding is committed after the response, and its steps count too.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let died_at = world.steps.died_at();
+    let crashed_at = world.steps.crashed_at();
     heal(world);
     serving(world).await;
     // No delays are injected, so a short wait is enough.
     tokio::time::sleep(Duration::from_secs(15)).await;
     let found = client.find("web").await;
-    let (again, _) = client.create(&wanted).await;
-    let mut wrong = world.wrong();
-    wrong.extend(world.steps.broken());
+    let (again, _) = client.create(&options).await;
+    let mut violations = world.violations();
+    violations.extend(world.steps.violations());
     world.end().await;
     let there = if found.is_some() {
         "is there"
@@ -194,16 +236,19 @@ async fn cut_short(world: &Arc<World>, step: u64, crash: Crash) -> Option<(Strin
         "is not there"
     };
     let again = match &again {
-        Answer::Given(status, _) => status.as_u16().to_string(),
-        other => other.in_words(),
+        Reply::Received(status, _) => status.as_u16().to_string(),
+        other => other.summary(),
     };
-    let wrong = if wrong.is_empty() {
+    let violations = if violations.is_empty() {
         String::new()
     } else {
-        format!("; WRONG: {}", wrong.join("; "))
+        format!("; WRONG: {}", violations.join("; "))
     };
-    let outcome = format!("{}; web {there}; again: {again}{wrong}", answer.in_words());
-    Some((died_at?, outcome))
+    let outcome = format!(
+        "{}; web {there}; again: {again}{violations}",
+        response.summary()
+    );
+    Some((crashed_at?, outcome))
 }
 
 /// Returns the commands of a block, without its expected output.
@@ -216,10 +261,10 @@ fn commands(block: &str) -> Vec<String> {
         .collect()
 }
 
-fn shown(commands: &[String], story: &[String]) -> String {
+fn render_text(commands: &[String], output: &[String]) -> String {
     let mut text = commands.join("\n");
     text.push_str("\n---\n");
-    for line in story {
+    for line in output {
         text.push_str(line);
         text.push('\n');
     }
@@ -228,31 +273,31 @@ fn shown(commands: &[String], story: &[String]) -> String {
 
 /// Executes the commands of a script.
 #[derive(Clone)]
-struct Stage {
+struct Runner {
     client: Client,
     /// The latest container ID for each name.
     known: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
-impl Stage {
+impl Runner {
     /// Sends a client's request without waiting for the response.
     fn begin(&self, words: &[&str]) {
-        let mut stage = self.clone();
+        let mut runner = self.clone();
         let request = match words {
             ["as", name, rest @ ..] => {
-                stage.client.name = (*name).to_owned();
+                runner.client.name = (*name).to_owned();
                 rest.join(" ")
             }
             _ => words.join(" "),
         };
         self.client.world.spawn(async move {
-            if let Err(why) = stage.ask(&request).await {
-                stage.client.world.steps.break_off(why);
+            if let Err(reason) = runner.send(&request).await {
+                runner.client.world.steps.record_violation(reason);
             }
         });
     }
 
-    async fn perform(&self, line: &str) -> Result<(), String> {
+    async fn execute(&self, line: &str) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let world = &self.client.world;
         match words.as_slice() {
@@ -265,14 +310,14 @@ impl Stage {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             ["as", name, rest @ ..] => {
-                let mut stage = self.clone();
-                stage.client.name = (*name).to_owned();
-                stage.ask(&rest.join(" ")).await?;
+                let mut runner = self.clone();
+                runner.client.name = (*name).to_owned();
+                runner.send(&rest.join(" ")).await?;
             }
             ["advance", time] => tokio::time::sleep(duration(time)?).await,
             ["fault", host, what, fault @ ..] => self.host(host)?.plan(what, read_fault(fault)?),
-            ["kill"] => self.die(Crash::Kill).await,
-            ["power-off"] => self.die(Crash::PowerLoss).await,
+            ["kill"] => self.crash(Crash::Kill).await,
+            ["power-off"] => self.crash(Crash::PowerLoss).await,
             ["kill-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::Kill),
             ["power-off-at", words @ ..] => world.steps.crash_on(words.join(" "), Crash::PowerLoss),
             ["network", words @ ..] => site::network(world, words)?,
@@ -287,35 +332,37 @@ impl Stage {
             ["step-down"] => world.step_down().await,
             ["check"] => self.check().await,
             ["node-rm", node] => {
-                let words = self.client.remove_node(node).await.in_words();
-                world.steps.tell(format!("client: node rm {node}: {words}"));
+                let words = self.client.remove_node(node).await.summary();
+                world
+                    .steps
+                    .print(format!("client: node rm {node}: {words}"));
             }
             [verb @ ("drain" | "activate"), node] => {
                 let availability = if *verb == "drain" { "drain" } else { "active" };
-                let answer = self.client.set_availability(node, availability).await;
-                let words = answer.in_words();
-                world.steps.tell(format!("client: {verb} {node}: {words}"));
+                let response = self.client.set_availability(node, availability).await;
+                let words = response.summary();
+                world.steps.print(format!("client: {verb} {node}: {words}"));
             }
             ["confirm-lost", node] => {
-                let words = self.client.confirm_lost(node).await.in_words();
-                let told = format!("client: confirm-lost {node}: {words}");
-                world.steps.tell(told);
+                let words = self.client.confirm_lost(node).await.summary();
+                let message = format!("client: confirm-lost {node}: {words}");
+                world.steps.print(message);
             }
             ["running"] => {
                 for host in &world.hosts {
-                    let made = host.engine.containers().into_iter();
-                    let up = made.filter(|made| made.phase.is_up());
-                    let mut names: Vec<_> = up.map(|made| made.name).collect();
+                    let containers = host.engine.containers().into_iter();
+                    let up = containers.filter(|container| container.phase.is_up());
+                    let mut names: Vec<_> = up.map(|container| container.name).collect();
                     names.sort();
                     let names = names.join(", ");
-                    world.steps.tell(format!("{} runs: {names}", host.name));
+                    world.steps.print(format!("{} runs: {names}", host.name));
                 }
             }
             ["write", volume, text] => {
                 let hosts = world.hosts.iter();
                 let written = hosts.filter(|host| host.engine.write(volume, text)).count();
                 if written == 0 {
-                    world.steps.tell(format!("nobody can write to {volume}"));
+                    world.steps.print(format!("nobody can write to {volume}"));
                 }
             }
             ["data", name] => {
@@ -324,23 +371,23 @@ impl Stage {
                     let held = volumes.iter().find(|volume| volume.name == *name);
                     if let Some(held) = held {
                         let (node, data) = (&host.name, &held.data);
-                        world.steps.tell(format!("{node} has {name}: {data}"));
+                        world.steps.print(format!("{node} has {name}: {data}"));
                     }
                 }
             }
             ["node-add", node] => {
                 let endpoint = self.host(node)?.endpoint().to_string();
-                let words = self.client.add_node(&endpoint).await.in_words();
+                let words = self.client.add_node(&endpoint).await.summary();
                 world
                     .steps
-                    .tell(format!("client: node add {node}: {words}"));
+                    .print(format!("client: node add {node}: {words}"));
             }
             ["network-on", host, name] => {
-                let made = self
+                let created = self
                     .host(host)?
                     .engine
                     .create_network(&json!({ "Name": name }));
-                made.map_err(|(_, why)| why)?;
+                created.map_err(|(_, reason)| reason)?;
             }
             ["outdate-switches", host] => self.host(host)?.engine.outdate_switches(),
             ["build", host, tag] => {
@@ -363,10 +410,10 @@ impl Stage {
                     "break-events" => host.break_events(),
                     "hide-events" => host.silence_events(true),
                     "tell-events" => host.silence_events(false),
-                    _ => return Err(format!("no such thing happens to a host: {line}")),
+                    _ => return Err(format!("unknown host command: {line}")),
                 }
             }
-            _ => self.ask(line).await?,
+            _ => self.send(line).await?,
         }
         Ok(())
     }
@@ -376,28 +423,28 @@ impl Stage {
         host.ok_or_else(|| format!("no such host: {name}"))
     }
 
-    async fn die(&self, crash: Crash) {
+    async fn crash(&self, crash: Crash) {
         self.client.world.crash(crash);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 
-    async fn ask(&self, line: &str) -> Result<(), String> {
+    async fn send(&self, line: &str) -> Result<(), String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let client = &self.client;
         match words.as_slice() {
             ["GET" | "HEAD" | "POST" | "PUT" | "DELETE", ..] => self.request(line).await?,
             ["create", name, options @ ..] => {
-                let mut wanted = Wanted {
+                let mut parsed = ContainerOptions {
                     name: Some((*name).to_owned()),
                     seconds: 1000.0,
-                    ..Wanted::default()
+                    ..ContainerOptions::default()
                 };
                 for option in options {
-                    let taken = read_option(&mut wanted, option);
+                    let taken = read_option(&mut parsed, option);
                     taken.ok_or_else(|| format!("bad option: {option}"))?;
                 }
-                if let (_, Some(id)) = client.create(&wanted).await {
-                    self.know(name, &id);
+                if let (_, Some(id)) = client.create(&parsed).await {
+                    self.remember(name, &id);
                 }
             }
             ["remove", "-f", name] => drop(client.remove(name, &self.id_of(name), true).await),
@@ -405,7 +452,7 @@ impl Stage {
             ["rename", name, new_name] => {
                 let id = self.id_of(name);
                 client.rename(name, &id, new_name).await;
-                self.know(new_name, &id);
+                self.remember(new_name, &id);
             }
             ["list"] => {
                 let listed = client.list().await.unwrap_or_default();
@@ -413,19 +460,19 @@ impl Stage {
                 client
                     .world
                     .steps
-                    .tell(format!("client: list: {}", names.join(", ")));
+                    .print(format!("client: list: {}", names.join(", ")));
             }
             ["inspect", name] => {
-                let words = client.inspect(name).await.in_words();
+                let words = client.inspect(name).await.summary();
                 client
                     .world
                     .steps
-                    .tell(format!("client: inspect {name}: {words}"));
+                    .print(format!("client: inspect {name}: {words}"));
             }
             [verb @ ("start" | "stop"), name] => {
                 drop(client.verb(verb, name, &self.id_of(name)).await);
             }
-            ["service", words @ ..] => services::perform(client, words).await?,
+            ["service", words @ ..] => services::execute(client, words).await?,
             ["network-create", name] => drop(client.create_network(name).await),
             ["network-rm", name] => drop(client.remove_network(name).await),
             ["connect", network, name] => drop(client.connect(network, name).await),
@@ -451,25 +498,27 @@ impl Stage {
 
     /// Sends `METHOD /path {body} -> fields` and prints the response.
     async fn request(&self, line: &str) -> Result<(), String> {
-        let (asked, fields) = line.split_once(" -> ").unwrap_or((line, ""));
-        let (head, body) = match asked.find(" {") {
-            Some(at) => asked.split_at(at),
-            None => (asked, "null"),
+        let (command, fields) = line.split_once(" -> ").unwrap_or((line, ""));
+        let (head, body) = match command.find(" {") {
+            Some(at) => command.split_at(at),
+            None => (command, "null"),
         };
         let body = serde_json::from_str(body).map_err(|error| format!("{body}: {error}"))?;
         let (method, target) = head.split_once(' ').ok_or("no path")?;
-        let method = method.parse().map_err(|_| format!("no method: {method}"))?;
+        let method = method
+            .parse()
+            .map_err(|_| format!("invalid method: {method}"))?;
         // Scripts write filters as plain JSON.
         let target = utf8_percent_encode(target.trim(), JSON_IN_A_QUERY).to_string();
-        let answer = self.client.ask(method, &target, body).await;
+        let response = self.client.send(method, &target, body).await;
         let fields: Vec<_> = fields.split_whitespace().collect();
-        for line in render::lines(head, &answer, &fields) {
-            self.client.world.steps.tell(line);
+        for line in render::lines(head, &response, &fields) {
+            self.client.world.steps.print(line);
         }
         Ok(())
     }
 
-    fn know(&self, name: &str, id: &str) {
+    fn remember(&self, name: &str, id: &str) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.insert(name.to_owned(), id.to_owned());
     }
@@ -483,37 +532,37 @@ impl Stage {
         let world = &self.client.world;
         heal(world);
         serving(world).await;
-        world.set_calm(true);
-        tokio::time::sleep(SETTLING).await;
-        let mut wrong = world.wrong();
+        world.set_stable(true);
+        tokio::time::sleep(SETTLE_TIME).await;
+        let mut violations = world.violations();
         if world.seen().swarm().is_some() {
-            wrong.extend(wrong_services(&self.client).await);
+            violations.extend(service_violations(&self.client).await);
         }
-        wrong.extend(world.steps.broken());
-        for text in &wrong {
-            world.steps.tell(format!("WRONG: {text}"));
+        violations.extend(world.steps.violations());
+        for text in &violations {
+            world.steps.print(format!("WRONG: {text}"));
         }
-        if wrong.is_empty() {
-            world.steps.tell("all is well".to_owned());
+        if violations.is_empty() {
+            world.steps.print("all is well".to_owned());
         }
     }
 }
 
 /// Reads an option of `create`. Returns `None` if there is no such option.
-fn read_option(wanted: &mut Wanted, option: &str) -> Option<()> {
+fn read_option(options: &mut ContainerOptions, option: &str) -> Option<()> {
     match option.split_once('=') {
-        Some(("sleep", text)) => wanted.seconds = text.parse().ok()?,
-        Some(("cpus", text)) => wanted.cpus = text.parse().ok()?,
-        Some(("gpus", text)) => wanted.gpus = text.parse().ok()?,
-        Some(("image", text)) => wanted.image = Some(text.to_owned()),
-        Some(("net", text)) => wanted.networks.push(text.to_owned()),
-        Some(("vol", text)) => wanted.volumes.push(text.to_owned()),
-        Some(("port", "any")) => wanted.ports.push(0),
-        Some(("port", text)) => wanted.ports.push(text.parse().ok()?),
-        None if option == "rm" => wanted.auto_remove = true,
-        None if option == "restart" => wanted.restarts = true,
-        None if option == "exclusive" => wanted.exclusive = true,
-        None if option == "leaves-data" => wanted.leaves_data = true,
+        Some(("sleep", text)) => options.seconds = text.parse().ok()?,
+        Some(("cpus", text)) => options.cpus = text.parse().ok()?,
+        Some(("gpus", text)) => options.gpus = text.parse().ok()?,
+        Some(("image", text)) => options.image = Some(text.to_owned()),
+        Some(("net", text)) => options.networks.push(text.to_owned()),
+        Some(("vol", text)) => options.volumes.push(text.to_owned()),
+        Some(("port", "any")) => options.ports.push(0),
+        Some(("port", text)) => options.ports.push(text.parse().ok()?),
+        None if option == "rm" => options.auto_remove = true,
+        None if option == "restart" => options.restarts = true,
+        None if option == "exclusive" => options.exclusive = true,
+        None if option == "leaves-data" => options.leaves_data = true,
         _ => return None,
     }
     Some(())

@@ -43,8 +43,8 @@ pub(super) fn boot(world: &World, names: &[&str]) -> Result<(), String> {
 pub(super) fn partition_first_manager(world: &World) {
     let first = world.member(0);
     for other in (1..world.managers()).map(|number| world.member(number)) {
-        world.ways.cut(first, other);
-        world.ways.cut(other, first);
+        world.peer_links.cut(first, other);
+        world.peer_links.cut(other, first);
     }
 }
 

@@ -15,25 +15,25 @@ use jiff::Timestamp;
 use raft_store::sim::Dice;
 
 use self::steady::{LATENCY, Steady};
-use crate::client::{Answer, Client, Wanted};
+use crate::client::{Client, ContainerOptions, Reply};
 use crate::faults::Effect;
 use crate::focus::{Focus, Frequent};
 use crate::host::Rates;
 use crate::link::Condition;
 use crate::steps::Crash;
 use crate::user::{IMAGES, NAMES, NETWORKS, PORTS, User, VOLUMES};
-use crate::world::{Shape, World};
+use crate::world::{World, WorldConfig};
 
 /// The time allowed for all operations in progress to finish and for everything to be reconciled.
-const SETTLING: Duration = Duration::from_secs(200);
+const SETTLE_TIME: Duration = Duration::from_secs(200);
 /// The time allowed for removing unused objects from the engines.
-const TIDYING: Duration = Duration::from_secs(15);
+const CLEANUP_TIME: Duration = Duration::from_secs(15);
 /// The longest duration of a task transition without faults.
-const MOMENT: Duration = Duration::from_millis(500);
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// The time within which tasks that cannot exit have all started or entered a restart delay.
-const RESTING: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time within which a starting manager must serve.
-const STARTING: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary seed
 /// rarely meets are much more frequent in them.
@@ -57,7 +57,7 @@ pub struct Report {
 }
 
 /// Returns the time at which every simulation starts.
-pub(super) fn beginning() -> Timestamp {
+pub(super) fn start_time() -> Timestamp {
     Timestamp::from_second(1_900_000_000).expect("a time in range")
 }
 
@@ -67,28 +67,28 @@ pub fn run(seed: u64, managers: usize) -> LocalBoxFuture<'static, Report> {
 }
 
 async fn run_seed(seed: u64, managers: usize) -> Report {
-    let _clock = clock::simulate(beginning(), seed);
-    let mut dice = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
-    let crosses_hosts = seed % 8 == 5;
+    let _clock = clock::simulate(start_time(), seed);
+    let mut rng = Dice::new(seed.wrapping_mul(0x5851_F42D_4C95_7F2D));
+    let has_overlay = seed % 8 == 5;
     let is_steady = seed % 8 == 7;
     let has_services = seed % 8 == 1 || is_steady;
     let focus = Focus::of(seed, has_services);
-    let engines = 1 + dice.below(3) + u64::from(is_steady);
-    let world = World::new(Shape {
+    let engines = 1 + rng.below(3) + u64::from(is_steady);
+    let world = World::new(WorldConfig {
         seed,
-        engines: engines.max(1 + u64::from(crosses_hosts || focus.is_some())),
-        cpus: 2 + dice.below(3),
+        engines: engines.max(1 + u64::from(has_overlay || focus.is_some())),
+        cpus: 2 + rng.below(3),
         managers,
     });
     // Each image starts out on one engine.
     for ((host, image), number) in world.hosts.iter().rev().cycle().zip(IMAGES).zip(1..) {
         host.engine.build(number, image);
     }
-    let play = Play {
+    let seed_run = SeedRun {
         world: Arc::clone(&world),
         has_services,
-        has_rivals: seed % 4 == 2,
-        crosses_hosts: crosses_hosts || seed % 32 == 15,
+        has_contention: seed % 4 == 2,
+        has_overlay: has_overlay || seed % 32 == 15,
         is_steady,
         has_bad_network: seed % 5 == 3,
         is_dense: seed >= FIRST_DENSE_SEED,
@@ -97,30 +97,30 @@ async fn run_seed(seed: u64, managers: usize) -> Report {
             [usize::try_from(seed % 3).unwrap_or_default()],
     };
     let mut network = Dice::new(!seed);
-    if is_steady || play.has_bad_network {
+    if is_steady || seed_run.has_bad_network {
         let over_ssh = world.hosts.iter().filter(|_| network.below(3) == 0);
         over_ssh.for_each(|host| host.use_ssh());
     }
     world.spawn(Arc::clone(&world).supervise());
     if managers > 1 {
-        world.spawn(Arc::clone(&world).keep_managers());
+        world.spawn(Arc::clone(&world).reconcile_members());
     }
-    play.perform(&mut dice, &mut network).await;
+    seed_run.execute(&mut rng, &mut network).await;
     world.end().await;
     Report {
         trace: world.steps.trace(),
-        broken: world.steps.broken(),
+        broken: world.steps.violations(),
         steps: world.steps.taken(),
         crashes: world.crashes(),
-        refused: world.refused(),
+        refused: world.fatal_error(),
         effects: world.steps.faults.effects(),
     }
 }
 
 /// Clears all faults.
 pub(super) fn heal(world: &World) {
-    world.steps.calm();
-    world.ways.heal();
+    world.steps.cancel_crash();
+    world.peer_links.heal();
     world.fill_disk(false);
     for host in &world.hosts {
         host.set_rates(Rates::default());
@@ -136,29 +136,29 @@ pub(super) fn heal(world: &World) {
 /// Waits until a manager serves or has failed permanently. Returns false on timeout.
 pub(super) async fn serving(world: &World) -> bool {
     let serving = async {
-        while !world.serves() && world.refused().is_none() {
+        while !world.serves() && world.fatal_error().is_none() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(STARTING, serving).await.is_ok()
+    tokio::time::timeout(STARTUP_TIMEOUT, serving).await.is_ok()
 }
 
 /// Returns the service violations of a settled cluster.
-pub(super) async fn wrong_services(client: &Client) -> Vec<String> {
+pub(super) async fn service_violations(client: &Client) -> Vec<String> {
     let Some(listed) = client.services().await else {
         return vec!["services cannot be listed".to_owned()];
     };
-    client.world.wrong_services(&listed)
+    client.world.service_violations(&listed)
 }
 
-struct Play {
+struct SeedRun {
     world: Arc<World>,
     /// One seed in eight has services. Their tasks keep changing, so it takes as long as four other seeds.
     has_services: bool,
     /// In one world of four, further clients compete for the memory of a node.
-    has_rivals: bool,
+    has_contention: bool,
     /// One seed in eight uses overlay networks for most containers.
-    crosses_hosts: bool,
+    has_overlay: bool,
     /// In one world of eight the workload is [steady], and must not be restarted.
     is_steady: bool,
     /// In every fifth of the other worlds, the links between managers and hosts fail too.
@@ -171,10 +171,10 @@ struct Play {
     keep_replaced: Option<&'static str>,
 }
 
-impl Play {
-    async fn perform(&self, dice: &mut Dice, network: &mut Dice) {
-        if self.crosses_hosts {
-            self.cross_hosts().await;
+impl SeedRun {
+    async fn execute(&self, rng: &mut Dice, network: &mut Dice) {
+        if self.has_overlay {
+            self.enable_overlay().await;
         }
         if let Some(time) = self.keep_replaced {
             self.keep_replaced_for(time).await;
@@ -182,82 +182,84 @@ impl Play {
         if self.is_steady {
             let steady = Steady {
                 client: self.client("operator"),
-                dice: Dice::new(dice.roll()),
-                has_overlay: self.crosses_hosts,
+                rng: Dice::new(rng.roll()),
+                has_overlay: self.has_overlay,
             };
-            steady.perform().await;
+            steady.execute().await;
         } else {
-            join(self.churn(dice), self.network_faults(network)).await;
+            join(self.churn(rng), self.network_faults(network)).await;
         }
         heal(&self.world);
         if !self.settle().await {
             return;
         }
-        self.judge().await;
+        self.check().await;
         self.world.release_work();
         self.remove_services().await;
         self.try_all_names().await;
-        tokio::time::sleep(TIDYING).await;
-        self.judge().await;
+        tokio::time::sleep(CLEANUP_TIME).await;
+        self.check().await;
     }
 
     /// Runs random clients concurrently with all kinds of fault.
-    async fn churn(&self, dice: &mut Dice) {
+    async fn churn(&self, rng: &mut Dice) {
         let rates = match self.focus {
-            Some(focus) => focus.raise(rates(dice, false), dice),
-            None => rates(dice, self.is_dense),
+            Some(focus) => focus.raise(rates(rng, false), rng),
+            None => rates(rng, self.is_dense),
         };
         self.world
             .hosts
             .iter()
             .for_each(|host| host.set_rates(rates));
-        let number = 1 + self.count(dice, 4);
+        let number = 1 + self.count(rng, 4);
         let clients: Vec<_> = (0..number)
             .map(|number| {
                 let client = Client {
                     name: format!("c{}", number + 1),
                     world: Arc::clone(&self.world),
                 };
-                let dice = Dice::new(dice.roll());
-                User::new(client, dice, self.has_services, self.crosses_hosts)
-                    .with_focus(self.focus)
+                let rng = Dice::new(rng.roll());
+                User::new(client, rng, self.has_services, self.has_overlay).with_focus(self.focus)
             })
             .collect();
         let rounds = 1 + u64::from(self.is_dense) + u64::from(self.focus.is_some());
-        let users = join_all(clients.into_iter().map(|user| user.live(rounds)));
-        let mut mishaps = Dice::new(dice.roll());
-        let mut further = Dice::new(dice.roll());
-        let mut deaths = Dice::new(dice.roll());
-        let mut terms = Dice::new(dice.roll());
-        let mut cuts = Dice::new(dice.roll());
-        let mut operator = Dice::new(dice.roll());
-        let mut endpoints = Dice::new(dice.roll());
-        let fate = join5(
-            join(self.mishaps(&mut mishaps), self.further(&mut further)),
-            self.deaths(&mut deaths),
+        let users = join_all(clients.into_iter().map(|user| user.run(rounds)));
+        let mut host_faults = Dice::new(rng.roll());
+        let mut extra_host_faults = Dice::new(rng.roll());
+        let mut manager_crashes = Dice::new(rng.roll());
+        let mut terms = Dice::new(rng.roll());
+        let mut cuts = Dice::new(rng.roll());
+        let mut operator = Dice::new(rng.roll());
+        let mut endpoints = Dice::new(rng.roll());
+        let faults = join5(
+            join(
+                self.host_faults(&mut host_faults),
+                self.extra_host_faults(&mut extra_host_faults),
+            ),
+            self.manager_crashes(&mut manager_crashes),
             self.terms(&mut terms),
             self.cuts(&mut cuts),
             join(self.drains(&mut operator), self.endpoints(&mut endpoints)),
         );
-        let mut members = Dice::new(dice.roll());
+        let mut members = Dice::new(rng.roll());
         join4(
             users,
-            fate,
-            self.rivals(dice),
+            faults,
+            self.contention(rng),
             self.replacement(&mut members),
         )
         .await;
     }
 
     /// Draws a number below `limit`. In a dense world it is in the upper half.
-    fn count(&self, dice: &mut Dice, limit: u64) -> u64 {
+    fn count(&self, rng: &mut Dice, limit: u64) -> u64 {
         let least = if self.is_dense { limit / 2 } else { 0 };
-        least + dice.below(limit - least)
+        least + rng.below(limit - least)
     }
 
     /// Like [`Self::count`], and three times as many if the fault is frequent in this world.
-    fn count_of(&self, fault: Frequent, dice: &mut Dice, limit: u64) -> u64 {
-        self.count(dice, limit) * if self.is_frequent(fault) { 3 } else { 1 }
+    fn count_of(&self, fault: Frequent, rng: &mut Dice, limit: u64) -> u64 {
+        self.count(rng, limit) * if self.is_frequent(fault) { 3 } else { 1 }
     }
 
     fn is_frequent(&self, fault: Frequent) -> bool {
@@ -265,80 +267,81 @@ impl Play {
     }
 
     /// Waits for less than `limit` milliseconds before a fault. In a dense world it is half as long.
-    async fn pause(&self, dice: &mut Dice, limit: u64) {
+    async fn pause(&self, rng: &mut Dice, limit: u64) {
         let limit = if self.is_dense { limit / 2 } else { limit };
-        tokio::time::sleep(millis(dice, limit)).await;
+        tokio::time::sleep(millis(rng, limit)).await;
     }
 
     /// Injects cuts, packet loss or latency between one or all managers and one or all hosts.
-    async fn network_faults(&self, dice: &mut Dice) {
+    async fn network_faults(&self, rng: &mut Dice) {
         if !self.has_bad_network {
             return;
         }
-        fn one_or_all<T: Clone>(all: &[T], dice: &mut Dice) -> Vec<T> {
-            let at = usize::try_from(dice.below(2 * all.len() as u64)).unwrap_or_default();
+        fn one_or_all<T: Clone>(all: &[T], rng: &mut Dice) -> Vec<T> {
+            let at = usize::try_from(rng.below(2 * all.len() as u64)).unwrap_or_default();
             all.get(at..=at).unwrap_or(all).to_vec()
         }
-        for _ in 0..=self.count(dice, 3) {
-            self.pause(dice, 6000).await;
-            let condition = match dice.below(6) {
+        for _ in 0..=self.count(rng, 3) {
+            self.pause(rng, 6000).await;
+            let condition = match rng.below(6) {
                 0 => Condition::Cut,
                 1 => Condition::DropsRequests,
                 2 => Condition::DropsResponses,
                 3 => Condition::Slow(LATENCY),
-                _ => Condition::Lossy(5 + dice.below(26)),
+                _ => Condition::Lossy(5 + rng.below(26)),
             };
-            let managers = one_or_all(&self.world.all_managers(), dice);
-            let hosts = one_or_all(&self.world.hosts, dice);
+            let managers = one_or_all(&self.world.all_managers(), rng);
+            let hosts = one_or_all(&self.world.hosts, rng);
             self.world.set_links(&managers, &hosts, condition);
-            tokio::time::sleep(millis(dice, 20_000)).await;
+            tokio::time::sleep(millis(rng, 20_000)).await;
             self.world.set_links(&managers, &hosts, Condition::Clear);
         }
     }
 
     /// Runs three clients that together request more memory than one node has, through different managers if there are
     /// several.
-    async fn rivals(&self, dice: &mut Dice) {
-        if self.has_rivals {
-            let rival = |name| User::new(self.client(name), Dice::new(dice.roll()), false, false);
-            join_all(["r1", "r2", "r3"].map(rival).map(User::compete)).await;
+    async fn contention(&self, rng: &mut Dice) {
+        if self.has_contention {
+            let contender =
+                |name| User::new(self.client(name), Dice::new(rng.roll()), false, false);
+            join_all(["r1", "r2", "r3"].map(contender).map(User::compete)).await;
         }
     }
 
     /// In a third of the seeds with several managers, replaces one while the others can keep a quorum.
-    async fn replacement(&self, dice: &mut Dice) {
+    async fn replacement(&self, rng: &mut Dice) {
         let managers = self.world.managers() as u64;
-        if managers < 3 || dice.below(3) > 0 {
+        if managers < 3 || rng.below(3) > 0 {
             return;
         }
         for _ in 0..5 {
-            tokio::time::sleep(millis(dice, 6000)).await;
-            if self.world.is_complete() {
-                let number = usize::try_from(dice.below(managers)).unwrap_or_default();
-                return self.world.replace_manager(number, dice.below(2) == 0).await;
+            tokio::time::sleep(millis(rng, 6000)).await;
+            if self.world.has_full_membership() {
+                let number = usize::try_from(rng.below(managers)).unwrap_or_default();
+                return self.world.replace_manager(number, rng.below(2) == 0).await;
             }
         }
     }
 
     /// In a third of the seeds, injects a second, concurrent series of host faults.
-    async fn further(&self, dice: &mut Dice) {
-        if dice.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
-            self.mishaps(dice).await;
+    async fn extra_host_faults(&self, rng: &mut Dice) {
+        if rng.below(3) == 0 || self.is_frequent(Frequent::HostFailures) {
+            self.host_faults(rng).await;
         }
     }
 
     /// Enables overlay networks before any fault is injected.
-    async fn cross_hosts(&self) {
+    async fn enable_overlay(&self) {
         let operator = self.client("operator");
-        let wanted = async {
-            while !operator.cross_hosts().await {
+        let enabling = async {
+            while !operator.enable_overlay().await {
                 tokio::time::sleep(Duration::from_millis(500)).await;
             }
         };
-        let done = tokio::time::timeout(STARTING, wanted).await;
+        let done = tokio::time::timeout(STARTUP_TIMEOUT, enabling).await;
         if done.is_err() {
-            let what = "networks cannot cross hosts";
-            self.world.steps.break_off(what.to_owned());
+            let what = "overlay networks cannot be enabled";
+            self.world.steps.record_violation(what.to_owned());
         }
         for network in NETWORKS {
             operator.create_network(network).await;
@@ -353,25 +356,25 @@ impl Play {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        if tokio::time::timeout(STARTING, set).await.is_err() {
+        if tokio::time::timeout(STARTUP_TIMEOUT, set).await.is_err() {
             let what = "keep-replaced cannot be set";
-            self.world.steps.break_off(what.to_owned());
+            self.world.steps.record_violation(what.to_owned());
         }
     }
 
     /// Injects host and engine faults.
-    async fn mishaps(&self, dice: &mut Dice) {
-        for _ in 0..self.count(dice, 5) {
-            self.pause(dice, 8000).await;
-            let number = dice.below(self.world.hosts.len() as u64);
+    async fn host_faults(&self, rng: &mut Dice) {
+        for _ in 0..self.count(rng, 5) {
+            self.pause(rng, 8000).await;
+            let number = rng.below(self.world.hosts.len() as u64);
             let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
-            let long = match dice.below(4) {
-                0 => millis(dice, 60_000),
-                _ => millis(dice, 10_000),
+            let long = match rng.below(4) {
+                0 => millis(rng, 60_000),
+                _ => millis(rng, 10_000),
             };
-            match dice.below(5) {
+            match rng.below(5) {
                 0 => {
-                    match dice.below(2) {
+                    match rng.below(2) {
                         0 => host.stop(),
                         _ => host.shut_down(),
                     }
@@ -392,11 +395,11 @@ impl Play {
                     host.cut(true);
                     host.stop();
                     tokio::time::sleep(long / 2).await;
-                    if dice.below(2) == 0 {
+                    if rng.below(2) == 0 {
                         let operator = self.client("operator");
-                        let answer = operator.confirm_lost(&host.name).await.in_words();
-                        let what = format!("operator: {} is off: {answer}", host.name);
-                        self.world.steps.tell(what);
+                        let response = operator.confirm_lost(&host.name).await.summary();
+                        let what = format!("operator: {} is off: {response}", host.name);
+                        self.world.steps.print(what);
                     }
                     tokio::time::sleep(long / 2).await;
                     host.start();
@@ -408,42 +411,42 @@ impl Play {
     }
 
     /// Drains and reactivates nodes.
-    async fn drains(&self, dice: &mut Dice) {
+    async fn drains(&self, rng: &mut Dice) {
         let client = self.client("operator");
-        for _ in 0..self.count(dice, 3) {
-            self.pause(dice, 15_000).await;
-            let number = dice.below(self.world.hosts.len() as u64);
+        for _ in 0..self.count(rng, 3) {
+            self.pause(rng, 15_000).await;
+            let number = rng.below(self.world.hosts.len() as u64);
             let node = &self.world.hosts[usize::try_from(number).unwrap_or_default()].name;
             for availability in ["drain", "active"] {
-                let answer = client.set_availability(node, availability).await;
-                if availability == "drain" && answer.is(200) {
+                let response = client.set_availability(node, availability).await;
+                if availability == "drain" && response.is(200) {
                     self.world.steps.faults.count(Effect::DrainedNode);
                 }
-                let answer = answer.in_words();
-                let what = format!("operator: {node} is to be {availability}: {answer}");
-                self.world.steps.tell(what);
-                tokio::time::sleep(millis(dice, 20_000)).await;
+                let response = response.summary();
+                let what = format!("operator: {node} is to be {availability}: {response}");
+                self.world.steps.print(what);
+                tokio::time::sleep(millis(rng, 20_000)).await;
             }
         }
     }
 
     /// Changes node endpoints, in seeds with services or overlay networks.
-    async fn endpoints(&self, dice: &mut Dice) {
-        if !self.has_services && !self.crosses_hosts {
+    async fn endpoints(&self, rng: &mut Dice) {
+        if !self.has_services && !self.has_overlay {
             return;
         }
         let client = self.client("operator");
-        for _ in 0..self.count(dice, 3) {
-            self.pause(dice, 15_000).await;
-            let number = dice.below(self.world.hosts.len() as u64);
+        for _ in 0..self.count(rng, 3) {
+            self.pause(rng, 15_000).await;
+            let number = rng.below(self.world.hosts.len() as u64);
             let host = &self.world.hosts[usize::try_from(number).unwrap_or_default()];
-            let endpoint = match dice.below(3) {
+            let endpoint = match rng.below(3) {
                 0 => host.endpoint().to_string(),
                 _ => host.second_endpoint().to_string(),
             };
-            let answer = client.set_endpoint(&host.name, &endpoint).await.in_words();
-            let what = format!("operator: {} is at {endpoint}: {answer}", host.name);
-            self.world.steps.tell(what);
+            let response = client.set_endpoint(&host.name, &endpoint).await.summary();
+            let what = format!("operator: {} is at {endpoint}: {response}", host.name);
+            self.world.steps.print(what);
         }
     }
 
@@ -455,18 +458,18 @@ impl Play {
     }
 
     /// Injects new leadership terms, lost change notifications and a full disk.
-    async fn terms(&self, dice: &mut Dice) {
-        for _ in 0..self.count_of(Frequent::LeaderFaults, dice, 6) {
-            self.pause(dice, 4000).await;
-            match dice.below(5) {
+    async fn terms(&self, rng: &mut Dice) {
+        for _ in 0..self.count_of(Frequent::LeaderFaults, rng, 6) {
+            self.pause(rng, 4000).await;
+            match rng.below(5) {
                 0..2 => self.world.begin_term().await,
-                2..4 => self.world.lose_notes().await,
+                2..4 => self.world.drop_notification().await,
                 _ => {
                     self.world
                         .steps
-                        .tell("the disk is full for a while".to_owned());
+                        .print("the disk is full for a while".to_owned());
                     self.world.fill_disk(true);
-                    tokio::time::sleep(millis(dice, 8000)).await;
+                    tokio::time::sleep(millis(rng, 8000)).await;
                     self.world.fill_disk(false);
                 }
             }
@@ -474,63 +477,58 @@ impl Play {
     }
 
     /// Injects message loss and one-way or two-way partitions between managers.
-    async fn cuts(&self, dice: &mut Dice) {
+    async fn cuts(&self, rng: &mut Dice) {
         let managers = self.world.managers() as u64;
         if managers < 2 {
             return;
         }
-        self.world.ways.set_faults(dice.below(3) * 5);
-        for _ in 0..self.count(dice, 4) {
-            self.pause(dice, 8000).await;
-            let number =
-                |dice: &mut Dice| usize::try_from(dice.below(managers)).unwrap_or_default();
-            let alone = self.world.member(number(dice));
-            let kind = dice.below(3);
+        self.world.peer_links.set_faults(rng.below(3) * 5);
+        for _ in 0..self.count(rng, 4) {
+            self.pause(rng, 8000).await;
+            let number = |rng: &mut Dice| usize::try_from(rng.below(managers)).unwrap_or_default();
+            let alone = self.world.member(number(rng));
+            let kind = rng.below(3);
             for other in 0..self.world.managers() {
                 let other = self.world.member(other);
                 if kind != 1 {
-                    self.world.ways.cut(alone, other);
+                    self.world.peer_links.cut(alone, other);
                 }
                 if kind != 2 {
-                    self.world.ways.cut(other, alone);
+                    self.world.peer_links.cut(other, alone);
                 }
             }
             let what = ["in both directions", "from the others", "to the others"];
             let what = what[usize::try_from(kind).unwrap_or_default()];
             self.world
                 .steps
-                .tell(format!("manager {alone} is cut off {what}"));
-            tokio::time::sleep(millis(dice, 8000)).await;
-            self.world.ways.heal();
+                .print(format!("manager {alone} is cut off {what}"));
+            tokio::time::sleep(millis(rng, 8000)).await;
+            self.world.peer_links.heal();
             self.world
                 .steps
-                .tell("all managers reach each other".to_owned());
+                .print("all managers reach each other".to_owned());
         }
     }
 
     /// Injects manager crashes, and occasionally a bit flip in the log.
-    async fn deaths(&self, dice: &mut Dice) {
-        let flips = dice.below(25) == 0 && self.world.managers() == 1;
-        for _ in 0..self.count_of(Frequent::ManagerCrashes, dice, 6) {
-            self.pause(dice, 6000).await;
-            let crash = if dice.below(2) == 0 {
+    async fn manager_crashes(&self, rng: &mut Dice) {
+        let flips = rng.below(25) == 0 && self.world.managers() == 1;
+        for _ in 0..self.count_of(Frequent::ManagerCrashes, rng, 6) {
+            self.pause(rng, 6000).await;
+            let crash = if rng.below(2) == 0 {
                 Crash::Kill
             } else {
                 Crash::PowerLoss
             };
-            self.world.set_downtime(millis(dice, 5000));
-            let at = self.world.steps.taken() + dice.below(300);
+            self.world.set_downtime(millis(rng, 5000));
+            let at = self.world.steps.taken() + rng.below(300);
             let managers = self.world.managers() as u64;
-            let number = if managers > 1 {
-                dice.below(managers)
-            } else {
-                0
-            };
+            let number = if managers > 1 { rng.below(managers) } else { 0 };
             let number = usize::try_from(number).unwrap_or_default();
             self.world.steps.crash_at(at, crash, number);
         }
         if flips {
-            tokio::time::sleep(millis(dice, 6000)).await;
+            tokio::time::sleep(millis(rng, 6000)).await;
             self.world.set_downtime(Duration::from_secs(2));
             self.world.crash(Crash::Kill);
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -541,79 +539,84 @@ impl Play {
     /// Waits for the cluster to settle. Returns false if no manager can serve.
     async fn settle(&self) -> bool {
         if !serving(&self.world).await {
-            self.world.steps.break_off("no manager serves".to_owned());
+            self.world
+                .steps
+                .record_violation("no manager serves".to_owned());
             return false;
         }
-        if self.world.refused().is_some() {
+        if self.world.fatal_error().is_some() {
             return false;
         }
-        self.world.set_calm(true);
+        self.world.set_stable(true);
         let operator = self.client("operator");
         for host in &self.world.hosts {
             // The managers may still be electing a leader.
             let activating = async {
                 loop {
-                    let answer = operator.set_availability(&host.name, "active").await;
-                    if answer.is(200) {
+                    let response = operator.set_availability(&host.name, "active").await;
+                    if response.is(200) {
                         break;
                     }
                     // An engine that has not joined before the second manager did must be added by an operator.
                     let is_unused = host.engine.containers().is_empty();
-                    if answer.is(404) && is_unused && self.world.managers() > 1 {
+                    if response.is(404) && is_unused && self.world.managers() > 1 {
                         operator.add_node(&host.endpoint().to_string()).await;
                     }
-                    tokio::time::sleep(MOMENT).await;
+                    tokio::time::sleep(QUIET_PERIOD).await;
                 }
             };
-            if tokio::time::timeout(STARTING, activating).await.is_err() {
+            if tokio::time::timeout(STARTUP_TIMEOUT, activating)
+                .await
+                .is_err()
+            {
                 let what = format!("{} cannot be made active", host.name);
-                self.world.steps.break_off(what);
+                self.world.steps.record_violation(what);
             }
         }
-        tokio::time::sleep(SETTLING).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         true
     }
 
     /// Records all current violations.
-    async fn judge(&self) {
-        let wrong = match self.has_services {
-            true => self.wrong_at_rest().await,
-            false => self.wrong().await,
+    async fn check(&self) {
+        let violations = match self.has_services {
+            true => self.violations_when_idle().await,
+            false => self.violations().await,
         };
-        for wrong in wrong {
-            self.world.steps.break_off(wrong);
+        for violation in violations {
+            self.world.steps.record_violation(violation);
         }
     }
 
     /// Tasks that exit again and again always have a step in progress. So their exits are postponed, and the world is checked
     /// once nothing has changed for a moment.
-    async fn wrong_at_rest(&self) -> Vec<String> {
+    async fn violations_when_idle(&self) -> Vec<String> {
         let world = &self.world;
         world.hosts.iter().for_each(|host| host.freeze(true));
         let at_rest = async {
             loop {
                 let revision = world.revision();
-                tokio::time::sleep(MOMENT).await;
-                let wrong = self.wrong().await;
+                tokio::time::sleep(QUIET_PERIOD).await;
+                let violations = self.violations().await;
                 if world.revision() == revision {
-                    return wrong;
+                    return violations;
                 }
             }
         };
-        let wrong = tokio::time::timeout(RESTING, at_rest).await;
+        let violations = tokio::time::timeout(IDLE_TIMEOUT, at_rest).await;
         world.hosts.iter().for_each(|host| host.freeze(false));
-        wrong.unwrap_or_else(|_| vec!["the cluster keeps changing without a cause".to_owned()])
+        violations.unwrap_or_else(|_| vec!["the cluster keeps changing without a cause".to_owned()])
     }
 
-    async fn wrong(&self) -> Vec<String> {
-        let mut wrong = self.world.wrong();
-        if !self.world.is_complete() {
-            wrong.push("the managers do not agree that just they vote".to_owned());
+    async fn violations(&self) -> Vec<String> {
+        let mut violations = self.world.violations();
+        if !self.world.has_full_membership() {
+            violations.push("the manager membership did not converge".to_owned());
         }
         if self.has_services {
-            wrong.extend(wrong_services(&self.client("last")).await);
+            violations.extend(service_violations(&self.client("last")).await);
         }
-        wrong
+        violations
     }
 
     /// Removes all services and waits for the cleanup.
@@ -628,13 +631,13 @@ impl Play {
             if !removed.is_some_and(|removed| removed.is(200)) {
                 self.world
                     .steps
-                    .break_off(format!("service {name} is stuck"));
+                    .record_violation(format!("service {name} is stuck"));
             }
         }
-        tokio::time::sleep(TIDYING).await;
+        tokio::time::sleep(CLEANUP_TIME).await;
     }
 
-    /// A superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node can take a new one.
+    /// Returns a superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node can take a new one.
     fn superseded_holder(&self, name: &str) -> Option<String> {
         let seen = self.world.seen();
         let is_everywhere = seen
@@ -647,15 +650,15 @@ impl Play {
     /// Checks that no name or port has leaked: each must be usable once its holder is removed.
     async fn try_all_names(&self) {
         let client = self.client("last");
-        let stuck = |what: &str, answer: &Answer| {
-            let words = answer.in_words();
+        let stuck = |what: &str, response: &Reply| {
+            let words = response.summary();
             self.world
                 .steps
-                .break_off(format!("{what} is stuck: {words}"));
+                .record_violation(format!("{what} is stuck: {words}"));
         };
         let Some(listed) = client.list().await else {
             let what = "containers cannot be listed";
-            return self.world.steps.break_off(what.to_owned());
+            return self.world.steps.record_violation(what.to_owned());
         };
         for (id, name) in listed {
             let removed = client.remove(&id, &id, true).await;
@@ -683,22 +686,22 @@ impl Play {
                         stuck(&volume, &removed);
                     }
                 }
-                let made = client.create_network(network).await;
-                if !made.is(201) {
-                    stuck(network, &made);
+                let created = client.create_network(network).await;
+                if !created.is(201) {
+                    stuck(network, &created);
                 }
             }
-            let wanted = Wanted {
+            let options = ContainerOptions {
                 name: Some(name.to_owned()),
                 seconds: 1000.0,
                 networks: with.iter().map(|with| with.0.to_owned()).collect(),
                 volumes: with.iter().map(|with| with.1.to_owned()).collect(),
                 ports: with.iter().map(|with| with.2).collect(),
-                ..Wanted::default()
+                ..ContainerOptions::default()
             };
-            let (answer, made) = client.create(&wanted).await;
-            let Some(id) = made else {
-                stuck(name, &answer);
+            let (response, created) = client.create(&options).await;
+            let Some(id) = created else {
+                stuck(name, &response);
                 continue;
             };
             if let Some((_, _, port)) = with {
@@ -714,23 +717,23 @@ impl Play {
 
 /// Draws the fault rates. A third of the ordinary seeds have no request faults, and a sixth have four times the usual
 /// rates.
-fn rates(dice: &mut Dice, is_dense: bool) -> Rates {
-    let times = match dice.below(6) {
+fn rates(rng: &mut Dice, is_dense: bool) -> Rates {
+    let times = match rng.below(6) {
         0 | 1 if is_dense => 2,
         0 | 1 => return Rates::default(),
         2..5 => 1,
         _ => 4,
     };
     Rates {
-        slow: dice.below(80 * times),
-        reset_before: dice.below(40 * times),
-        reply_lost: dice.below(60 * times),
-        late: dice.below(60 * times),
-        reads: dice.below(30 * times),
-        events: dice.below(30 * times),
+        slow: rng.below(80 * times),
+        reset_before: rng.below(40 * times),
+        reply_lost: rng.below(60 * times),
+        late: rng.below(60 * times),
+        reads: rng.below(30 * times),
+        events: rng.below(30 * times),
     }
 }
 
-pub(super) fn millis(dice: &mut Dice, below: u64) -> Duration {
-    Duration::from_millis(dice.below(below))
+pub(super) fn millis(rng: &mut Dice, below: u64) -> Duration {
+    Duration::from_millis(rng.below(below))
 }

@@ -8,56 +8,60 @@ use std::time::Duration;
 use fake_engine::checker::restarts::{self, Instance, Verb};
 use raft_store::sim::Dice;
 
-use super::{STARTING, millis, serving};
-use crate::client::{Answer, Client, Kind, ServiceWanted, Wanted};
+use super::{STARTUP_TIMEOUT, millis, serving};
+use crate::client::{Client, ContainerOptions, Reply, ServiceMode, ServiceOptions};
 use crate::faults::Effect;
 use crate::host::Host;
 use crate::link::Condition;
 use crate::user::{NETWORKS, VOLUMES};
 
 /// The run time of the workload in seconds: longer than any world lasts.
-const FOR_EVER: f64 = 100_000.0;
+const FOREVER: f64 = 100_000.0;
 /// The plain containers that are rescheduled if their host is lost. The first one publishes a port.
 const MOVABLE: [&str; 3] = ["web", "job", "worker"];
 /// The time within which elections and failovers finish after a network change.
-const ELECTION: Duration = Duration::from_secs(8);
+const ELECTION_TIME: Duration = Duration::from_secs(8);
 /// The time within which a lost host's containers must run elsewhere.
-const RESCHEDULING: Duration = Duration::from_secs(20);
+const RESCHEDULE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The latency of a slow network.
 pub(super) const LATENCY: Duration = Duration::from_millis(300);
 
 /// Drives a seed with a steady workload.
 pub(super) struct Steady {
     pub(super) client: Client,
-    pub(super) dice: Dice,
+    pub(super) rng: Dice,
     /// The containers join an overlay network.
     pub(super) has_overlay: bool,
 }
 
 impl Steady {
     /// Deploys the workload and injects two or three faults, one after the other. In every third world a host is lost too.
-    pub(super) async fn perform(mut self) {
+    pub(super) async fn execute(mut self) {
         let world = Arc::clone(&self.client.world);
         let running = match self.deploy().await {
             Ok(running) => running,
-            Err(why) => return world.steps.break_off(format!("deploying failed: {why}")),
+            Err(reason) => {
+                return world
+                    .steps
+                    .record_violation(format!("deploying failed: {reason}"));
+            }
         };
-        let faults = 2 + self.dice.below(2);
+        let faults = 2 + self.rng.below(2);
         // First, because other faults rightly delay rescheduling for a while.
-        if self.dice.below(3) == 0 {
+        if self.rng.below(3) == 0 {
             self.lose_a_host(&running).await;
         }
         for _ in 0..faults {
             let pause = self.seconds(5, 25);
             self.wait(pause).await;
             let before = world.steps.faults.effects();
-            let effect = match self.dice.below(10) {
+            let effect = match self.rng.below(10) {
                 0..2 => self.isolate(Condition::Cut).await,
                 2 => self.isolate(Condition::DropsRequests).await,
                 3 => self.isolate(Condition::DropsResponses).await,
                 4..6 => self.hang().await,
                 6..8 => {
-                    let percent = 5 + self.dice.below(26);
+                    let percent = 5 + self.rng.below(26);
                     self.degrade(Condition::Lossy(percent)).await
                 }
                 8 => self.degrade(Condition::Slow(LATENCY)).await,
@@ -67,7 +71,7 @@ impl Steady {
             if effect.is_none_or(|effect| after.get(&effect) == before.get(&effect)) {
                 world
                     .steps
-                    .break_off(format!("a fault had no effect: {effect:?}"));
+                    .record_violation(format!("a fault had no effect: {effect:?}"));
             }
         }
     }
@@ -77,50 +81,52 @@ impl Steady {
         let (client, world) = (&self.client, &self.client.world);
         let is_up = || {
             let mut hosts = world.hosts.iter();
-            world.is_complete() && world.serves() && hosts.all(|host| world.is_ready(&host.name))
+            world.has_full_membership()
+                && world.serves()
+                && hosts.all(|host| world.is_ready(&host.name))
         };
-        if !until(STARTING, is_up).await {
+        if !until(STARTUP_TIMEOUT, is_up).await {
             return Err("the cluster does not come up".to_owned());
         }
         let networks = Vec::from_iter(self.has_overlay.then(|| NETWORKS[0].to_owned()));
-        let plain = |name: &str| Wanted {
+        let plain = |name: &str| ContainerOptions {
             name: Some(name.to_owned()),
-            seconds: FOR_EVER,
+            seconds: FOREVER,
             restarts: true,
             networks: networks.clone(),
-            ..Wanted::default()
+            ..ContainerOptions::default()
         };
         let mut containers = MOVABLE.map(plain).to_vec();
         containers[0].ports = vec![9000];
-        containers.push(Wanted {
+        containers.push(ContainerOptions {
             volumes: vec![VOLUMES[0].to_owned()],
             ..plain("db")
         });
-        containers.push(Wanted {
+        containers.push(ContainerOptions {
             exclusive: true,
             ..plain("cache")
         });
-        for wanted in &containers {
-            let (answer, id) = client.create(wanted).await;
-            let id = id.ok_or_else(|| answer.in_words())?;
+        for options in &containers {
+            let (response, id) = client.create(options).await;
+            let id = id.ok_or_else(|| response.summary())?;
             expect(&client.verb("start", &id, &id).await, 204)?;
         }
         expect(&client.init_swarm(5).await, 200)?;
-        let replicas = 2 + self.dice.below(3);
+        let replicas = 2 + self.rng.below(3);
         for (name, kind, port) in [
-            ("api", Kind::Replicas(replicas), None),
-            ("proxy", Kind::Replicas(1), Some(9001)),
-            ("log", Kind::Global, None),
+            ("api", ServiceMode::Replicas(replicas), None),
+            ("proxy", ServiceMode::Replicas(1), Some(9001)),
+            ("log", ServiceMode::Global, None),
         ] {
-            let wanted = ServiceWanted {
+            let options = ServiceOptions {
                 kind,
                 port,
-                seconds: FOR_EVER,
-                healthy: (self.dice.below(3) == 0).then_some(true),
+                seconds: FOREVER,
+                healthy: (self.rng.below(3) == 0).then_some(true),
                 networks: networks.clone(),
-                ..ServiceWanted::new(name)
+                ..ServiceOptions::new(name)
             };
-            expect(&client.create_service(&wanted).await, 201)?;
+            expect(&client.create_service(&options).await, 201)?;
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
         let running = world.protect_work();
@@ -136,7 +142,7 @@ impl Steady {
         let world = Arc::clone(&self.client.world);
         let host = self.some_hosts(1).remove(0);
         host.power_off();
-        self.wait(RESCHEDULING).await;
+        self.wait(RESCHEDULE_TIMEOUT).await;
         let mut starts = world.container_changes();
         starts.retain(|change| change.verb == Verb::Start);
         for lost in running.iter().filter(|one| one.node == host.name) {
@@ -144,10 +150,14 @@ impl Steady {
                 true => !lost.work.starts_with("log."),
                 false => MOVABLE.contains(&lost.work.as_str()),
             };
-            if is_movable && starts.iter().all(|one| restarts::harm(lost, one).is_none()) {
+            if is_movable
+                && starts
+                    .iter()
+                    .all(|one| restarts::disruption(lost, one).is_none())
+            {
                 let Instance { work, node, .. } = lost;
                 let what = format!("{work} was not rescheduled, though {node} lost power");
-                world.steps.break_off(what);
+                world.steps.record_violation(what);
             }
         }
         let rest = self.seconds(0, 40);
@@ -164,19 +174,23 @@ impl Steady {
         let hosts = self.some_hosts(count);
         world.set_links(&managers, &hosts, condition);
         // A single manager may lose the other managers too.
-        if let ([alone], 0) = (&managers[..], self.dice.below(2)) {
+        if let ([alone], 0) = (&managers[..], self.rng.below(2)) {
             for other in world.all_managers() {
-                world.ways.cut(world.member(*alone), world.member(other));
-                world.ways.cut(world.member(other), world.member(*alone));
+                world
+                    .peer_links
+                    .cut(world.member(*alone), world.member(other));
+                world
+                    .peer_links
+                    .cut(world.member(other), world.member(*alone));
             }
         }
         let longest = [15, 15, 60, 300][self.below(4)];
         let length = self.seconds(5, longest);
         self.wait(length).await;
-        world.ways.heal();
+        world.peer_links.heal();
         let at_once = [1, count][self.below(2)];
-        for (turn, some) in hosts.chunks(at_once).enumerate() {
-            if turn > 0 {
+        for (index, some) in hosts.chunks(at_once).enumerate() {
+            if index > 0 {
                 let longest = [3, 40][self.below(2)];
                 let gap = self.seconds(0, longest);
                 self.wait(gap).await;
@@ -240,24 +254,24 @@ impl Steady {
     /// Lets time pass. Once elections are over the logs tick slowly, which makes minutes cheap.
     async fn wait(&self, length: Duration) {
         let world = &self.client.world;
-        world.set_calm(false);
-        tokio::time::sleep(length.min(ELECTION)).await;
-        world.set_calm(true);
-        tokio::time::sleep(length.saturating_sub(ELECTION)).await;
+        world.set_stable(false);
+        tokio::time::sleep(length.min(ELECTION_TIME)).await;
+        world.set_stable(true);
+        tokio::time::sleep(length.saturating_sub(ELECTION_TIME)).await;
     }
 
-    /// All managers, the leader, or any one.
+    /// Returns all managers, the leader, or any one.
     fn some_managers(&mut self) -> Vec<usize> {
         let world = Arc::clone(&self.client.world);
         let any = self.below(world.managers());
-        match self.dice.below(4) {
+        match self.rng.below(4) {
             0 => vec![any],
             1 => world.all_managers(),
             _ => vec![world.leader().unwrap_or(any)],
         }
     }
 
-    /// At most `count` hosts, in a random order.
+    /// Returns at most `count` hosts, in a random order.
     fn some_hosts(&mut self, count: usize) -> Vec<Arc<Host>> {
         let mut rest = self.client.world.hosts.clone();
         let count = count.min(rest.len());
@@ -266,11 +280,11 @@ impl Steady {
     }
 
     fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.dice.below(end as u64)).unwrap_or_default()
+        usize::try_from(self.rng.below(end as u64)).unwrap_or_default()
     }
 
     fn seconds(&mut self, least: u64, most: u64) -> Duration {
-        Duration::from_secs(least) + millis(&mut self.dice, (most - least) * 1000)
+        Duration::from_secs(least) + millis(&mut self.rng, (most - least) * 1000)
     }
 }
 
@@ -284,9 +298,9 @@ async fn until(timeout: Duration, holds: impl Fn() -> bool) -> bool {
     tokio::time::timeout(timeout, waiting).await.is_ok()
 }
 
-fn expect(answer: &Answer, status: u16) -> Result<(), String> {
-    answer
+fn expect(response: &Reply, status: u16) -> Result<(), String> {
+    response
         .is(status)
         .then_some(())
-        .ok_or_else(|| answer.in_words())
+        .ok_or_else(|| response.summary())
 }

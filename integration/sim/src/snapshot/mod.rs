@@ -10,7 +10,7 @@ use api_compat::labels;
 use fake_engine::checker::{
     self, Action, Contents, Existing, Operation, Outcome, Placed, networks, overlay, volumes,
 };
-use fake_engine::{Engine, Joined, Made, Network, Phase};
+use fake_engine::{Attachment, Container, Engine, Network, Phase};
 use flotilla_state::{Cause, Cluster};
 
 use crate::state_diff;
@@ -18,34 +18,34 @@ use crate::world::{MEMORY_GIB, World};
 
 impl World {
     /// Returns the violations of a settled cluster.
-    pub(super) fn wrong(&self) -> Vec<String> {
+    pub(super) fn violations(&self) -> Vec<String> {
         let (history, placements) = (self.history(), self.placements());
         let (contents, seen) = (self.contents(), self.seen());
-        let mut wrong = checker::check(&history, &placements, &contents);
-        wrong.extend(checker::held(&placements, &contents));
-        wrong.extend(checker::rescheduling::check(&history, &contents));
-        wrong.extend(checker::retention::check(&self.kept(&seen)));
-        wrong.extend(checker::names::check(&history));
-        wrong.extend(checker::reservations::check(&history, MEMORY_GIB));
+        let mut violations = checker::check(&history, &placements, &contents);
+        violations.extend(checker::check_held_resources(&placements, &contents));
+        violations.extend(checker::rescheduling::check(&history, &contents));
+        violations.extend(checker::retention::check(&self.retained(&seen)));
+        violations.extend(checker::names::check(&history));
+        violations.extend(checker::reservations::check(&history, MEMORY_GIB));
         let known = known_networks(&seen);
-        wrong.extend(networks::check(&history, &known, &placements, &contents));
-        wrong.extend(overlay::check(&contents));
-        wrong.extend(volumes::check(
+        violations.extend(networks::check(&history, &known, &placements, &contents));
+        violations.extend(overlay::check(&contents));
+        violations.extend(volumes::check(
             &history,
             &known_volumes(self, &seen),
             &contents,
         ));
-        wrong.extend(checker::images::check(
+        violations.extend(checker::images::check(
             &self.before_loss(history),
             &contents,
         ));
-        wrong.extend(self.needless_restarts());
-        wrong.extend(state_diff::unfinished(&seen));
-        wrong.extend(self.lost_data(&seen));
-        wrong
+        violations.extend(self.needless_restarts());
+        violations.extend(state_diff::unfinished(&seen));
+        violations.extend(self.lost_data(&seen));
+        violations
     }
 
-    /// The history without the creates that ended after a node was first down. If all nodes with the right image are down, a
+    /// Returns the history without the creates that ended after a node was first down. If all nodes with the right image are down, a
     /// tag resolves to the image that the other nodes have.
     fn before_loss(&self, mut history: Vec<Operation>) -> Vec<Operation> {
         let first_down = self.first_down().unwrap_or(u64::MAX);
@@ -84,7 +84,7 @@ impl World {
         history
     }
 
-    /// The objects of all engines.
+    /// Returns the objects of all engines.
     pub(super) fn contents(&self) -> Vec<Contents> {
         let seen = self.seen();
         let hosts = self.hosts.iter();
@@ -95,29 +95,34 @@ impl World {
 
     fn contents_of(&self, engine: &Engine, seen: &Cluster) -> Contents {
         let networks = engine.networks();
-        let existing = |made: Made| Existing {
-            request: self.request(&made, seen),
-            run: services::run(&made),
-            is_up: made.phase.is_up(),
-            has_ended: made.phase == Phase::Exited,
-            networks: made
+        let existing = |container: Container| Existing {
+            request: self.request(&container, seen),
+            run: services::run(&container),
+            is_up: container.phase.is_up(),
+            has_ended: container.phase == Phase::Exited,
+            networks: container
                 .networks
                 .iter()
                 .filter_map(|joined| self.joined(joined, &networks))
                 .collect(),
-            volumes: made.mounts.into_iter().map(|mount| mount.volume).collect(),
-            image: made.image_id,
-            is_exclusive: made.labels.iter().any(|(name, value)| {
+            volumes: container
+                .mounts
+                .into_iter()
+                .map(|mount| mount.volume)
+                .collect(),
+            image: container.image_id,
+            is_exclusive: container.labels.iter().any(|(name, value)| {
                 name == labels::EXCLUSIVE && api_compat::lenient::boolean(value) == Some(true)
             }),
-            id: self.checked_id(&made.id),
-            name: made.name,
+            id: self.checked_id(&container.id),
+            name: container.name,
         };
-        let is_switch = |made: &Made| self.label(&made.labels, labels::SWITCH).is_some();
+        let is_switch =
+            |container: &Container| self.label(&container.labels, labels::SWITCH).is_some();
         let (switches, mut containers): (Vec<_>, Vec<_>) =
             engine.containers().into_iter().partition(is_switch);
         // Retained containers are checked separately.
-        containers.retain(|made| !self.is_kept(made, seen));
+        containers.retain(|container| !self.is_retained(container, seen));
         let node = seen
             .nodes()
             .find(|node| node.name.to_string() == engine.name());
@@ -130,23 +135,26 @@ impl World {
             node: engine.name().to_owned(),
             members: containers
                 .iter()
-                .flat_map(|made| self.overlay(made, &networks))
+                .flat_map(|container| self.overlay_members(container, &networks))
                 .collect(),
             has_switch_image: engine.has_switch_image(),
             switches: switches
                 .iter()
-                .filter_map(|made| self.switch(made))
+                .filter_map(|container| self.switch(container))
                 .collect(),
             containers: containers.into_iter().map(existing).collect(),
-            networks: networks.iter().map(|network| self.made(network)).collect(),
+            networks: networks
+                .iter()
+                .map(|network| self.engine_network(network))
+                .collect(),
             volumes: volumes
                 .map(|volume| {
                     let key = (engine.name().to_owned(), volume.name, volume.created_nanos);
-                    let (is_meant, is_removed) = self.was_meant_and_removed(&key);
-                    volumes::Made {
+                    let (is_tracked, is_removed) = self.was_tracked_and_removed(&key);
+                    volumes::EngineVolume {
                         first_seen: self.volume_first_seen(&key),
                         name: key.1,
-                        is_meant,
+                        is_tracked,
                         is_removed,
                         was_used: volume.was_used || volume.has_renamed_user,
                     }
@@ -156,69 +164,78 @@ impl World {
     }
 
     /// Returns the request ID of a managed container.
-    fn request(&self, made: &Made, seen: &Cluster) -> Option<String> {
-        let request = self.label(&made.labels, labels::ID)?;
-        let stone = request
+    fn request(&self, container: &Container, seen: &Cluster) -> Option<String> {
+        let request = self.label(&container.labels, labels::ID)?;
+        let tombstone = request
             .parse()
             .ok()
             .and_then(|request| seen.tombstone(request));
         // A container that was created late becomes unmanaged if a client starts or renames it before its removal.
-        let is_taken = stone.is_some_and(|stone| {
-            let is_used = made.phase != Phase::Created || *made.name != *stone.name;
-            is_used && stone.cause == Cause::Released
+        let is_taken = tombstone.is_some_and(|tombstone| {
+            let is_used = container.phase != Phase::Created || *container.name != *tombstone.name;
+            is_used && tombstone.cause == Cause::Released
         });
         (!is_taken).then(|| request.to_owned())
     }
 
     /// Resolves an attachment, unless its network is missing or predefined. A container that never ran has only the
     /// name.
-    fn joined(&self, joined: &Joined, networks: &[Network]) -> Option<networks::Made> {
+    fn joined(&self, joined: &Attachment, networks: &[Network]) -> Option<networks::EngineNetwork> {
         let mut networks = networks.iter();
         let found = networks.find(|network| match &*joined.id {
             "" => network.name == joined.name,
             id => network.id == id,
         });
-        found.map(|network| self.made(network))
+        found.map(|network| self.engine_network(network))
     }
 
-    fn made(&self, network: &Network) -> networks::Made {
-        let ours = self.label(&network.labels, labels::NETWORK);
-        networks::Made {
-            id: ours.unwrap_or(&network.id).to_owned(),
+    fn engine_network(&self, network: &Network) -> networks::EngineNetwork {
+        let managed = self.label(&network.labels, labels::NETWORK);
+        networks::EngineNetwork {
+            id: managed.unwrap_or(&network.id).to_owned(),
             name: network.name.clone(),
-            is_ours: ours.is_some(),
-            crosses_hosts: self
+            is_managed: managed.is_some(),
+            is_overlay: self
                 .label(&network.labels, labels::NETWORK_OVERLAY)
                 .is_some(),
         }
     }
 
     /// Returns the overlay endpoints of a running container.
-    fn overlay(&self, made: &Made, networks: &[Network]) -> Vec<overlay::Member> {
-        let joined = made.networks.iter().filter(|_| made.phase.is_up());
+    fn overlay_members(&self, container: &Container, networks: &[Network]) -> Vec<overlay::Member> {
+        let joined = container
+            .networks
+            .iter()
+            .filter(|_| container.phase.is_up());
         let members = joined.filter_map(|joined| {
             let network = self.joined(joined, networks)?;
-            network.crosses_hosts.then_some(())?;
+            network.is_overlay.then_some(())?;
             Some(overlay::Member {
                 network: network.id,
-                name: made.name.clone(),
+                name: container.name.clone(),
                 address: joined.address?,
             })
         });
         members.collect()
     }
 
-    fn switch(&self, made: &Made) -> Option<overlay::Switch> {
-        let known = made.configuration.iter().flat_map(|known| &known.members);
+    fn switch(&self, container: &Container) -> Option<overlay::Switch> {
+        let known = container
+            .configuration
+            .iter()
+            .flat_map(|known| &known.members);
         let known =
             known.filter_map(|member| Some((member.names.first()?.clone(), member.address)));
-        let peers = made.configuration.iter().flat_map(|known| &known.peers);
+        let peers = container
+            .configuration
+            .iter()
+            .flat_map(|known| &known.peers);
         let peers = peers.filter(|peer| !peer.down);
-        let resolution = made.configuration.iter().flat_map(|it| &it.resolution);
+        let resolution = container.configuration.iter().flat_map(|it| &it.resolution);
         let clients = resolution.flat_map(|resolution| &resolution.clients);
         Some(overlay::Switch {
-            network: self.label(&made.labels, labels::SWITCH)?.to_owned(),
-            is_up: made.phase.is_up(),
+            network: self.label(&container.labels, labels::SWITCH)?.to_owned(),
+            is_up: container.phase.is_up(),
             known: known.collect(),
             clients: clients.map(|client| client.address).collect(),
             peers: peers.map(|peer| peer.name.clone()).collect(),
@@ -228,11 +245,13 @@ impl World {
     /// Returns a label's value, if the object belongs to this cluster.
     fn label<'a>(&self, labels: &'a [(String, String)], key: &str) -> Option<&'a str> {
         let value = |key: &str| labels.iter().find(|(label, _)| label == key);
-        let ours = value(labels::CLUSTER).is_some_and(|(_, id)| *id == self.cluster.to_string());
-        value(key).filter(|_| ours).map(|(_, value)| value.as_str())
+        let managed = value(labels::CLUSTER).is_some_and(|(_, id)| *id == self.cluster.to_string());
+        value(key)
+            .filter(|_| managed)
+            .map(|(_, value)| value.as_str())
     }
 
-    /// All placements.
+    /// Returns all placements.
     pub(super) fn placements(&self) -> Vec<Placed> {
         let seen = self.seen();
         let placed = seen.placements().map(|placement| Placed {
@@ -250,9 +269,9 @@ impl World {
     }
 }
 
-fn known_networks(seen: &Cluster) -> Vec<networks::Known> {
+fn known_networks(seen: &Cluster) -> Vec<networks::NetworkRecord> {
     let all = seen.networks().map(Arc::as_ref);
-    let known = all.map(|network| networks::Known {
+    let known = all.map(|network| networks::NetworkRecord {
         id: network.id.to_string(),
         name: network.name.clone(),
         node: network.node().map(|node| state_diff::node_name(seen, node)),
@@ -260,14 +279,14 @@ fn known_networks(seen: &Cluster) -> Vec<networks::Known> {
     known.collect()
 }
 
-fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::Known> {
+fn known_volumes(world: &World, seen: &Cluster) -> Vec<volumes::VolumeRecord> {
     let all = seen.volumes().map(Arc::as_ref);
     let known = all.map(|volume| {
         let node = volume.residence.bound();
-        volumes::Known {
+        volumes::VolumeRecord {
             name: volume.spec.name.clone(),
             node: node.map(|node| state_diff::node_name(seen, node)),
-            is_made: state_diff::is_made(volume),
+            is_created: state_diff::is_created(volume),
             confirmed: world.volume_confirmed(&volume.spec.name),
         }
     });

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use api_compat::labels;
 use api_compat::swarm::service_spec::{ServiceSpec, UpdateOrder};
-use fake_engine::Made;
-use fake_engine::checker::services::{self, Listed, Room, Run, Running};
+use fake_engine::Container;
+use fake_engine::checker::services::{self, FreeCapacity, Run, Running, ServiceListing};
 use fake_engine::checker::{Contents, containers};
 use flotilla_model::{Service, ServiceId, Task, TaskId};
 use flotilla_state::Cluster;
@@ -19,53 +19,60 @@ use super::World;
 const TASK: &str = "com.docker.swarm.task.id";
 
 /// Returns the task that a container belongs to.
-pub(super) fn run(made: &Made) -> Option<Run> {
+pub(super) fn run(container: &Container) -> Option<Run> {
     let label = |key: &str| {
-        let mut labels = made.labels.iter();
+        let mut labels = container.labels.iter();
         let found = labels.find(|(label, _)| label == key);
         found.map(|(_, value)| value.clone())
     };
     Some(Run {
         service: label(labels::SERVICE_ID)?,
         task: label(TASK)?,
-        was_interrupted: made.was_interrupted && !made.has_succeeded,
-        started: made.started.unwrap_or_default(),
-        starts: made.starts,
+        was_interrupted: container.was_interrupted && !container.has_succeeded,
+        started: container.started.unwrap_or_default(),
+        starts: container.starts,
     })
 }
 
 impl World {
     /// Returns the service violations of a settled cluster.
-    pub(crate) fn wrong_services(&self, listed: &Listed) -> Vec<String> {
-        services::check(&self.history(), listed, &self.rooms(), &self.contents())
+    pub(crate) fn service_violations(&self, listed: &ServiceListing) -> Vec<String> {
+        services::check(
+            &self.history(),
+            listed,
+            &self.capacities(),
+            &self.contents(),
+        )
     }
 
     /// Returns each node's free capacity. Running unmanaged containers use CPUs and ports without a reservation.
-    fn rooms(&self) -> Vec<Room> {
+    fn capacities(&self) -> Vec<FreeCapacity> {
         let seen = self.seen();
-        let rooms = seen.nodes().map(|node| {
+        let capacities = seen.nodes().map(|node| {
             let name = node.name.to_string();
             let host = self.host(&name).into_iter();
             let unmanaged: Vec<_> = host
                 .flat_map(|host| host.engine.containers())
-                .filter(|made| made.phase.is_up() && self.request(made, &seen).is_none())
+                .filter(|container| {
+                    container.phase.is_up() && self.request(container, &seen).is_none()
+                })
                 .collect();
-            let used: u64 = unmanaged.iter().map(|made| made.cpu_nanos).sum();
+            let used: u64 = unmanaged.iter().map(|container| container.cpu_nanos).sum();
             let used = used + seen.totals(node.id).claimed.cpu_nanos;
             let holders = seen.placements();
             let holders = holders.filter(|one| one.node == node.id && one.holds_resources);
             let claims = holders.flat_map(|one| &one.ports);
             let mut ports: BTreeSet<_> = claims.map(|claim| claim.port.number).collect();
-            let bound = unmanaged.iter().flat_map(|made| &made.ports);
+            let bound = unmanaged.iter().flat_map(|container| &container.ports);
             ports.extend(bound.map(|port| port.number));
-            Room {
+            FreeCapacity {
                 node: name,
                 id: node.id.to_string(),
                 cpu_nanos: node.capacity().cpu_nanos.saturating_sub(used),
                 ports,
             }
         });
-        rooms.collect()
+        capacities.collect()
     }
 
     /// Returns the running stop-first tasks on ready nodes that share their slot with another running task.
@@ -81,10 +88,10 @@ impl World {
         });
         let tasks: Vec<_> = tasks.collect();
         let is_alone = |task: &Task| {
-            let place = (task.service, task.slot);
+            let slot = (task.service, task.slot);
             let same = tasks
                 .iter()
-                .filter(|(.., one)| (one.service, one.slot) == place);
+                .filter(|(.., one)| (one.service, one.slot) == slot);
             same.count() == 1
         };
         // Few tasks share a slot, and the checks below are expensive.
@@ -92,14 +99,14 @@ impl World {
         let running = others.filter_map(|(node, one, task)| {
             let service = now
                 .service(task.service)
-                .filter(|_| self.takes_turns(task))?;
-            let leaves = task.desired_since.max(task.state_since).as_nanosecond();
-            let leaves = i64::try_from(leaves).unwrap_or(i64::MAX);
+                .filter(|_| self.is_stop_first(task))?;
+            let stop_requested = task.desired_since.max(task.state_since).as_nanosecond();
+            let stop_requested = i64::try_from(stop_requested).unwrap_or(i64::MAX);
             self.is_ready(node).then(|| Running {
-                place: format!("{} {:?}", service.name, task.slot),
+                slot: format!("{} {:?}", service.name, task.slot),
                 name: one.name.clone(),
                 started: one.run.as_ref().map_or(0, |run| run.started),
-                leaves: (!task.is_live()).then_some(leaves),
+                stop_requested: (!task.is_live()).then_some(stop_requested),
             })
         });
         running.collect()
@@ -124,22 +131,22 @@ pub(crate) fn overlapping<'a>(
     before: &'a Cluster,
     now: &'a Cluster,
 ) -> impl Iterator<Item = (ServiceId, u64)> {
-    let overlapping = changed(before, now).filter(|service| !take_turns(service));
+    let overlapping = changed(before, now).filter(|service| !is_stop_first_service(service));
     overlapping.map(|service| (service.id, service.tasks_made))
 }
 
 /// Returns true if both the current and the previous spec stop a task before starting its successor.
-fn take_turns(service: &Arc<Service>) -> bool {
-    let is_in_turn = |spec: ServiceSpec| {
+fn is_stop_first_service(service: &Arc<Service>) -> bool {
+    let is_stop_first = |spec: ServiceSpec| {
         let orders = [spec.update.order, spec.rollback.order];
         !orders.contains(&UpdateOrder::StartFirst)
     };
     let specs = [Some(&service.spec), service.previous.as_ref()];
     let mut specs = specs.into_iter().flatten();
-    specs.all(|spec| spec.read().is_ok_and(is_in_turn))
+    specs.all(|spec| spec.read().is_ok_and(is_stop_first))
 }
 
-/// The services that are not exclusive now, each with the number of tasks that it has created.
+/// Returns the services that are not exclusive now, each with the number of tasks that it has created.
 pub(crate) fn not_exclusive<'a>(
     before: &'a Cluster,
     now: &'a Cluster,
@@ -149,7 +156,7 @@ pub(crate) fn not_exclusive<'a>(
     shared.map(|service| (service.id, service.tasks_made))
 }
 
-/// The services that differ from `before`. Parsing the specs of all others after each commit would be expensive.
+/// Returns the services that differ from `before`. Parsing the specs of all others after each commit would be expensive.
 fn changed<'a>(before: &'a Cluster, now: &'a Cluster) -> impl Iterator<Item = &'a Arc<Service>> {
     now.services().filter(move |service| {
         let known = before.service(service.id);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use raft_store::sim::Dice;
 
-use crate::client::{Client, Wanted};
+use crate::client::{Client, ContainerOptions};
 use crate::focus::{self, Focus, Subject};
 use crate::seed::millis;
 
@@ -31,9 +31,9 @@ const CONTAINER_ACTIONS: u64 = 16;
 /// A generator of random operations.
 pub(super) struct User {
     client: Client,
-    dice: Dice,
+    rng: Dice,
     /// The IDs of this user's acknowledged containers.
-    mine: Vec<String>,
+    containers: Vec<String>,
     /// True if the user also works with services.
     has_services: bool,
     /// True if every container joins a network.
@@ -43,11 +43,11 @@ pub(super) struct User {
 }
 
 impl User {
-    pub(super) fn new(client: Client, dice: Dice, has_services: bool, has_networks: bool) -> Self {
+    pub(super) fn new(client: Client, rng: Dice, has_services: bool, has_networks: bool) -> Self {
         Self {
             client,
-            dice,
-            mine: Vec::new(),
+            rng,
+            containers: Vec::new(),
             has_services,
             has_networks,
             focus: None,
@@ -64,17 +64,17 @@ impl User {
     }
 
     /// Carries out between 4 and 13 actions for each round.
-    pub(super) async fn live(mut self, rounds: u64) {
+    pub(super) async fn run(mut self, rounds: u64) {
         // Services cause background work, so fewer actions take the same time.
         let most = if self.has_services { 6 } else { 10 };
-        for _ in 0..rounds * (4 + self.dice.below(most)) {
+        for _ in 0..rounds * (4 + self.rng.below(most)) {
             self.until_served().await;
             self.act().await;
-            if self.dice.below(2) == 0 {
+            if self.rng.below(2) == 0 {
                 let name = self.name();
                 self.client.look_up(&name).await;
             }
-            tokio::time::sleep(millis(&mut self.dice, 800)).await;
+            tokio::time::sleep(millis(&mut self.rng, 800)).await;
         }
     }
 
@@ -82,14 +82,14 @@ impl User {
     pub(super) async fn compete(mut self) {
         for _ in 0..5 {
             self.until_served().await;
-            let wanted = Wanted {
+            let options = ContainerOptions {
                 memory_gib: self.one_of(&[3, 6, 9]),
                 seconds: 1000.0,
-                ..Wanted::default()
+                ..ContainerOptions::default()
             };
-            let (_, made) = self.client.create(&wanted).await;
-            tokio::time::sleep(millis(&mut self.dice, 4000)).await;
-            if let Some(id) = made {
+            let (_, created) = self.client.create(&options).await;
+            tokio::time::sleep(millis(&mut self.rng, 4000)).await;
+            if let Some(id) = created {
                 self.until_served().await;
                 self.client.remove(&id, &id, true).await;
             }
@@ -98,7 +98,7 @@ impl User {
 
     async fn until_served(&self) {
         // Without a manager there is nothing to do.
-        while !self.client.world.serves() && self.client.world.refused().is_none() {
+        while !self.client.world.serves() && self.client.world.fatal_error().is_none() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -106,17 +106,17 @@ impl User {
     async fn act(&mut self) {
         let Some(focus) = self.focus else {
             let kinds = if self.has_services { 40 } else { 26 };
-            let kind = self.dice.below(kinds);
+            let kind = self.rng.below(kinds);
             return self.act_on(kind).await;
         };
-        let is_for_subject = self.dice.below(5) < 2;
+        let is_for_subject = self.rng.below(5) < 2;
         match focus.subject {
             Subject::Networks if is_for_subject => self.use_a_network().await,
             Subject::Volumes if is_for_subject => self.use_a_volume().await,
             Subject::Images if is_for_subject => self.use_an_image().await,
-            Subject::Services if self.dice.below(5) > 0 => self.use_a_service().await,
+            Subject::Services if self.rng.below(5) > 0 => self.use_a_service().await,
             _ => {
-                let kind = self.dice.below(CONTAINER_ACTIONS);
+                let kind = self.rng.below(CONTAINER_ACTIONS);
                 self.act_on(kind).await;
             }
         }
@@ -138,7 +138,7 @@ impl User {
             }
             10..13 => {
                 if let Some(id) = self.pick().await {
-                    let force = self.dice.below(3) > 0;
+                    let force = self.rng.below(3) > 0;
                     self.client.remove(&id, &id, force).await;
                 }
             }
@@ -168,7 +168,7 @@ impl User {
 
     async fn use_a_network(&mut self) {
         let network = self.one_name(&NETWORKS);
-        match self.dice.below(6) {
+        match self.rng.below(6) {
             0..2 => drop(self.client.create_network(network).await),
             2 => drop(self.client.remove_network(network).await),
             3..5 => {
@@ -178,7 +178,7 @@ impl User {
             }
             _ => {
                 if let Some(id) = self.pick().await {
-                    let force = self.dice.below(2) == 0;
+                    let force = self.rng.below(2) == 0;
                     self.client.disconnect(network, &id, &id, force).await;
                 }
             }
@@ -187,17 +187,17 @@ impl User {
 
     async fn use_a_volume(&mut self) {
         let volume = self.one_name(&VOLUMES);
-        if self.dice.below(2) == 0 {
+        if self.rng.below(2) == 0 {
             self.client.create_volume(volume).await;
         } else {
-            let force = self.dice.below(2) == 0;
+            let force = self.rng.below(2) == 0;
             self.client.remove_volume(volume, force).await;
         }
     }
 
     async fn use_an_image(&mut self) {
-        if self.dice.below(4) == 0 {
-            let force = self.dice.below(2) == 0;
+        if self.rng.below(4) == 0 {
+            let force = self.rng.below(2) == 0;
             self.client.remove_image(TAG, force).await;
             return;
         }
@@ -208,55 +208,55 @@ impl User {
     }
 
     async fn create(&mut self) {
-        let restarts = self.dice.below(if self.focus.is_some() { 2 } else { 3 }) == 0;
-        let long = restarts || self.dice.below(4) > 0;
+        let restarts = self.rng.below(if self.focus.is_some() { 2 } else { 3 }) == 0;
+        let long = restarts || self.rng.below(4) > 0;
         let mut networks = self.some_of(&NETWORKS, Subject::Networks);
         if self.has_networks && networks.is_empty() {
             networks = vec![self.one_name(&NETWORKS).to_owned()];
         }
-        let mut ports = match self.dice.below(6) {
+        let mut ports = match self.rng.below(6) {
             0 => vec![0],
             1 => vec![self.one_of(&PORTS)],
             _ => Vec::new(),
         };
-        if self.dice.below(8) == 0
+        if self.rng.below(8) == 0
             && let Some(other) = self.pick().await
         {
             networks = vec![format!("container:{other}")];
             ports.clear();
         }
-        let wanted = Wanted {
-            name: (self.dice.below(8) > 0).then(|| self.name()),
+        let options = ContainerOptions {
+            name: (self.rng.below(8) > 0).then(|| self.name()),
             seconds: if long { 1000.0 } else { 0.5 },
-            auto_remove: !restarts && self.dice.below(6) == 0,
+            auto_remove: !restarts && self.rng.below(6) == 0,
             restarts,
-            exclusive: restarts && self.dice.below(3) == 0,
-            leaves_data: restarts && self.dice.below(3) == 0,
+            exclusive: restarts && self.rng.below(3) == 0,
+            leaves_data: restarts && self.rng.below(3) == 0,
             cpus: self.cpus(),
             memory_gib: 0,
             gpus: self.one_of(&[0, 0, 0, 1, 2]),
             networks,
             volumes: self.some_of(&VOLUMES, Subject::Volumes),
             ports,
-            image: match self.dice.below(8) {
+            image: match self.rng.below(8) {
                 0 => Some(self.one_of(&IMAGES).to_owned()),
                 1 => Some(TAG.to_owned()),
                 2..7 if self.is_about(Subject::Images) => Some(TAG.to_owned()),
                 _ => None,
             },
         };
-        let (_, made) = self.client.create(&wanted).await;
-        if let Some(id) = made {
-            self.sees(&id).await;
-            if self.dice.below(5) > 0 {
+        let (_, created) = self.client.create(&options).await;
+        if let Some(id) = created {
+            self.check_listed(&id).await;
+            if self.rng.below(5) > 0 {
                 self.client.verb("start", &id, &id).await;
             }
-            self.mine.push(id);
+            self.containers.push(id);
         }
     }
 
     /// Checks that an acknowledged container is listed, unless its node is lost or it is already removed.
-    async fn sees(&self, id: &str) {
+    async fn check_listed(&self, id: &str) {
         let world = &self.client.world;
         let Some(listed) = self.client.list().await else {
             return;
@@ -273,21 +273,21 @@ impl User {
             has_it.then_some(engine.node)
         });
         if let Some(node) = exists.filter(|node| !is_listed && world.is_ready(node)) {
-            let what = format!("{id} was made on {node}, which is ready, and is not listed");
-            world.steps.break_off(what);
+            let what = format!("{id} was created on {node}, which is ready, and is not listed");
+            world.steps.record_violation(what);
         }
     }
 
     /// `docker run --rm`, twice in a row under one name.
     async fn run_once(&mut self) {
-        let wanted = Wanted {
+        let options = ContainerOptions {
             name: Some(self.name()),
             seconds: 0.2,
             auto_remove: true,
-            ..Wanted::default()
+            ..ContainerOptions::default()
         };
         for _ in 0..2 {
-            let (_, Some(id)) = self.client.create(&wanted).await else {
+            let (_, Some(id)) = self.client.create(&options).await else {
                 return;
             };
             let waiting = self.client.wait_removed(&id);
@@ -299,15 +299,15 @@ impl User {
 
     /// Picks a container: usually one of the user's own, otherwise any listed one.
     async fn pick(&mut self) -> Option<String> {
-        if self.dice.below(3) > 0 && !self.mine.is_empty() {
-            let number = self.dice.below(self.mine.len() as u64);
-            let id = self.mine.get(usize::try_from(number).ok()?)?;
+        if self.rng.below(3) > 0 && !self.containers.is_empty() {
+            let number = self.rng.below(self.containers.len() as u64);
+            let id = self.containers.get(usize::try_from(number).ok()?)?;
             return Some(id.clone());
         }
         let mut listed = self.client.list().await?;
         // Skip task containers: the cluster removes them without an entry in the history.
         listed.retain(|(_, name)| !name.contains('.'));
-        let number = self.dice.below(listed.len().max(1) as u64);
+        let number = self.rng.below(listed.len().max(1) as u64);
         let (id, _) = listed.get(usize::try_from(number).ok()?)?;
         Some(id.clone())
     }
@@ -322,7 +322,7 @@ impl User {
 
     /// Picks zero (most likely), one or both names. For the focused subject, usually picks the focused name.
     fn some_of(&mut self, names: &[&'static str; 2], subject: Subject) -> Vec<String> {
-        let some = match self.dice.below(8) {
+        let some = match self.rng.below(8) {
             0..6 if self.is_about(subject) => &[self.one_name(names)],
             0..4 => &names[..0],
             4..6 => &names[..1],
@@ -333,7 +333,7 @@ impl User {
     }
 
     fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
-        focus::one_of(&mut self.dice, all)
+        focus::one_of(&mut self.rng, all)
     }
 
     /// Picks a name, from a smaller subset if there is a focus.

@@ -9,25 +9,25 @@ use flotilla_model::Endpoint;
 use flotilla_transport::{Dial, Dials, Knock, Knocking};
 
 use crate::host::{DialHost, Host};
-use crate::steps::Life;
+use crate::steps::Incarnation;
 
 /// The dialers of one manager incarnation.
 #[derive(Debug)]
-pub(super) struct Reach {
+pub(super) struct HostDialers {
     pub(super) hosts: Vec<Arc<Host>>,
     /// The manager's number.
     pub(super) manager: usize,
-    pub(super) life: Arc<Life>,
+    pub(super) incarnation: Arc<Incarnation>,
 }
 
-impl Reach {
+impl HostDialers {
     fn host(&self, endpoint: &Endpoint) -> Option<&Arc<Host>> {
         let mut hosts = self.hosts.iter();
         hosts.find(|host| [host.endpoint(), host.second_endpoint()].contains(endpoint))
     }
 }
 
-impl Dials for Reach {
+impl Dials for HostDialers {
     fn knock_at_port(&self, endpoint: &Endpoint, _: Option<IpAddr>, port: u16) -> Knocking {
         match self.host(endpoint) {
             Some(host) => Box::pin(Arc::clone(host).knock_at_port(self.manager, port)),
@@ -41,7 +41,7 @@ impl Dials for Reach {
             host: host.cloned(),
             is_first: host.is_some_and(|host| host.endpoint() == *endpoint),
             manager: self.manager,
-            life: Arc::clone(&self.life),
+            incarnation: Arc::clone(&self.incarnation),
         })
     }
 }

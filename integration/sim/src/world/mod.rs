@@ -30,21 +30,21 @@ use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
 };
 
-use self::dialers::Reach;
+use self::dialers::HostDialers;
 use crate::disk::OpenFile;
 use crate::faults::Effect;
 use crate::history::History;
 use crate::host::Host;
 use crate::lineage::Lineage;
-use crate::managers::Ways;
+use crate::managers::PeerLinks;
 use crate::network::{End, connect};
-use crate::steps::{Crash, Life, Steps};
+use crate::steps::{Crash, Incarnation, Steps};
 use crate::{snapshot, state_diff};
 
 /// The Raft tick, slower than in production because a single member waits for no peer.
 const TICK: Duration = Duration::from_millis(250);
 /// The Raft tick with several members, which must detect a failure within seconds.
-const TICK_OF_SEVERAL: Duration = Duration::from_millis(50);
+const MULTI_MEMBER_TICK: Duration = Duration::from_millis(50);
 /// Snapshots are frequent, so that crashes interrupt them.
 const SNAPSHOT_ENTRIES: u64 = 40;
 
@@ -56,7 +56,7 @@ pub(super) type VolumeKey = (String, String, i64);
 
 /// The seed and size of a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Shape {
+pub(super) struct WorldConfig {
     pub(super) seed: u64,
     pub(super) engines: u64,
     /// The number of CPUs per engine.
@@ -66,12 +66,12 @@ pub(super) struct Shape {
 }
 
 /// The components of a serving manager.
-struct Door {
+struct Server {
     proxy: Arc<Proxy>,
     fleet: Arc<Fleet>,
     manager: Arc<Manager>,
     process: Process,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
     tasks: Tasks,
 }
 
@@ -91,12 +91,12 @@ struct MachineState {
     /// It has lost power and was not booted yet.
     is_off: bool,
     /// True if a new manager replaces the current one when that stops.
-    is_given_up: bool,
+    is_retired: bool,
     /// True if the machine's original manager was replaced.
     is_reused: bool,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
     store: Option<Store<Cluster>>,
-    door: Option<Door>,
+    server: Option<Server>,
 }
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ struct State {
     /// The log index that `seen` includes at least.
     seen_at: u64,
     /// The volume instances that the state has ever resolved a name to.
-    meant: BTreeSet<VolumeKey>,
+    tracked: BTreeSet<VolumeKey>,
     /// The volume instances whose removal was acknowledged.
     removed: BTreeSet<VolumeKey>,
     /// The position in the history at which each volume of an engine was first seen.
@@ -117,17 +117,17 @@ struct State {
     /// The containers that must not be restarted unless their hosts fail.
     protected: Vec<Instance>,
     /// True if an operator confirmed the loss of a host that was still running.
-    was_misled: bool,
+    has_false_confirmation: bool,
     /// The last task of each service that was created while the service was not exclusive.
     last_not_exclusive: BTreeMap<ServiceId, u64>,
     /// The last task of each service that was created while its tasks could overlap.
     last_overlapping: BTreeMap<ServiceId, u64>,
     /// The delay before a crashed manager restarts.
     downtime: Duration,
-    refused: Option<String>,
+    fatal_error: Option<String>,
     crashes: u64,
-    /// Set while no manager fails.
-    is_calm: bool,
+    /// True while no manager fails.
+    is_stable: bool,
 }
 
 /// A simulated cluster.
@@ -139,8 +139,8 @@ pub(super) struct World {
     pub(super) cluster: ClusterId,
     process: Process,
     machines: Vec<Machine>,
-    pub(super) ways: Ways,
-    dice: Mutex<Dice>,
+    pub(super) peer_links: PeerLinks,
+    rng: Mutex<Dice>,
     state: Mutex<State>,
 }
 
@@ -152,31 +152,31 @@ impl fmt::Debug for World {
 
 impl World {
     /// Creates a cluster whose managers are not started yet.
-    pub(super) fn new(shape: Shape) -> Arc<Self> {
+    pub(super) fn new(config: WorldConfig) -> Arc<Self> {
         let steps = Arc::new(Steps::new());
         let process = Process::new();
-        let mut dice = Dice::new(shape.seed);
+        let mut rng = Dice::new(config.seed);
         let host = |number| {
             let identity = Identity {
                 number,
                 name: format!("n{}", number + 1),
-                cpus: shape.cpus,
+                cpus: config.cpus,
                 memory_bytes: MEMORY_GIB << 30,
                 gpus: 4,
             };
-            let dice = Dice::new(shape.seed.wrapping_mul(31).wrapping_add(number + 1));
+            let rng = Dice::new(config.seed.wrapping_mul(31).wrapping_add(number + 1));
             Arc::new(Host::new(
                 identity,
-                shape.managers,
-                dice,
+                config.managers,
+                rng,
                 Arc::clone(&steps),
                 process.clone(),
             ))
         };
-        let hosts = (0..shape.engines).map(host).collect();
+        let hosts = (0..config.engines).map(host).collect();
         let mut id = || {
             let mut bytes = [0; 16];
-            bytes.fill_with(|| dice.roll().to_le_bytes()[0] | 1);
+            bytes.fill_with(|| rng.roll().to_le_bytes()[0] | 1);
             bytes
         };
         let cluster = ClusterId::from_bytes(id());
@@ -186,14 +186,14 @@ impl World {
         };
         Arc::new(Self {
             cluster,
-            machines: (0..shape.managers).map(machine).collect(),
-            ways: Ways::new(shape.seed),
+            machines: (0..config.managers).map(machine).collect(),
+            peer_links: PeerLinks::new(config.seed),
             steps,
             hosts,
             history: History::default(),
             lineage: Lineage::default(),
             process,
-            dice: Mutex::new(dice),
+            rng: Mutex::new(rng),
             state: Mutex::new(State {
                 downtime: Duration::from_secs(1),
                 ..State::default()
@@ -223,26 +223,26 @@ impl World {
 
     async fn supervise_one(self: &Arc<Self>, number: usize) {
         let machine = &self.machines[number];
-        while self.lock().refused.is_none() {
+        while self.lock().fatal_error.is_none() {
             // A manager cannot start on a full disk or without power.
             while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            let (life, process) = (Arc::<Life>::default(), Process::new());
-            self.steps.live(number, &life);
-            self.prepare(number, &life);
+            let (incarnation, process) = (Arc::<Incarnation>::default(), Process::new());
+            self.steps.register(number, &incarnation);
+            self.prepare(number, &incarnation);
             let world = Arc::clone(self);
-            let (living, inner) = (Arc::clone(&life), process.clone());
+            let (current, inner) = (Arc::clone(&incarnation), process.clone());
             process.spawn(async move {
-                if let Err(why) = world.live(number, &living, inner).await
-                    && !living.is_over()
+                if let Err(reason) = world.run_manager(number, &current, inner).await
+                    && !current.is_over()
                 {
-                    world.failed_to_live(number, why);
-                    living.end();
+                    world.record_failure(number, reason);
+                    current.end();
                 }
             });
-            life.until_over().await;
-            lock(&machine.state).door = None;
+            incarnation.until_over().await;
+            lock(&machine.state).server = None;
             process.kill().await;
             lock(&machine.state).store = None;
             self.note_panics(&process);
@@ -255,7 +255,7 @@ impl World {
                 Crash::PowerLoss => Effect::ManagerPowerLoss,
             });
             let name = self.name_of(number);
-            self.steps.tell(format!("{name} {}", crash.as_str()));
+            self.steps.print(format!("{name} {}", crash.as_str()));
             if crash == Crash::PowerLoss {
                 self.lose_power(machine);
             }
@@ -265,24 +265,24 @@ impl World {
     }
 
     /// Prepares a machine for the next incarnation. A retired manager is replaced by a new one with an empty disk.
-    fn prepare(&self, number: usize, life: &Arc<Life>) {
+    fn prepare(&self, number: usize, incarnation: &Arc<Incarnation>) {
         let machine = &self.machines[number];
         let mut state = lock(&machine.state);
-        state.life = Arc::clone(life);
-        if std::mem::take(&mut state.is_given_up) {
+        state.incarnation = Arc::clone(incarnation);
+        if std::mem::take(&mut state.is_retired) {
             (state.file, state.is_reused) = (None, true);
             self.steps.faults.count(Effect::ReplacedManager);
             *lock(&machine.member) = ManagerId::from_bytes(clock::random_bytes());
             self.steps
-                .tell(format!("{} is a new one", self.name_of(number)));
+                .print(format!("{} is a new one", self.name_of(number)));
         }
     }
 
     /// Marks a manager for replacement once its current incarnation ends. Returns that incarnation.
-    pub(super) fn give_up(&self, number: usize) -> Arc<Life> {
+    pub(super) fn retire(&self, number: usize) -> Arc<Incarnation> {
         let mut state = lock(&self.machines[number].state);
-        state.is_given_up = true;
-        Arc::clone(&state.life)
+        state.is_retired = true;
+        Arc::clone(&state.incarnation)
     }
 
     fn is_founder(&self, number: usize) -> bool {
@@ -303,8 +303,8 @@ impl World {
     }
 
     /// Returns the error that stopped the managers permanently, such as a corrupt log.
-    pub(super) fn refused(&self) -> Option<String> {
-        self.lock().refused.clone()
+    pub(super) fn fatal_error(&self) -> Option<String> {
+        self.lock().fatal_error.clone()
     }
 
     /// Kills the first manager now.
@@ -323,10 +323,10 @@ impl World {
         let mut state = lock(&self.machines[0].state);
         let Some(file) = &state.file else { return };
         let mut bytes = file.bytes();
-        let mut dice = lock(&self.dice);
-        let at = usize::try_from(dice.below(bytes.len() as u64)).unwrap_or_default();
-        bytes[at] ^= 1 << dice.below(8);
-        drop(dice);
+        let mut rng = lock(&self.rng);
+        let at = usize::try_from(rng.below(bytes.len() as u64)).unwrap_or_default();
+        bytes[at] ^= 1 << rng.below(8);
+        drop(rng);
         state.file = Some(Arc::new(SimulatedFile::holding(bytes)));
         state.flipped = true;
         drop(state);
@@ -335,76 +335,77 @@ impl World {
 
     fn lose_power(&self, machine: &Machine) {
         let mut state = lock(&machine.state);
-        let mut dice = lock(&self.dice);
+        let mut rng = lock(&self.rng);
         state.file = state
             .file
             .as_ref()
-            .map(|file| Arc::new(file.after_power_loss(&mut dice)));
+            .map(|file| Arc::new(file.after_power_loss(&mut rng)));
     }
 
-    fn failed_to_live(&self, number: usize, why: Unlivable) {
+    fn record_failure(&self, number: usize, reason: ManagerError) {
         let flipped = lock(&self.machines[number].state).flipped;
-        match why {
-            Unlivable::Refused(message) if flipped => {
+        match reason {
+            ManagerError::Refused(message) if flipped => {
                 self.steps
-                    .tell(format!("manager refuses its log: {message}"));
-                self.lock().refused = Some(message);
+                    .print(format!("manager refuses its log: {message}"));
+                self.lock().fatal_error = Some(message);
             }
-            Unlivable::Refused(message) => {
+            ManagerError::Refused(message) => {
                 self.steps
-                    .break_off(format!("a sound log was refused: {message}"));
-                self.lock().refused = Some(message);
+                    .record_violation(format!("an intact log was rejected: {message}"));
+                self.lock().fatal_error = Some(message);
             }
-            Unlivable::Failed(message) => {
+            ManagerError::Failed(message) => {
                 self.steps
-                    .break_off(format!("the manager failed: {message}"));
-                self.lock().refused = Some(message);
+                    .record_violation(format!("the manager failed: {message}"));
+                self.lock().fatal_error = Some(message);
             }
         }
     }
 
     /// Returns the panics of the hosts and the leader so far.
     pub(super) fn panics(&self) -> Vec<String> {
-        let of_manager = self.at_the_door(|door| door.process.panics());
+        let of_manager = self.with_leader(|server| server.process.panics());
         [self.process.panics(), of_manager.unwrap_or_default()].concat()
     }
 
     fn note_panics(&self, process: &Process) {
         for panic in process.panics() {
-            self.steps.break_off(format!("something panicked: {panic}"));
+            self.steps
+                .record_violation(format!("a task panicked: {panic}"));
         }
     }
 
     /// Runs one incarnation of a manager, wired as in `flotilla-app`.
-    async fn live(
+    async fn run_manager(
         self: &Arc<Self>,
         number: usize,
-        life: &Arc<Life>,
+        incarnation: &Arc<Incarnation>,
         process: Process,
-    ) -> Result<(), Unlivable> {
+    ) -> Result<(), ManagerError> {
         let machine = &self.machines[number];
-        let disk = self.open_disk(number, life)?;
+        let disk = self.open_disk(number, incarnation)?;
         let mut options = Options::new(clock::instant);
         options.tick = self.tick();
         options.compaction.entries = SNAPSHOT_ENTRIES;
         let member = MemberId(*machine.member().as_bytes());
-        let transport = self.transport(number, life);
+        let transport = self.transport(number, incarnation);
         let opened = Store::open_stepped_with(member, Cluster::new(), disk, transport, options);
-        let (store, stepper) = opened.map_err(|error| Unlivable::Refused(error.to_string()))?;
+        let (store, stepper) = opened.map_err(|error| ManagerError::Refused(error.to_string()))?;
         lock(&machine.state).store = Some(store.clone());
-        self.look(&store);
-        let (world, living) = (Arc::clone(self), Arc::clone(life));
+        self.observe(&store);
+        let (world, current) = (Arc::clone(self), Arc::clone(incarnation));
         let driven = store.clone();
-        process.spawn(async move { world.drive(number, driven, stepper, living).await });
+        process.spawn(async move { world.drive(number, driven, stepper, current).await });
         // The first manager bootstraps the cluster, and the others wait for its state.
         while !self.is_founder(number) && store.view().id().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let tasks = Tasks::new();
-        let dials = Arc::new(Reach {
+        let dials = Arc::new(HostDialers {
             hosts: self.hosts.clone(),
             manager: number,
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
         });
         let fleet = Fleet::new(dials, tasks.clone());
         let settings = view::Settings {
@@ -418,9 +419,9 @@ impl World {
             store,
             member: machine.member(),
             seal: Arc::new(Seal::new(&[7; KEY_BYTES])),
-            managers: self.others_of(number, life),
+            managers: self.peer_dialer(number, incarnation),
         };
-        let failed = |error: flotilla_control::Error| Unlivable::Failed(error.to_string());
+        let failed = |error: flotilla_control::Error| ManagerError::Failed(error.to_string());
         let opened = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone());
         let manager = opened.await.map_err(failed)?;
         let members = self.hosts.iter().map(|host| Member {
@@ -450,30 +451,30 @@ impl World {
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
         let entry = EntryPoint::new(Scope::Off, None, cluster, hosts, tasks.clone());
         let proxy = Proxy::new(Arc::clone(&manager), Arc::clone(&fleet), entry, settings);
-        let life = Arc::clone(life);
-        lock(&machine.state).door = Some(Door {
+        let incarnation = Arc::clone(incarnation);
+        lock(&machine.state).server = Some(Server {
             proxy: Arc::new(proxy),
             fleet,
             manager: Arc::clone(&manager),
             process,
-            life,
+            incarnation,
             tasks,
         });
-        self.steps.tell(format!("{} serves", self.name_of(number)));
-        Err(Unlivable::Failed(manager.failed().await))
+        self.steps.print(format!("{} serves", self.name_of(number)));
+        Err(ManagerError::Failed(manager.failed().await))
     }
 
     fn open_disk(
         &self,
         number: usize,
-        life: &Arc<Life>,
-    ) -> Result<DurableDisk<OpenFile>, Unlivable> {
+        incarnation: &Arc<Incarnation>,
+    ) -> Result<DurableDisk<OpenFile>, ManagerError> {
         let machine = &self.machines[number];
         let known = lock(&machine.state).file.clone();
         let file = known.clone().unwrap_or_default();
         let open = Arc::new(OpenFile {
             file: Arc::clone(&file),
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
             steps: Arc::clone(&self.steps),
         });
         let name = "log".to_owned();
@@ -491,11 +492,11 @@ impl World {
         let opened = opened.map_err(|error| {
             if matches!(error, OpenError::Damaged { .. }) && file.bytes() != before {
                 self.steps
-                    .break_off("a log that was refused was changed".to_owned());
+                    .record_violation("a rejected log was modified".to_owned());
             }
-            Unlivable::Refused(error.to_string())
+            ManagerError::Refused(error.to_string())
         });
-        if opened.is_ok() && !life.is_over() {
+        if opened.is_ok() && !incarnation.is_over() {
             lock(&machine.state).file = Some(file);
         }
         opened
@@ -506,43 +507,45 @@ impl World {
         number: usize,
         store: Store<Cluster>,
         mut stepper: Stepper<Cluster, DurableDisk<OpenFile>>,
-        life: Arc<Life>,
+        incarnation: Arc<Incarnation>,
     ) {
         loop {
             stepper.set_tick(self.tick());
             stepper.until_due().await;
-            if life.is_over() {
+            if incarnation.is_over() {
                 return;
             }
             stepper = match stepper.turn() {
                 Ok(stepper) => stepper,
-                Err(_) if life.is_over() => return,
+                Err(_) if incarnation.is_over() => return,
                 Err(Ended::Shutdown) => return,
-                Err(Ended::Removed) if lock(&self.machines[number].state).is_given_up => {
-                    return life.end();
+                Err(Ended::Removed) if lock(&self.machines[number].state).is_retired => {
+                    return incarnation.end();
                 }
                 Err(ended) => {
-                    return self.steps.break_off(format!("the store ended: {ended}"));
+                    return self
+                        .steps
+                        .record_violation(format!("the store ended: {ended}"));
                 }
             };
-            self.look(&store);
+            self.observe(&store);
         }
     }
 
     fn tick(&self) -> Duration {
-        match self.machines.len() == 1 || self.lock().is_calm {
+        match self.machines.len() == 1 || self.lock().is_stable {
             true => TICK,
-            false => TICK_OF_SEVERAL,
+            false => MULTI_MEMBER_TICK,
         }
     }
 
-    /// While no manager fails (`is_calm`), their logs may tick less often.
-    pub(super) fn set_calm(&self, is_calm: bool) {
-        self.lock().is_calm = is_calm;
+    /// While no manager fails (`is_stable`), their logs may tick less often.
+    pub(super) fn set_stable(&self, is_stable: bool) {
+        self.lock().is_stable = is_stable;
     }
 
     /// Prints the changes since the last observed state and checks the safety invariants.
-    fn look(&self, store: &Store<Cluster>) {
+    fn observe(&self, store: &Store<Cluster>) {
         let (applied, now) = (store.applied(), &store.view());
         let before = {
             let mut state = self.lock();
@@ -564,53 +567,53 @@ impl World {
         let overlapping = snapshot::services::overlapping(&before, now);
         self.lock().last_overlapping.extend(overlapping);
         for line in state_diff::changes(&before, now) {
-            self.steps.tell(format!("state: {line}"));
+            self.steps.print(format!("state: {line}"));
         }
-        for broken in state_diff::broken(&before, now) {
-            self.steps.break_off(broken);
+        for violation in state_diff::violations(&before, now) {
+            self.steps.record_violation(violation);
         }
         let contents = self.contents();
-        for wrong in checker::contents(&contents) {
-            self.steps.break_off(wrong);
+        for violation in checker::contents(&contents) {
+            self.steps.record_violation(violation);
         }
-        if !self.lock().was_misled {
-            for wrong in checker::rescheduling::run_twice(&contents) {
-                self.steps.break_off(wrong);
+        if !self.lock().has_false_confirmation {
+            for violation in checker::rescheduling::exclusive_duplicates(&contents) {
+                self.steps.record_violation(violation);
             }
             let is_exclusive = |run: &checker::services::Run| self.is_exclusive_run(now, run);
-            for wrong in checker::services::exclusive_overlaps(&contents, is_exclusive) {
-                self.steps.break_off(wrong);
+            for violation in checker::services::exclusive_overlaps(&contents, is_exclusive) {
+                self.steps.record_violation(violation);
             }
         }
-        for wrong in checker::services::overlaps(&self.running(now, &contents)) {
-            self.steps.break_off(wrong);
+        for violation in checker::services::overlaps(&self.running(now, &contents)) {
+            self.steps.record_violation(violation);
         }
-        let manager = self.at_the_door(|door| Arc::clone(&door.manager));
-        for wrong in manager
+        let manager = self.with_leader(|server| Arc::clone(&server.manager));
+        for violation in manager
             .into_iter()
             .flat_map(|manager| manager.stale_nodes())
         {
-            self.steps.break_off(wrong);
+            self.steps.record_violation(violation);
         }
     }
 
     /// Records which volume instances the state now refers to.
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
-        let is_made = |name: &str| {
+        let is_created = |name: &str| {
             now.volume(Realm::DEFAULT, name)
-                .is_some_and(|it| state_diff::is_made(it))
+                .is_some_and(|it| state_diff::is_created(it))
         };
-        self.lock().confirmed.retain(|name, _| is_made(name));
+        self.lock().confirmed.retain(|name, _| is_created(name));
         let position = self.history.position();
         for (node, name) in state_diff::new_volumes(before, now) {
-            let all = self.volumes_called(&name).into_iter();
-            let meant = all.filter(|(at, ..)| *at == node);
-            self.lock().meant.extend(meant);
+            let all = self.volumes_named(&name).into_iter();
+            let tracked = all.filter(|(at, ..)| *at == node);
+            self.lock().tracked.extend(tracked);
             self.lock().confirmed.insert(name, position);
         }
     }
 
-    /// The position in the history at which the state last confirmed that the volume is on its node.
+    /// Returns the position in the history at which the state last confirmed that the volume is on its node.
     pub(super) fn volume_confirmed(&self, name: &str) -> Option<u64> {
         self.lock().confirmed.get(name).copied()
     }
@@ -631,36 +634,36 @@ impl World {
     }
 
     /// Returns whether the state ever referred to this instance, and whether its removal was acknowledged.
-    pub(super) fn was_meant_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
+    pub(super) fn was_tracked_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
         let state = self.lock();
-        let (meant, removed) = (&state.meant, &state.removed);
-        (meant.contains(volume), removed.contains(volume))
+        let (tracked, removed) = (&state.tracked, &state.removed);
+        (tracked.contains(volume), removed.contains(volume))
     }
 
-    /// The position in the history at which a node was first down.
+    /// Returns the position in the history at which a node was first down.
     pub(super) fn first_down(&self) -> Option<u64> {
         self.lock().first_down
     }
 
-    /// The number of the last task that the service created while it was not exclusive, or 0.
+    /// Returns the number of the last task that the service created while it was not exclusive, or 0.
     pub(super) fn last_not_exclusive(&self, service: ServiceId) -> u64 {
         let last = self.lock().last_not_exclusive.get(&service).copied();
         last.unwrap_or_default()
     }
 
     /// Returns true if the task was created from a stop-first spec.
-    pub(super) fn takes_turns(&self, task: &Task) -> bool {
+    pub(super) fn is_stop_first(&self, task: &Task) -> bool {
         let last = self.lock().last_overlapping.get(&task.service).copied();
         last.is_none_or(|last| task.number > last)
     }
 
     /// Records that an operator wrongly confirmed a host's loss. Exclusive containers may then run twice.
-    pub(super) fn note_misled(&self) {
-        self.lock().was_misled = true;
+    pub(super) fn record_false_confirmation(&self) {
+        self.lock().has_false_confirmation = true;
     }
 
-    /// The volumes that engines have under this name now.
-    pub(super) fn volumes_called(&self, name: &str) -> Vec<VolumeKey> {
+    /// Returns the volumes that engines have under this name now.
+    pub(super) fn volumes_named(&self, name: &str) -> Vec<VolumeKey> {
         let key = |host: &Arc<Host>| {
             let mut volumes = host.engine.volumes().into_iter();
             let volume = volumes.find(|volume| volume.name == name)?;
@@ -672,57 +675,67 @@ impl World {
     /// Records an acknowledged removal. It covers only the instances that the state referred to.
     pub(super) fn note_removed(&self, volumes: Vec<VolumeKey>) {
         let mut state = self.lock();
-        let State { meant, removed, .. } = &mut *state;
-        removed.extend(volumes.into_iter().filter(|volume| meant.contains(volume)));
+        let State {
+            tracked, removed, ..
+        } = &mut *state;
+        removed.extend(
+            volumes
+                .into_iter()
+                .filter(|volume| tracked.contains(volume)),
+        );
     }
 
     /// Connects to the client's manager, or to the next one that is serving.
-    pub(super) fn enter(&self, client: &str) -> Option<End> {
+    pub(super) fn connect(&self, client: &str) -> Option<End> {
         let own = client.bytes().map(usize::from).sum::<usize>() % self.machines.len();
         let (before, after) = self.machines.split_at(own);
-        let mut in_turn = after.iter().chain(before);
-        let machine = in_turn.find(|machine| machine.serves())?;
-        machine.enter(|there, door| {
+        let mut candidates = after.iter().chain(before);
+        let machine = candidates.find(|machine| machine.serves())?;
+        machine.connect(|there, server| {
             flotilla_proxy::serve_one(
                 there,
                 client.to_owned(),
-                Arc::clone(&door.proxy),
-                door.tasks.stopping(),
+                Arc::clone(&server.proxy),
+                server.tasks.stopping(),
             )
         })
     }
 
     /// Opens a connection for forwarding requests from one manager to another.
-    pub(super) fn enter_as_manager(&self, from: ManagerId, to: ManagerId) -> Option<End> {
+    pub(super) fn connect_peer(&self, from: ManagerId, to: ManagerId) -> Option<End> {
         let machine = self
             .machines
             .iter()
             .find(|machine| machine.member() == to)?;
-        machine.enter(|there, door| {
+        machine.connect(|there, server| {
             flotilla_proxy::serve_manager(
                 there,
                 from,
-                Arc::clone(&door.proxy),
-                door.tasks.stopping(),
+                Arc::clone(&server.proxy),
+                server.tasks.stopping(),
             )
         })
     }
 
     /// Applies `take` to the leader's components, if a leader is serving.
-    fn at_the_door<T>(&self, take: impl Fn(&Door) -> T) -> Option<T> {
+    fn with_leader<T>(&self, take: impl Fn(&Server) -> T) -> Option<T> {
         self.machines.iter().find_map(|machine| {
             let state = lock(&machine.state);
-            let door = state.door.as_ref().filter(|door| !door.life.is_over())?;
-            let leads = door.manager.leader() == Leader::Me;
-            leads.then(|| take(door))
+            let server = state
+                .server
+                .as_ref()
+                .filter(|server| !server.incarnation.is_over())?;
+            let leads = server.manager.leader() == Leader::Me;
+            leads.then(|| take(server))
         })
     }
 
     /// Discards the leader's per-term state and begins a new term.
     pub(super) async fn begin_term(&self) {
-        let door = self.at_the_door(|door| (Arc::clone(&door.manager), door.process.clone()));
-        if let Some((manager, process)) = door {
-            self.steps.tell("a new term begins".to_owned());
+        let server =
+            self.with_leader(|server| (Arc::clone(&server.manager), server.process.clone()));
+        if let Some((manager, process)) = server {
+            self.steps.print("a new term begins".to_owned());
             self.steps.faults.count(Effect::NewTerm);
             process.enter(async { manager.begin_term() }).await;
         }
@@ -730,11 +743,11 @@ impl World {
 
     /// The first manager stops its background tasks, as after SIGTERM. Requests in progress continue until it is killed.
     pub(super) fn begin_shutdown(&self) {
-        if let Some(door) = &lock(&self.machines[0].state).door {
-            door.tasks.stop();
+        if let Some(server) = &lock(&self.machines[0].state).server {
+            server.tasks.stop();
         }
         let name = self.name_of(0);
-        self.steps.tell(format!("{name} begins to shut down"));
+        self.steps.print(format!("{name} begins to shut down"));
     }
 
     /// Fills or frees the first manager's disk.
@@ -748,8 +761,8 @@ impl World {
 
     /// Drops the leader's next change notification, if one arrives soon. This has to wait, because the reconciler
     /// consumes notifications immediately.
-    pub(super) async fn lose_notes(&self) {
-        let Some(fleet) = self.at_the_door(|door| Arc::clone(&door.fleet)) else {
+    pub(super) async fn drop_notification(&self) {
+        let Some(fleet) = self.with_leader(|server| Arc::clone(&server.fleet)) else {
             return;
         };
         let changes = fleet.inventory.changes();
@@ -762,7 +775,7 @@ impl World {
 
     /// Returns true if a leader is serving.
     pub(super) fn serves(&self) -> bool {
-        self.at_the_door(|_| ()).is_some()
+        self.with_leader(|_| ()).is_some()
     }
 
     /// Returns the number of managers.
@@ -770,7 +783,7 @@ impl World {
         self.machines.len()
     }
 
-    /// The id of a manager.
+    /// Returns the ID of a manager.
     pub(super) fn member(&self, number: usize) -> ManagerId {
         self.machines[number].member()
     }
@@ -788,13 +801,16 @@ impl World {
     pub(super) fn is_ready(&self, node: &str) -> bool {
         let is_missed = |machine: &Machine| {
             let state = lock(&machine.state);
-            let host = state.door.as_ref().and_then(|door| door.fleet.named(node));
+            let host = state
+                .server
+                .as_ref()
+                .and_then(|server| server.fleet.named(node));
             host.is_some_and(|host| !host.is_synced())
         };
         if self.machines.len() > 1 && self.machines.iter().any(is_missed) {
             return false;
         }
-        if !self.host(node).is_some_and(|host| host.answers()) {
+        if !self.host(node).is_some_and(|host| host.is_responsive()) {
             return false;
         }
         let seen = self.seen();
@@ -829,19 +845,25 @@ impl Machine {
 
     fn serves(&self) -> bool {
         let state = lock(&self.state);
-        state.door.as_ref().is_some_and(|door| !door.life.is_over())
+        state
+            .server
+            .as_ref()
+            .is_some_and(|server| !server.incarnation.is_over())
     }
 
     /// Opens a connection that `serve` serves.
-    fn enter<F: Future<Output = ()> + Send + 'static>(
+    fn connect<F: Future<Output = ()> + Send + 'static>(
         &self,
-        serve: impl FnOnce(Connection, &Door) -> F,
+        serve: impl FnOnce(Connection, &Server) -> F,
     ) -> Option<End> {
         let state = lock(&self.state);
-        let door = state.door.as_ref().filter(|door| !door.life.is_over())?;
+        let server = state
+            .server
+            .as_ref()
+            .filter(|server| !server.incarnation.is_over())?;
         let (here, there, _) = connect();
-        let serving = serve(Box::new(there.of(&door.life)), door);
-        door.process.spawn(serving);
+        let serving = serve(Box::new(there.of(&server.incarnation)), server);
+        server.process.spawn(serving);
         Some(here)
     }
 }
@@ -851,7 +873,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The reason why a manager cannot run.
-enum Unlivable {
+enum ManagerError {
     /// Its log is corrupt.
     Refused(String),
     /// An unexpected error.

@@ -24,24 +24,24 @@ impl World {
         let to: Vec<_> = hosts.iter().map(|host| host.name.as_str()).collect();
         let (from, to, what) = (from.join(", "), to.join(", "), condition.describe());
         self.steps
-            .tell(format!("the network from {from} to {to} {what}"));
+            .print(format!("the network from {from} to {to} {what}"));
     }
 
-    /// The numbers of all managers.
+    /// Returns the numbers of all managers.
     pub(crate) fn all_managers(&self) -> Vec<usize> {
         (0..self.machines.len()).collect()
     }
 
     /// Returns the leader's number.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leader = self.at_the_door(|door| Arc::clone(&door.life))?;
+        let leader = self.with_leader(|server| Arc::clone(&server.incarnation))?;
         let mut machines = self.machines.iter();
-        machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).life, &leader))
+        machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).incarnation, &leader))
     }
 
     /// Powers off all hosts and managers until each is booted.
     pub(crate) fn black_out(&self) {
-        self.steps.tell("the site loses power".to_owned());
+        self.steps.print("the site loses power".to_owned());
         self.steps.faults.note_blackout();
         for (number, machine) in self.machines.iter().enumerate() {
             lock(&machine.state).is_off = true;
@@ -79,7 +79,7 @@ impl World {
         changes
     }
 
-    /// The protected containers that were restarted without a reason.
+    /// Returns the protected containers that were restarted without a reason.
     pub(crate) fn needless_restarts(&self) -> Vec<String> {
         let (outages, blackouts) = self.steps.faults.outages();
         let hosts = Hosts {
@@ -91,7 +91,7 @@ impl World {
         restarts::check(&protected, &self.container_changes(), &hosts)
     }
 
-    /// A value that differs after every commit and every change on an engine.
+    /// Returns a value that differs after every commit and every change on an engine.
     pub(crate) fn revision(&self) -> (u64, Vec<i64>) {
         let engines = self.hosts.iter().map(|host| host.engine.changed_at());
         let engines = engines.collect();

@@ -15,17 +15,17 @@ use super::{Action, Contents, Existing, Operation, Outcome, containers};
 /// The label by which a client identifies each spec that it submits.
 pub const MARK: &str = "mark";
 /// A transition that takes longer is considered stuck.
-const PATIENCE: Duration = Duration::from_secs(40);
+const STUCK_AFTER: Duration = Duration::from_secs(40);
 /// The maximum restart backoff of a task.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 /// The time within which the cluster observes that a container is running.
-const UNTIL_SEEN: Duration = Duration::from_secs(10);
+const OBSERVATION_DELAY: Duration = Duration::from_secs(10);
 /// The time after which the cluster no longer waits for an engine to stop a container.
-const STOPS_WITHIN: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client's request about a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum ServiceAction {
     /// Creates a service.
     Create {
         /// The spec's [`MARK`] label.
@@ -33,19 +33,19 @@ pub enum Asked {
     },
     /// Updates a service.
     Update {
-        /// The service's id.
+        /// The service's ID.
         service: String,
         /// The spec's [`MARK`] label.
         mark: String,
     },
     /// Rolls back to the previous spec.
     Rollback {
-        /// The service's id.
+        /// The service's ID.
         service: String,
     },
     /// Removes a service.
     Remove {
-        /// The service's id.
+        /// The service's ID.
         service: String,
     },
     /// Leaves the swarm, which removes all services.
@@ -54,7 +54,7 @@ pub enum Asked {
 
 /// The services of a cluster as clients see them.
 #[derive(Debug, Clone, Default)]
-pub struct Listed {
+pub struct ServiceListing {
     /// All services.
     pub services: Vec<Service>,
     /// Their tasks, and those of removed services, the oldest first.
@@ -66,7 +66,7 @@ pub struct Listed {
 /// A service.
 #[derive(Debug, Clone)]
 pub struct Service {
-    /// Its id.
+    /// Its ID.
     pub id: String,
     /// Its current spec.
     pub spec: ServiceSpec,
@@ -77,12 +77,12 @@ pub struct Service {
 /// A task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
-    /// Its id.
+    /// Its ID.
     pub id: String,
-    /// Its service's id.
+    /// Its service's ID.
     pub service: String,
     /// Its slot number, or its node's ID in a global service.
-    pub place: String,
+    pub slot: String,
     /// The name of its node, once it has one.
     pub node: String,
     /// True if it was created from the current spec.
@@ -106,9 +106,9 @@ pub struct Task {
 /// The task that a container belongs to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Run {
-    /// The service's id.
+    /// The service's ID.
     pub service: String,
-    /// The task's id.
+    /// The task's ID.
     pub task: String,
     /// Its last run ended because its engine shut down or crashed, and no earlier run had succeeded.
     pub was_interrupted: bool,
@@ -120,10 +120,10 @@ pub struct Run {
 
 /// The free capacity of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeCapacity {
     /// The node's name.
     pub node: String,
-    /// Its id.
+    /// Its ID.
     pub id: String,
     /// The CPUs that are neither reserved nor used by unmanaged containers.
     pub cpu_nanos: u64,
@@ -135,63 +135,65 @@ pub struct Room {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Running {
     /// The service and slot.
-    pub place: String,
+    pub slot: String,
     /// The container's name.
     pub name: String,
     /// When it was started, in nanoseconds since 1970.
     pub started: i64,
     /// When its shutdown was requested, in nanoseconds since 1970. `None` if it should keep running.
-    pub leaves: Option<i64>,
+    pub stop_requested: Option<i64>,
 }
 
 /// Returns the service violations of a settled cluster in which all nodes are ready and active.
 pub fn check(
     history: &[Operation],
-    listed: &Listed,
-    rooms: &[Room],
+    listed: &ServiceListing,
+    capacities: &[FreeCapacity],
     engines: &[Contents],
 ) -> Vec<String> {
-    let mut wrong = acknowledged(history, listed);
-    wrong.extend(outdated(history, listed));
-    wrong.extend(left_over(listed, engines));
-    wrong.extend(falsely_complete(listed, engines));
+    let mut violations = acknowledged(history, listed);
+    violations.extend(outdated(history, listed));
+    violations.extend(left_over(listed, engines));
+    violations.extend(falsely_complete(listed, engines));
     for service in &listed.services {
-        let scene = Scene {
+        let context = ServiceCheck {
             service,
-            places: places(service, &listed.tasks),
-            rooms,
+            slots: slots(service, &listed.tasks),
+            capacities,
             engines,
         };
-        wrong.extend(scene.number_of_places());
-        wrong.extend(scene.places.keys().filter_map(|place| scene.place(place)));
-        wrong.extend(scene.too_many_kept(listed.history));
-        wrong.extend(scene.stuck_update());
+        violations.extend(context.slot_count());
+        violations.extend(context.slots.keys().filter_map(|slot| context.slot(slot)));
+        violations.extend(context.too_many_kept(listed.history));
+        violations.extend(context.stuck_update());
     }
-    wrong
+    violations
 }
 
 /// Reports tasks that started while another task of their slot was running. Valid at any time.
 pub fn overlaps(running: &[Running]) -> Vec<String> {
-    let mut places: BTreeMap<_, Vec<&Running>> = BTreeMap::new();
+    let mut slots: BTreeMap<_, Vec<&Running>> = BTreeMap::new();
     for one in running {
-        places.entry(&one.place).or_default().push(one);
+        slots.entry(&one.slot).or_default().push(one);
     }
-    let mut wrong = Vec::new();
-    for runs in places.values_mut() {
+    let mut violations = Vec::new();
+    for runs in slots.values_mut() {
         runs.sort_by_key(|one| one.started);
         for (older, newer) in runs.iter().zip(runs.iter().skip(1)) {
             let (name, other) = (&newer.name, &older.name);
-            let was_seen = newer.started - older.started > nanos(UNTIL_SEEN);
-            match (newer.leaves, older.leaves) {
-                (None, None) => wrong.push(format!("{name} and {other} are both to run")),
-                (None, Some(since)) if was_seen && newer.started < since + nanos(STOPS_WITHIN) => {
-                    wrong.push(format!("{name} was started while {other} ran"));
+            let was_seen = newer.started - older.started > nanos(OBSERVATION_DELAY);
+            match (newer.stop_requested, older.stop_requested) {
+                (None, None) => violations.push(format!(
+                    "{name} and {other} both have the desired state running"
+                )),
+                (None, Some(since)) if was_seen && newer.started < since + nanos(STOP_TIMEOUT) => {
+                    violations.push(format!("{name} was started while {other} ran"));
                 }
                 _ => {}
             }
         }
     }
-    wrong
+    violations
 }
 
 /// Lists the slots that run two exclusive tasks at once, on any engine, reachable or not. Must hold at every moment.
@@ -213,13 +215,13 @@ pub fn exclusive_overlaps(
         }
     }
     let shared = slots.into_iter().filter(|(_, runs)| runs.len() > 1);
-    let wrong = shared.filter_map(|((_, slot), runs)| {
+    let violations = shared.filter_map(|((_, slot), runs)| {
         let runs = runs.into_iter().filter(|(_, run)| is_exclusive(run));
         let nodes: Vec<_> = runs.map(|(node, _)| node.to_string()).collect();
         (nodes.len() > 1)
             .then(|| format!("{slot} is exclusive and runs on {}", nodes.join(" and ")))
     });
-    wrong.collect()
+    violations.collect()
 }
 
 fn nanos(time: Duration) -> i64 {
@@ -227,66 +229,74 @@ fn nanos(time: Duration) -> i64 {
 }
 
 /// Checks that acknowledged creates and removals have taken effect.
-fn acknowledged(history: &[Operation], listed: &Listed) -> Vec<String> {
-    let creates = asked(history).filter_map(|(create, asked)| match (asked, &create.outcome) {
-        (Asked::Create { .. }, Outcome::Done { made: Some(id) }) => Some((create, id)),
-        _ => None,
-    });
-    let wrong = creates.filter_map(|(create, id)| {
-        let removals = || asked(history).filter(|removal| removes(removal, create, id));
+fn acknowledged(history: &[Operation], listed: &ServiceListing) -> Vec<String> {
+    let creates =
+        service_actions(history).filter_map(|(create, action)| match (action, &create.outcome) {
+            (ServiceAction::Create { .. }, Outcome::Done { made: Some(id) }) => Some((create, id)),
+            _ => None,
+        });
+    let violations = creates.filter_map(|(create, id)| {
+        let removals = || service_actions(history).filter(|removal| removes(removal, create, id));
         let is_listed = listed.services.iter().any(|service| service.id == *id);
         let is_removed = removals().any(|(removal, _)| {
             // A concurrent removal may have preceded the create.
             removal.is_done() && removal.begun > create.ended
         });
         match (is_listed, is_removed) {
-            (true, true) => Some(format!("service {id} was removed and is there")),
+            (true, true) => Some(format!("service {id} was removed but still exists")),
             (false, false) if removals().next().is_none() => {
-                Some(format!("service {id} was made and is not there"))
+                Some(format!("service {id} was created but is missing"))
             }
             _ => None,
         }
     });
-    wrong.collect()
+    violations.collect()
 }
 
-fn asked(history: &[Operation]) -> impl Iterator<Item = (&Operation, &Asked)> {
+fn service_actions(history: &[Operation]) -> impl Iterator<Item = (&Operation, &ServiceAction)> {
     history
         .iter()
         .filter_map(|operation| match &operation.action {
-            Action::Service(asked) => Some((operation, asked)),
+            Action::Service(action) => Some((operation, action)),
             _ => None,
         })
 }
 
 /// Returns true if the request may have removed the service of this create.
-fn removes((removal, asked): &(&Operation, &Asked), create: &Operation, id: &str) -> bool {
-    let is_meant = match asked {
-        Asked::Remove { service } => service == id,
-        Asked::Leave => removal.may_be_done_until() > create.begun,
-        Asked::Create { .. } | Asked::Update { .. } | Asked::Rollback { .. } => false,
+fn removes((removal, action): &(&Operation, &ServiceAction), create: &Operation, id: &str) -> bool {
+    let is_target = match action {
+        ServiceAction::Remove { service } => service == id,
+        ServiceAction::Leave => removal.may_take_effect_until() > create.begun,
+        ServiceAction::Create { .. }
+        | ServiceAction::Update { .. }
+        | ServiceAction::Rollback { .. } => false,
     };
-    is_meant && removal.may_be_done()
+    is_target && removal.may_take_effect()
 }
 
 /// Reports services whose spec is not the last acknowledged one.
-fn outdated(history: &[Operation], listed: &Listed) -> Vec<String> {
-    let is_back = |service: &Service| {
-        let rollbacks = asked(history).filter(|(_, asked)| match asked {
-            Asked::Rollback { service: of } => *of == service.id,
+fn outdated(history: &[Operation], listed: &ServiceListing) -> Vec<String> {
+    let was_rolled_back = |service: &Service| {
+        let rollbacks = service_actions(history).filter(|(_, action)| match action {
+            ServiceAction::Rollback { service: of } => *of == service.id,
             _ => false,
         });
         service.update.starts_with("rollback") || rollbacks.count() > 0
     };
-    let services = listed.services.iter().filter(|service| !is_back(service));
+    let services = listed
+        .services
+        .iter()
+        .filter(|service| !was_rolled_back(service));
     let outdated = services.filter_map(|service| {
         let mark = service.spec.labels.get(MARK)?;
-        let (given, _) = asked(history).find(|(_, asked)| match asked {
-            Asked::Create { mark: its } | Asked::Update { mark: its, .. } => its == mark,
+        let (given, _) = service_actions(history).find(|(_, action)| match action {
+            ServiceAction::Create { mark: its } | ServiceAction::Update { mark: its, .. } => {
+                its == mark
+            }
             _ => false,
         })?;
-        let later = asked(history).find_map(|(update, asked)| match asked {
-            Asked::Update { service: of, mark } => {
+        let later = service_actions(history).find_map(|(update, action)| match action {
+            ServiceAction::Update { service: of, mark } => {
                 let is_later = update.is_done() && update.begun > given.ended;
                 (is_later && *of == service.id).then_some(mark)
             }
@@ -301,35 +311,36 @@ fn outdated(history: &[Operation], listed: &Listed) -> Vec<String> {
 }
 
 /// Reports containers and tasks of removed services, and containers of pruned tasks.
-fn left_over(listed: &Listed, engines: &[Contents]) -> Vec<String> {
+fn left_over(listed: &ServiceListing, engines: &[Contents]) -> Vec<String> {
     let services: BTreeSet<_> = listed.services.iter().map(|service| &service.id).collect();
     let tasks: BTreeSet<_> = listed.tasks.iter().map(|task| &task.id).collect();
     let runs = containers(engines).filter_map(|(node, one)| Some((node, one, one.run.as_ref()?)));
     let left = runs.filter_map(|(node, one, run)| {
         let of = match (services.contains(&run.service), tasks.contains(&run.task)) {
             (false, _) => "a removed service",
-            (true, false) => "a forgotten task",
+            (true, false) => "a pruned task",
             (true, true) => return None,
         };
-        Some(format!("{} on {node} is left of {of}", one.name))
+        Some(format!("{} on {node} is left over from {of}", one.name))
     });
     let orphans = listed.tasks.iter();
     let orphans = orphans.filter(|task| !services.contains(&task.service));
-    let orphans = orphans.map(|task| format!("task {} is left of a removed service", task.id));
+    let orphans =
+        orphans.map(|task| format!("task {} is left over from a removed service", task.id));
     left.chain(orphans).collect()
 }
 
 /// Reports tasks that are marked complete although their engines stopped them.
-fn falsely_complete(listed: &Listed, engines: &[Contents]) -> Vec<String> {
+fn falsely_complete(listed: &ServiceListing, engines: &[Contents]) -> Vec<String> {
     let is_complete = |id: &str| {
         let mut tasks = listed.tasks.iter();
         tasks.any(|task| task.id == id && task.state == TaskState::Complete)
     };
-    let wrong = containers(engines).filter(|(_, one)| {
+    let violations = containers(engines).filter(|(_, one)| {
         let run = one.run.as_ref();
         run.is_some_and(|run| run.was_interrupted && is_complete(&run.task))
     });
-    wrong
+    violations
         .map(|(node, one)| {
             format!(
                 "{} is complete, though the engine of {node} stopped it",
@@ -339,22 +350,22 @@ fn falsely_complete(listed: &Listed, engines: &[Contents]) -> Vec<String> {
         .collect()
 }
 
-type Places<'a> = BTreeMap<&'a str, Vec<&'a Task>>;
+type Slots<'a> = BTreeMap<&'a str, Vec<&'a Task>>;
 
 /// Groups a service's tasks by slot.
-fn places<'a>(service: &Service, tasks: &'a [Task]) -> Places<'a> {
-    let mut places = Places::new();
+fn slots<'a>(service: &Service, tasks: &'a [Task]) -> Slots<'a> {
+    let mut slots = Slots::new();
     for task in tasks.iter().filter(|task| task.service == service.id) {
-        places.entry(&task.place).or_default().push(task);
+        slots.entry(&task.slot).or_default().push(task);
     }
-    places
+    slots
 }
 
 /// A service with the context needed to check its tasks.
-struct Scene<'a> {
+struct ServiceCheck<'a> {
     service: &'a Service,
-    places: Places<'a>,
-    rooms: &'a [Room],
+    slots: Slots<'a>,
+    capacities: &'a [FreeCapacity],
     engines: &'a [Contents],
 }
 
@@ -368,32 +379,32 @@ impl Task {
     }
 }
 
-impl Scene<'_> {
+impl ServiceCheck<'_> {
     fn name(&self) -> &str {
         &self.service.spec.name
     }
 
-    fn number_of_places(&self) -> Option<String> {
+    fn slot_count(&self) -> Option<String> {
         let is_kept = |tasks: &&Vec<&Task>| {
             let mut tasks = tasks.iter();
             tasks.any(|task| task.desired != TaskState::Remove)
         };
-        let kept = self.places.values().filter(is_kept).count() as u64;
+        let kept = self.slots.values().filter(is_kept).count() as u64;
         let wanted = match self.service.spec.mode {
             Mode::Replicated { replicas } => replicas,
             Mode::ReplicatedJob { .. } if self.is_busy_job() => return None,
             Mode::ReplicatedJob { total, .. } => total,
             // A node may have left, or refuse tasks.
-            Mode::Global | Mode::GlobalJob => self.rooms.len() as u64,
+            Mode::Global | Mode::GlobalJob => self.capacities.len() as u64,
         };
         let name = self.name();
-        (kept != wanted).then(|| format!("{name} has {kept} places and wants {wanted}"))
+        (kept != wanted).then(|| format!("{name} has {kept} slots instead of {wanted}"))
     }
 
     /// Returns true if a job is at its concurrency limit, so that its other slots must wait.
     fn is_busy_job(&self) -> bool {
         let live = self
-            .places
+            .slots
             .values()
             .flatten()
             .filter(|task| task.is_live())
@@ -402,12 +413,15 @@ impl Scene<'_> {
     }
 
     /// Returns the violation in one slot, if any.
-    fn place(&self, place: &str) -> Option<String> {
-        let tasks = &self.places[place];
-        let wrong = self.tasks_in(tasks).or_else(|| self.containers_in(tasks))?;
-        let told: Vec<_> = tasks.iter().map(|task| shown(task)).collect();
+    fn slot(&self, slot: &str) -> Option<String> {
+        let tasks = &self.slots[slot];
+        let violations = self.tasks_in(tasks).or_else(|| self.containers_in(tasks))?;
+        let messages: Vec<_> = tasks.iter().map(|task| describe(task)).collect();
         let name = self.name();
-        Some(format!("{name}.{place}: {wrong} ({})", told.join(", ")))
+        Some(format!(
+            "{name}.{slot}: {violations} ({})",
+            messages.join(", ")
+        ))
     }
 
     fn tasks_in(&self, tasks: &[&Task]) -> Option<String> {
@@ -415,72 +429,75 @@ impl Scene<'_> {
         let completed = tasks.iter().filter(|task| task.is_current);
         let completed = completed.filter(|task| task.state == TaskState::Complete);
         if self.service.spec.mode.is_job() && completed.count() > 1 {
-            return Some("the job was done twice".to_owned());
+            return Some("the job completed twice".to_owned());
         }
-        let leaves = tasks
+        let stopping = tasks
             .iter()
             .filter(|task| task.desired > TaskState::Complete);
         let is_stuck = |task: &&&Task| {
             let is_over = task.has_ended() && task.desired != TaskState::Remove;
-            !is_over && task.idle > PATIENCE + STOPS_WITHIN
+            !is_over && task.idle > STUCK_AFTER + STOP_TIMEOUT
         };
-        if let Some(stuck) = leaves.clone().find(is_stuck) {
-            return Some(format!("{} does not go", stuck.id));
+        if let Some(stuck) = stopping.clone().find(is_stuck) {
+            return Some(format!("{} is stuck in shutdown", stuck.id));
         }
         match tasks.iter().rfind(|task| task.is_live()) {
-            Some(task) => self.waits_for_nothing(task, tasks),
-            None if !kept || self.is_given_up(tasks) || self.is_busy_job() => None,
+            Some(task) => self.needless_wait(task, tasks),
+            None if !kept || self.restarts_exhausted(tasks) || self.is_busy_job() => None,
             None => {
                 let idle = tasks.iter().map(|task| task.idle).min()?;
-                (idle > PATIENCE).then(|| "it has no task".to_owned())
+                (idle > STUCK_AFTER).then(|| "it has no task".to_owned())
             }
         }
     }
 
     /// Returns a violation if a live task is needlessly waiting or outdated.
-    fn waits_for_nothing(&self, task: &Task, tasks: &[&Task]) -> Option<String> {
+    fn needless_wait(&self, task: &Task, tasks: &[&Task]) -> Option<String> {
         // An update that is paused or waits for another slot has not reached this one yet.
         let is_over = ["", "completed", "rollback_completed"].contains(&&*self.service.update);
         let has_failed = |task: &&Task| task.is_current && task.has_ended();
         let may_be_old = !is_over || tasks.iter().any(has_failed);
         match task.state {
-            TaskState::Running if !task.is_current && !may_be_old && task.idle > PATIENCE => {
+            TaskState::Running if !task.is_current && !may_be_old && task.idle > STUCK_AFTER => {
                 Some("it runs from an old spec".to_owned())
             }
             TaskState::Running => None,
             // The task may still be in its restart backoff.
-            _ if task.age <= PATIENCE + LONGEST_PAUSE => None,
+            _ if task.age <= STUCK_AFTER + MAX_RESTART_DELAY => None,
             TaskState::Pending if task.error.is_empty() => {
-                Some("it waits and does not say why".to_owned())
+                Some("it is pending without a reason".to_owned())
             }
             TaskState::Pending => {
-                let room = self.rooms.iter().find(|room| self.fits(task, room))?;
-                let (node, why) = (&room.node, &task.error);
-                Some(format!("it waits though {node} has room: {why}"))
+                let capacity = self
+                    .capacities
+                    .iter()
+                    .find(|capacity| self.fits(task, capacity))?;
+                let (node, reason) = (&capacity.node, &task.error);
+                Some(format!("it waits though {node} has capacity: {reason}"))
             }
             state => Some(format!("it stays {state}")),
         }
     }
 
     /// Returns true if the task fits on the node.
-    fn fits(&self, task: &Task, room: &Room) -> bool {
+    fn fits(&self, task: &Task, capacity: &FreeCapacity) -> bool {
         let spec = &self.service.spec;
-        let is_its_place = !spec.mode.is_global() || task.place == room.id;
+        let is_eligible = !spec.mode.is_global() || task.slot == capacity.id;
         // A paused update replaces no further task, so an old one needs capacity for its own spec.
         let (cpu_nanos, ports) = match self.service.update.ends_with("paused") && !task.is_current {
             true => (task.cpu_nanos, &task.ports),
             false => (spec.task.resources.reserved_cpu_nanos, &spec.ports),
         };
         let ports = ports.iter().filter(|port| port.mode == PublishMode::Host);
-        is_its_place
-            && cpu_nanos <= room.cpu_nanos
+        is_eligible
+            && cpu_nanos <= capacity.cpu_nanos
             && ports
                 .map(|port| port.published)
-                .all(|port| !room.ports.contains(&port))
+                .all(|port| !capacity.ports.contains(&port))
     }
 
     /// Returns true if the restart policy allows no further task in the slot.
-    fn is_given_up(&self, tasks: &[&Task]) -> bool {
+    fn restarts_exhausted(&self, tasks: &[&Task]) -> bool {
         let RestartPolicy {
             condition,
             max_attempts,
@@ -506,13 +523,13 @@ impl Scene<'_> {
                 .filter(|(_, one)| one.is_up && is_its(one))
                 .count()
         };
-        let settled = tasks.iter().filter(|task| task.idle > PATIENCE);
+        let settled = tasks.iter().filter(|task| task.idle > STUCK_AFTER);
         let mut settled = settled.map(|task| (task, up(task)));
-        let wrong = settled.find(|(task, up)| match task.state {
+        let violations = settled.find(|(task, up)| match task.state {
             TaskState::Running if task.is_live() => *up != 1,
             _ => *up > 0,
         });
-        wrong.map(|(task, up)| format!("{} runs {up} times", task.id))
+        violations.map(|(task, up)| format!("{} runs {up} times", task.id))
     }
 
     /// Reports slots that exceed the task history limit.
@@ -527,16 +544,13 @@ impl Scene<'_> {
         let is_kept = |task: &&&Task| task.has_ended() && task.desired != TaskState::Remove;
         let count = |tasks: &[&Task]| {
             let kept = tasks.iter().filter(is_kept);
-            kept.filter(|task| task.idle > PATIENCE).count()
+            kept.filter(|task| task.idle > STUCK_AFTER).count()
         };
-        let places = self
-            .places
-            .iter()
-            .map(|(place, tasks)| (place, count(tasks)));
-        let over = places.filter(|(_, count)| *count > limit);
-        over.map(|(place, count)| {
+        let slots = self.slots.iter().map(|(slot, tasks)| (slot, count(tasks)));
+        let over = slots.filter(|(_, count)| *count > limit);
+        over.map(|(slot, count)| {
             let name = self.name();
-            format!("{name}.{place} keeps {count} ended tasks instead of {limit}")
+            format!("{name}.{slot} keeps {count} ended tasks instead of {limit}")
         })
         .collect()
     }
@@ -544,18 +558,18 @@ impl Scene<'_> {
     /// Reports an update that is still in progress although no task is waiting.
     fn stuck_update(&self) -> Option<String> {
         let Service { spec, update, .. } = self.service;
-        let is_under_way = ["updating", "rollback_started"].contains(&update.as_str());
-        let mut tasks = self.places.values().flatten();
+        let is_in_progress = ["updating", "rollback_started"].contains(&update.as_str());
+        let mut tasks = self.slots.values().flatten();
         let pause = spec.update.monitor + spec.update.delay + spec.rollback.monitor;
         let is_quiet = |task: &&Task| {
-            task.idle > PATIENCE + pause && (!task.is_live() || task.state == TaskState::Running)
+            task.idle > STUCK_AFTER + pause && (!task.is_live() || task.state == TaskState::Running)
         };
-        let is_stuck = is_under_way && tasks.all(is_quiet);
+        let is_stuck = is_in_progress && tasks.all(is_quiet);
         is_stuck.then(|| format!("the update of {} is stuck: {update}", spec.name))
     }
 }
 
-fn shown(task: &Task) -> String {
+fn describe(task: &Task) -> String {
     let old = if task.is_current { "" } else { "old " };
     let (id, state, desired) = (&task.id, task.state, task.desired);
     format!("{old}{id} {state}, to be {desired}")

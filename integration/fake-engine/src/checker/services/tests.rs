@@ -4,7 +4,7 @@ use super::*;
 
 /// Parses `tasks` as `SLOT:STATE`. The prefix `old-` marks an outdated spec. Suffixes: `!` no running container, `~`
 /// new, `=why` an error, `-remove` to be pruned. Other finished tasks have the desired state `shutdown`.
-fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<Contents>) {
+fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (ServiceListing, Vec<Contents>) {
     let service = Service {
         id: "api".to_owned(),
         spec: ServiceSpec::parse(&spec.to_string()).expect("a spec"),
@@ -13,7 +13,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
     let mut containers = Vec::new();
     let tasks = tasks.split(", ").filter(|text| !text.is_empty());
     let tasks = tasks.enumerate().map(|(number, text)| {
-        let (place, text) = text.split_once(':').expect("a place");
+        let (slot, text) = text.split_once(':').expect("a slot");
         let (text, error) = text.split_once('=').unwrap_or((text, ""));
         let age = if text.ends_with('~') { 1 } else { 200 };
         let bare = text.trim_end_matches(['~', '!']);
@@ -35,7 +35,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
             starts: 1,
         };
         containers.push(Existing {
-            name: format!("api.{place}.{id}"),
+            name: format!("api.{slot}.{id}"),
             is_up: state == TaskState::Running && !text.ends_with('!'),
             run: Some(run),
             ..Existing::default()
@@ -43,7 +43,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
         Task {
             id,
             service: "api".to_owned(),
-            place: place.to_owned(),
+            slot: slot.to_owned(),
             node: String::new(),
             is_current,
             cpu_nanos: 1_000_000_000,
@@ -59,7 +59,7 @@ fn listed(spec: &serde_json::Value, update: &str, tasks: &str) -> (Listed, Vec<C
             age: Duration::from_secs(age),
         }
     });
-    let listed = Listed {
+    let listed = ServiceListing {
         tasks: tasks.collect(),
         services: vec![service],
         history: 2,
@@ -85,87 +85,90 @@ fn replicated(replicas: u64) -> serde_json::Value {
 
 /// Asserts the violation in a cluster of one node with one free CPU.
 #[track_caller]
-fn says(spec: &serde_json::Value, update: &str, tasks: &str, expected: &str) {
+fn assert_violation(spec: &serde_json::Value, update: &str, tasks: &str, expected: &str) {
     let (listed, engines) = listed(spec, update, tasks);
-    let room = Room {
+    let capacity = FreeCapacity {
         node: "n1".to_owned(),
         id: "n1".to_owned(),
         cpu_nanos: 1_000_000_000,
-        ..Room::default()
+        ..FreeCapacity::default()
     };
-    let wrong = check(&[], &listed, &[room], &engines);
-    let words: Vec<_> = wrong.iter().map(|text| text.split(" (").next()).collect();
+    let violations = check(&[], &listed, &[capacity], &engines);
+    let words: Vec<_> = violations
+        .iter()
+        .map(|text| text.split(" (").next())
+        .collect();
     let expected = Some(expected).filter(|text| !text.is_empty());
     let expected: Vec<_> = expected.into_iter().map(Some).collect();
     assert_eq!(words, expected, "{tasks}");
 }
 
 #[test]
-fn each_place_has_a_task_that_runs_or_says_why_not() {
+fn each_slot_runs_a_task_or_reports_a_reason() {
     let two = replicated(2);
-    says(&two, "", "1:running, 2:running", "");
-    says(&two, "", "1:running", "api has 1 places and wants 2");
-    says(&two, "", "1:running, 2:running!", "api.2: t1 runs 0 times");
-    says(
+    assert_violation(&two, "", "1:running, 2:running", "");
+    assert_violation(&two, "", "1:running", "api has 1 slots instead of 2");
+    assert_violation(&two, "", "1:running, 2:running!", "api.2: t1 runs 0 times");
+    assert_violation(
         &two,
         "",
         "1:running, 2:pending",
-        "api.2: it waits and does not say why",
+        "api.2: it is pending without a reason",
     );
-    says(&two, "", "1:running, 2:pending~", "");
-    says(
+    assert_violation(&two, "", "1:running, 2:pending~", "");
+    assert_violation(
         &two,
         "",
         "1:running, 2:pending=no node fits",
-        "api.2: it waits though n1 has room: no node fits",
+        "api.2: it waits though n1 has capacity: no node fits",
     );
-    says(
+    assert_violation(
         &two,
         "",
         "1:running, 2:preparing",
         "api.2: it stays preparing",
     );
-    says(&two, "", "1:running, 2:failed", "api.2: it has no task");
+    assert_violation(&two, "", "1:running, 2:failed", "api.2: it has no task");
     let mut large = two;
     large["TaskTemplate"]["Resources"]["Reservations"]["NanoCPUs"] = json!(2_000_000_000_u64);
-    says(&large, "", "1:running, 2:pending=no node fits", "");
+    assert_violation(&large, "", "1:running, 2:pending=no node fits", "");
 }
 
 #[test]
-fn a_policy_may_give_a_place_up() {
+fn restart_policy_may_leave_a_slot_empty() {
     let restart = |policy| {
         let mut once = replicated(1);
         once["TaskTemplate"]["RestartPolicy"] = policy;
         once
     };
-    says(&restart(json!({"Condition": "none"})), "", "1:failed", "");
+    assert_violation(&restart(json!({"Condition": "none"})), "", "1:failed", "");
     let on_failure = restart(json!({"Condition": "on-failure"}));
-    says(&on_failure, "", "1:complete", "");
-    says(&on_failure, "", "1:failed", "api.1: it has no task");
+    assert_violation(&on_failure, "", "1:complete", "");
+    assert_violation(&on_failure, "", "1:failed", "api.1: it has no task");
     let twice = restart(json!({"Condition": "any", "MaxAttempts": 1}));
-    says(&twice, "", "1:failed, 1:failed", "");
-    says(&twice, "", "1:failed", "api.1: it has no task");
+    assert_violation(&twice, "", "1:failed, 1:failed", "");
+    assert_violation(&twice, "", "1:failed", "api.1: it has no task");
 }
 
 #[test]
-fn updates_end_and_history_is_short() {
+fn updates_finish_and_history_is_bounded() {
     let one = replicated(1);
-    says(
+    assert_violation(
         &one,
         "completed",
         "1:old-running",
         "api.1: it runs from an old spec",
     );
-    says(&one, "paused", "1:old-running", "");
-    says(
+    assert_violation(&one, "paused", "1:old-running", "");
+    assert_violation(
         &one,
         "updating",
         "1:running",
         "the update of api is stuck: updating",
     );
-    says(&one, "updating", "1:running~", "");
-    says(&one, "", "1:failed, 1:failed, 1:running", "");
-    says(
+    assert_violation(&one, "updating", "1:running~", "");
+    assert_violation(&one, "", "1:failed, 1:failed, 1:running", "");
+    assert_violation(
         &one,
         "",
         "1:failed, 1:failed, 1:failed, 1:running",
@@ -174,37 +177,41 @@ fn updates_end_and_history_is_short() {
 }
 
 #[test]
-fn a_job_is_done_once() {
+fn job_slot_completes_once() {
     let job = json!({
         "Name": "api",
         "Mode": {"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 2}},
         "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}},
     });
-    says(&job, "", "1:complete, 2:complete", "");
-    says(
+    assert_violation(&job, "", "1:complete, 2:complete", "");
+    assert_violation(
         &job,
         "",
         "1:complete, 1:complete, 2:complete",
-        "api.1: the job was done twice",
+        "api.1: the job completed twice",
     );
-    says(&job, "", "1:complete", "api has 1 places and wants 2");
-    says(&job, "", "1:running", "");
+    assert_violation(&job, "", "1:complete", "api has 1 slots instead of 2");
+    assert_violation(&job, "", "1:running", "");
 }
 
 #[test]
 fn one_task_waits_until_the_other_has_stopped() {
     let check = |older: (i64, Option<i64>), newer: (i64, Option<i64>), expected: &str| {
         let second = |number: i64| number * 1_000_000_000;
-        let running = |name: &str, (started, leaves): (i64, Option<i64>)| Running {
-            place: "api.1".to_owned(),
+        let running = |name: &str, (started, stop_requested): (i64, Option<i64>)| Running {
+            slot: "api.1".to_owned(),
             name: name.to_owned(),
             started: second(started),
-            leaves: leaves.map(second),
+            stop_requested: stop_requested.map(second),
         };
-        let wrong = overlaps(&[running("a", older), running("b", newer)]);
-        assert_eq!(wrong.join("; "), expected);
+        let violations = overlaps(&[running("a", older), running("b", newer)]);
+        assert_eq!(violations.join("; "), expected);
     };
-    check((0, None), (90, None), "b and a are both to run");
+    check(
+        (0, None),
+        (90, None),
+        "b and a both have the desired state running",
+    );
     check((0, Some(80)), (90, None), "b was started while a ran");
     // The older task started late, or fails to stop.
     check((89, Some(80)), (90, None), "");
@@ -225,7 +232,7 @@ fn an_exclusive_slot_runs_one_task() {
 }
 
 #[test]
-fn what_was_removed_is_gone() {
+fn service_exists_until_removed() {
     let operation = |begun, action, made: Option<&str>| Operation {
         begun,
         ended: begun + 1,
@@ -235,40 +242,40 @@ fn what_was_removed_is_gone() {
         },
     };
     let mark = || "a".to_owned();
-    let create = || operation(1, Asked::Create { mark: mark() }, Some("api"));
+    let create = || operation(1, ServiceAction::Create { mark: mark() }, Some("api"));
     let service = || "api".to_owned();
     let check = |history: &[Operation], is_there: bool, expected: &str| {
         let (mut listed, _) = listed(&replicated(0), "", "");
         listed.services.retain(|_| is_there);
-        let wrong = check(history, &listed, &[], &[]);
-        assert_eq!(wrong.join("; "), expected);
+        let violations = check(history, &listed, &[], &[]);
+        assert_eq!(violations.join("; "), expected);
     };
     check(&[create()], true, "");
-    check(&[create()], false, "service api was made and is not there");
-    let removal = || operation(3, Asked::Remove { service: service() }, None);
+    check(&[create()], false, "service api was created but is missing");
+    let removal = || operation(3, ServiceAction::Remove { service: service() }, None);
     check(&[create(), removal()], false, "");
     check(
         &[create(), removal()],
         true,
-        "service api was removed and is there",
+        "service api was removed but still exists",
     );
-    let leave = |begun| operation(begun, Asked::Leave, None);
+    let leave = |begun| operation(begun, ServiceAction::Leave, None);
     check(&[leave(0), create()], true, "");
     check(&[create(), leave(5)], false, "");
 }
 
 #[test]
-fn an_old_task_of_a_paused_update_needs_room_for_its_own_spec() {
+fn old_task_of_a_paused_update_is_sized_by_its_own_spec() {
     // The service's spec reserves two halves of a CPU.
     let is_wrong = |update, own_halves: u64, free_halves: u64| {
         let (mut listed, engines) = listed(&replicated(1), update, "1:old-pending=no node fits");
         listed.tasks[0].cpu_nanos = own_halves * 500_000_000;
-        let room = Room {
+        let capacity = FreeCapacity {
             cpu_nanos: free_halves * 500_000_000,
-            ..Room::default()
+            ..FreeCapacity::default()
         };
-        let wrong = check(&[], &listed, &[room], &engines);
-        wrong.iter().any(|text| text.contains("has room"))
+        let violations = check(&[], &listed, &[capacity], &engines);
+        violations.iter().any(|text| text.contains("has capacity"))
     };
     assert!(!is_wrong("paused", 3, 2));
     assert!(is_wrong("paused", 1, 1));
