@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_runtime::clock;
+use futures_util::future::LocalBoxFuture;
 use http::Method;
 use jiff::Timestamp;
 use serde_json::Value;
@@ -44,7 +45,11 @@ pub struct Exposed {
 
 impl Exposed {
     /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the service `api`.
-    pub async fn start() -> Result<Self, String> {
+    pub fn start() -> LocalBoxFuture<'static, Result<Self, String>> {
+        Box::pin(Self::start_cluster())
+    }
+
+    async fn start_cluster() -> Result<Self, String> {
         let _clock = clock::simulate(start_time(), 0);
         let world = World::new(WorldConfig {
             seed: 1,
@@ -68,7 +73,11 @@ impl Exposed {
     }
 
     /// Sends bytes on a new connection, reads briefly and disconnects. Fails if the manager panics or stops responding.
-    pub async fn send(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub fn send<'a>(&'a mut self, bytes: &'a [u8]) -> LocalBoxFuture<'a, Result<(), String>> {
+        Box::pin(self.send_and_ping(bytes))
+    }
+
+    async fn send_and_ping(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.inputs += 1;
         let _clock = clock::simulate(self.now, self.inputs);
         let mut end = self.client.world.connect("fuzzer").ok_or("nobody serves")?;
