@@ -2,10 +2,14 @@
 //!
 //! A volume holds a single string, which is archived as the file `data` in the volume's directory.
 
+use std::io;
+
 use bytes::Bytes;
+use tar::{Builder, EntryType, Header};
 
 use crate::{ApiError, Engine};
 
+/// The size of a tar block.
 const BLOCK: usize = 512;
 
 impl Engine {
@@ -38,11 +42,8 @@ impl Engine {
             (404, reason)
         };
         let data = volume.ok_or_else(missing)?.data.as_bytes();
-        let name = path.trim_matches('/');
-        let mut archive = header(&format!("{name}/"), b'5', 0);
-        archive.extend(header(&format!("{name}/data"), b'0', data.len()));
-        archive.extend(data);
-        archive.resize(archive.len().next_multiple_of(BLOCK) + 2 * BLOCK, 0);
+        let archive =
+            pack(path.trim_matches('/'), data).map_err(|error| (500, error.to_string()))?;
         Ok(archive.into())
     }
 
@@ -50,13 +51,11 @@ impl Engine {
     pub(super) fn write_archive(&self, container: &str, archive: &[u8]) -> Result<(), ApiError> {
         let damaged = || (400, "archive/tar: invalid tar header".to_owned());
         let header = archive.get(BLOCK..2 * BLOCK).ok_or_else(damaged)?;
-        let field = |range: std::ops::Range<usize>| {
-            let text = std::str::from_utf8(&header[range]).unwrap_or_default();
-            text.trim_end_matches('\0').to_owned()
-        };
-        let name = field(0..100);
+        let header = Header::from_byte_slice(header);
+        let name = String::from_utf8_lossy(&header.path_bytes()).into_owned();
         let target = format!("/{}", name.strip_suffix("/data").ok_or_else(damaged)?);
-        let size = usize::from_str_radix(&field(124..136), 8).map_err(|_| damaged())?;
+        let size = header.entry_size().map_err(|_| damaged())?;
+        let size = usize::try_from(size).map_err(|_| damaged())?;
         let data = archive.get(2 * BLOCK..2 * BLOCK + size);
         let data = String::from_utf8_lossy(data.ok_or_else(damaged)?).into_owned();
         let mut state = self.lock();
@@ -70,26 +69,20 @@ impl Engine {
     }
 }
 
-fn header(name: &str, kind: u8, size: usize) -> Vec<u8> {
-    let mut header = vec![0; BLOCK];
-    let size = format!("{size:011o}");
-    let fields = [
-        (0, name),
-        (100, "0000644"),
-        (108, "0000000"),
-        (116, "0000000"),
-        (124, &size),
-        (136, "00000000000"),
-        (148, "        "),
-        (257, "ustar"),
-        (263, "00"),
-    ];
-    for (at, text) in fields {
-        header[at..at + text.len()].copy_from_slice(text.as_bytes());
+/// Returns a tar archive of `directory` with the single file `data`.
+fn pack(directory: &str, data: &[u8]) -> io::Result<Vec<u8>> {
+    let mut archive = Builder::new(Vec::new());
+    for (name, kind, contents) in [
+        ("", EntryType::Directory, &[][..]),
+        ("data", EntryType::Regular, data),
+    ] {
+        let mut header = Header::new_ustar();
+        header.set_entry_type(kind);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(contents.len() as u64);
+        archive.append_data(&mut header, format!("{directory}/{name}"), contents)?;
     }
-    header[156] = kind;
-    let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-    let sum = format!("{sum:06o}\0");
-    header[148..155].copy_from_slice(sum.as_bytes());
-    header
+    archive.into_inner()
 }
