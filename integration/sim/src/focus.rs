@@ -1,7 +1,8 @@
-//! Focused worlds: clients keep to one kind of object, and two kinds of fault are frequent. A bug that needs several operations
-//! on one object and several faults in a row is much more likely in them.
+//! Focused worlds: clients keep to one kind of object, and two kinds of fault are frequent. A bug that needs several
+//! operations on one object and several faults in a row is much more likely in them.
 //!
-//! **Invariant**: a focus changes only probabilities. Whatever happens under it could happen to an ordinary seed's objects too.
+//! **Invariant**: a focus changes only probabilities. Whatever happens under it could happen to an ordinary seed's
+//! objects too.
 
 use std::ops::Range;
 

@@ -44,7 +44,8 @@ pub struct Exposed {
 }
 
 impl Exposed {
-    /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the service `api`.
+    /// Starts a manager with the network `front`, the volume `data`, the container `web`, the secret `key` and the
+    /// service `api`.
     pub fn start() -> LocalBoxFuture<'static, Result<Self, String>> {
         Box::pin(Self::start_cluster())
     }

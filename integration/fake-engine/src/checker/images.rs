@@ -85,8 +85,8 @@ mod tests {
     use crate::checker::{Existing, Outcome, With};
 
     /// `history`: `tag it a`, `remove it`, `run web it`; `?` marks a missing response and `&` joins concurrent
-    /// requests. `made`: the image of `web`.
-    fn check_that(history: &str, made: &str, expected: &str) {
+    /// requests. `image`: the image of `web`.
+    fn check_that(history: &str, image: &str, expected: &str) {
         let mut order = 0;
         let mut operations = Vec::new();
         for together in history.split(", ") {
@@ -129,7 +129,7 @@ mod tests {
         let web = Existing {
             id: "1".to_owned(),
             name: "web".to_owned(),
-            image: made.to_owned(),
+            image: image.to_owned(),
             ..Existing::default()
         };
         let contents = Contents {

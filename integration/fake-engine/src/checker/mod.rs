@@ -478,8 +478,8 @@ fn short(id: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// `history`: `create web=1`, `remove 1`, `rename 1 site`, each followed by `!` if refused, `?` if unknown or `5` for a
-    /// server's error; `placements` and `engines`: `web=1@n1`, with `web=-@n1` for a reservation.
+    /// `history`: `create web=1`, `remove 1`, `rename 1 site`, each followed by `!` if refused, `?` if unknown or `5`
+    /// for a server's error; `placements` and `engines`: `web=1@n1`, with `web=-@n1` for a reservation.
     fn verdict(history: &str, placements: &str, engines: &str) -> String {
         let mut order = 0;
         let operations: Vec<_> = history
@@ -534,8 +534,8 @@ mod tests {
         };
         let words: Vec<_> = text.split(' ').collect();
         let (action, made) = match words.as_slice() {
-            ["create", made] | ["run", made] => {
-                let (name, id) = made.split_once('=').expect("name=id");
+            ["create", spec] | ["run", spec] => {
+                let (name, id) = spec.split_once('=').expect("name=id");
                 let action = Action::Create {
                     name: Some(name.to_owned()),
                     auto_remove: words[0] == "run",

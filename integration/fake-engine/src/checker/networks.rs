@@ -80,8 +80,8 @@ fn acknowledged(
         let is_removal = |operation: &&Operation| matches!(&operation.action, Action::Network(NetworkAction::Remove { network }) if network == id);
         let removals = || history.iter().filter(is_removal);
         let mut having = engines.iter().filter(|engine| {
-            let mut made = engine.networks.iter();
-            made.any(|network| network.id == *id)
+            let mut networks = engine.networks.iter();
+            networks.any(|network| network.id == *id)
         });
         let is_known = known.iter().any(|network| network.id == *id);
         let label = format!("network {name} ({})", short(id));
@@ -252,7 +252,7 @@ mod tests {
                 },
             }
         });
-        let made = |text: &str| {
+        let parse_network = |text: &str| {
             let (name, id) = text.split_once('=').expect("name=id");
             EngineNetwork {
                 id: id.to_owned(),
@@ -263,7 +263,7 @@ mod tests {
         };
         let records = known.split_whitespace().map(|text| {
             let (network, node) = text.split_once('@').expect("@node");
-            let EngineNetwork { id, name, .. } = made(network);
+            let EngineNetwork { id, name, .. } = parse_network(network);
             let node = Some(node.to_owned()).filter(|node| node != "-");
             NetworkRecord { id, name, node }
         });
@@ -301,7 +301,7 @@ mod tests {
                 Contents {
                     node: node.to_owned(),
                     containers: members.collect(),
-                    networks: networks.into_iter().map(made).collect(),
+                    networks: networks.into_iter().map(parse_network).collect(),
                     ..Contents::default()
                 }
             });

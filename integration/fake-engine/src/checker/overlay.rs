@@ -165,7 +165,7 @@ mod tests {
                     peers: peers.split(',').map(str::to_owned).collect(),
                 }
             });
-            let made = networks::EngineNetwork {
+            let overlay = networks::EngineNetwork {
                 id: network(),
                 name: "ov".to_owned(),
                 is_managed: true,
@@ -180,7 +180,7 @@ mod tests {
                 .collect();
             Contents {
                 node: node.to_owned(),
-                networks: members.first().map(|_| made).into_iter().collect(),
+                networks: members.first().map(|_| overlay).into_iter().collect(),
                 members,
                 switches: switch.into_iter().collect(),
                 ..Contents::default()

@@ -123,9 +123,9 @@ fn may_be_requested(history: &[Operation], wanted: &str) -> bool {
     })
 }
 
-/// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before its record
-/// goes. If a late create brings it back in between, the record stays, and clients can list, mount and remove the volume.
-/// The removal must lie between the last confirmation of the record and the creation of this volume.
+/// Returns true if the node's volume has a record that outlasted a client's removal. The engine removes a volume before
+/// its record goes. If a late create brings it back in between, the record stays, and clients can list, mount and
+/// remove the volume. The removal must lie between the last confirmation of the record and the creation of this volume.
 fn took_over_record(
     history: &[Operation],
     known: &[VolumeRecord],

@@ -1,7 +1,7 @@
-//! A host that is reached by ssh. The manager gets its connection at once, from a local process, and learns only later that
-//! the host is silent or that its engine is gone.
+//! A host that is reached by ssh. The manager gets its connection at once, from a local process, and learns only later
+//! that the host is silent or that its engine is gone.
 //!
-//! **Invariant**: sshd answers whenever the host can be reached, whatever the state of the engine.
+//! **Invariant**: sshd responds whenever the host can be reached, whatever the state of the engine.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

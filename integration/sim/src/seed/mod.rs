@@ -35,8 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time within which a starting manager must serve.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary seed
-/// rarely meets are much more frequent in them.
+/// Seeds from here on have more clients and operations, and their faults come closer together. Races that an ordinary
+/// seed rarely meets are much more frequent in them.
 const FIRST_DENSE_SEED: u64 = 1_000_000_000_000;
 
 /// The result of one seed.
@@ -588,8 +588,8 @@ impl SeedRun {
         }
     }
 
-    /// Tasks that exit again and again always have a step in progress. So their exits are postponed, and the world is checked
-    /// once nothing has changed for a moment.
+    /// Tasks that exit again and again always have a step in progress. So their exits are postponed, and the world is
+    /// checked once nothing has changed for a moment.
     async fn violations_when_idle(&self) -> Vec<String> {
         let world = &self.world;
         world.hosts.iter().for_each(|host| host.freeze(true));
@@ -637,7 +637,8 @@ impl SeedRun {
         tokio::time::sleep(CLEANUP_TIME).await;
     }
 
-    /// Returns a superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node can take a new one.
+    /// Returns a superseded volume as `node/name`, if every node has one of this name. Until one is removed, no node
+    /// can take a new one.
     fn superseded_holder(&self, name: &str) -> Option<String> {
         let seen = self.world.seen();
         let is_everywhere = seen

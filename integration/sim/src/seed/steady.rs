@@ -1,6 +1,7 @@
 //! A world with a steady workload that no client touches, and faults that must not restart any of it.
 //!
-//! **Invariant**: the only fault that justifies a restart is the loss of one host, and each fault is shown to take effect.
+//! **Invariant**: the only fault that justifies a restart is the loss of one host, and each fault is shown to take
+//! effect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +36,8 @@ pub(super) struct Steady {
 }
 
 impl Steady {
-    /// Deploys the workload and injects two or three faults, one after the other. In every third world a host is lost too.
+    /// Deploys the workload and injects two or three faults, one after the other. In every third world a host is lost
+    /// too.
     pub(super) async fn execute(mut self) {
         let world = Arc::clone(&self.client.world);
         let running = match self.deploy().await {

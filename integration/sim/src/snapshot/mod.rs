@@ -45,8 +45,8 @@ impl World {
         violations
     }
 
-    /// Returns the history without the creates that ended after a node was first down. If all nodes with the right image are down, a
-    /// tag resolves to the image that the other nodes have.
+    /// Returns the history without the creates that ended after a node was first down. If all nodes with the right
+    /// image are down, a tag resolves to the image that the other nodes have.
     fn before_loss(&self, mut history: Vec<Operation>) -> Vec<Operation> {
         let first_down = self.first_down().unwrap_or(u64::MAX);
         history

@@ -112,8 +112,8 @@ impl World {
         running.collect()
     }
 
-    /// Returns true if the task's service has been exclusive ever since the task was created. Removing a node by force gives up
-    /// its tasks, so those do not count.
+    /// Returns true if the task's service has been exclusive ever since the task was created. Removing a node by force
+    /// gives up its tasks, so those do not count.
     pub(crate) fn is_exclusive_run(&self, now: &Cluster, run: &Run) -> bool {
         let service = run.service.parse().ok().and_then(|id| now.service(id));
         let (Some(service), Ok(id)) = (service, run.task.parse::<TaskId>()) else {

@@ -198,7 +198,8 @@ pub fn overlaps(running: &[Running]) -> Vec<String> {
 
 /// Lists the slots that run two exclusive tasks at once, on any engine, reachable or not. Must hold at every moment.
 ///
-/// A second start of a container is not the start of a task: it takes a duplicate request that arrives after the task's end.
+/// A second start of a container is not the start of a task: it takes a duplicate request that arrives after the task's
+/// end.
 pub fn exclusive_overlaps(
     engines: &[Contents],
     is_exclusive: impl Fn(&Run) -> bool,
