@@ -1,11 +1,13 @@
-//! One engine that only pretends: its containers, networks, volumes and images, and their events, in the words of a real
-//! 28.5.2 engine. No sockets, no waiting, nothing runs in its containers. The integration tests hold it against a real one.
+//! An in-memory Docker Engine, and the [`checker`] of cluster invariants.
 //!
-//! **Invariant**: a change and its events become visible together, and event times never go back.
+//! [`Engine`] models containers, networks, volumes, images and events, and responds like Docker Engine 28.5.2. It opens
+//! no sockets, never waits and runs no processes. The simulation calls it in memory; the integration tests serve it on
+//! sockets and compare it with a real engine.
+//!
+//! **Invariant**: a change and its events become visible atomically, and event times are monotonic.
 
 pub mod checker;
 
-mod answer;
 mod archives;
 mod containers;
 mod health;
@@ -13,7 +15,8 @@ mod images;
 mod journal;
 mod networks;
 mod ports;
-mod shapes;
+mod render;
+mod routes;
 mod switches;
 #[cfg(test)]
 mod tests;
@@ -26,56 +29,56 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-pub use answer::{Asked, Said, error, unversioned};
-pub use containers::{Made, Phase};
+pub use containers::{Container, Phase};
 pub use images::Image;
-pub use networks::{Joined, Network};
+pub use networks::{Attachment, Network};
 pub use ports::Bound;
-pub use shapes::Identity;
+pub use render::Identity;
+pub use routes::{Asked, Said, error, unversioned};
 pub use volumes::{Mount, Volume};
 
 use flotilla_runtime::clock;
 
 use containers::Waiter;
-use shapes::Counts;
+use render::Counts;
 
-/// As many events as a real engine remembers.
-const REMEMBERED: usize = 256;
-/// A follower of events that is so far behind is let go.
-const FOLLOWER_BACKLOG: usize = 65_536;
-/// The ids of what is no container are counted from here.
-const OTHERS: u64 = 1 << 40;
+/// The number of past events that a real engine buffers.
+const EVENT_BUFFER_SIZE: usize = 256;
+/// An event subscriber that lags by this many events is dropped.
+const SUBSCRIBER_BACKLOG: usize = 65_536;
+/// The first sequence number for network, volume and image IDs.
+const FIRST_OBJECT_ID: u64 = 1 << 40;
 
-/// Why a request is refused: status and message.
-pub type Refused = (u16, String);
+/// The status and message of an error response.
+pub type ApiError = (u16, String);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Tells the engine from others.
+    /// The engine's unique number.
     engine: u64,
-    containers: BTreeMap<String, Made>,
-    /// By the time of their making; times of one engine differ.
+    containers: BTreeMap<String, Container>,
+    /// Container IDs by creation time, which is unique within an engine.
     order: BTreeMap<i64, String>,
     names: BTreeMap<String, String>,
-    /// Those whose removal has begun and takes its time.
+    /// The containers whose removal is in progress.
     removing: BTreeSet<String>,
     next: u64,
-    /// By id.
+    /// By ID.
     networks: BTreeMap<String, Network>,
     /// By name.
     volumes: BTreeMap<String, Volume>,
-    /// By id.
+    /// By ID.
     images: BTreeMap<String, Image>,
-    /// How many networks, volumes and images got an id here.
-    others: u64,
+    /// The number of network, volume and image IDs generated.
+    object_ids: u64,
     last: i64,
-    remembered: VecDeque<(i64, Bytes)>,
-    followers: Vec<mpsc::Sender<Bytes>>,
+    buffered_events: VecDeque<(i64, Bytes)>,
+    subscribers: Vec<mpsc::Sender<Bytes>>,
     waiters: Vec<Waiter>,
     journal: Option<journal::Journal>,
 }
 
-/// An engine that only pretends.
+/// An in-memory Docker Engine.
 #[derive(Debug)]
 pub struct Engine {
     identity: Identity,
@@ -83,7 +86,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine with that many running containers: five to a compose project if they are labelled.
+    /// Creates an engine with `containers` running containers. If `labelled`, every five form a Compose project.
     pub fn new(identity: Identity, containers: usize, labelled: bool) -> Self {
         let number = identity.number;
         let begin = now() - 3_600_000_000_000;
@@ -95,10 +98,10 @@ impl Engine {
         let busybox = Image::busybox();
         state.images.insert(busybox.id.clone(), busybox);
         state.add_predefined(begin);
-        let bridge = Joined {
+        let bridge = Attachment {
             name: "bridge".to_owned(),
-            id: shapes::network_ids(number)[2].clone(),
-            ..Joined::default()
+            id: render::network_ids(number)[2].clone(),
+            ..Attachment::default()
         };
         for index in 0..containers as u64 {
             let global = number * containers as u64 + index;
@@ -113,16 +116,16 @@ impl Engine {
             } else {
                 Vec::new()
             };
-            // One a tenth of a second, so that several share a second and none share an instant.
+            // Creation times are 100 ms apart, so that several share a second but none are equal.
             let at = begin + (global as i64 % 30_000) * 100_000_000 + index as i64;
-            state.insert(Made {
+            state.insert(Container {
                 number: global,
                 name: format!("c{global}"),
                 labels,
                 phase: Phase::Running,
                 started: Some(at + 50_000_000),
                 networks: vec![bridge.clone()],
-                ..Made::plain(shapes::id(number, index), at)
+                ..Container::plain(render::id(number, index), at)
             });
         }
         Self {
@@ -131,25 +134,25 @@ impl Engine {
         }
     }
 
-    /// The node's name.
+    /// Returns the node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.identity.name
     }
 
-    /// Its containers, by id.
+    /// Returns all containers, sorted by ID.
     #[must_use]
-    pub fn containers(&self) -> Vec<Made> {
+    pub fn containers(&self) -> Vec<Container> {
         self.lock().containers.values().cloned().collect()
     }
 
-    /// The full ids of its containers, in order.
+    /// Returns the full IDs of all containers, sorted.
     #[must_use]
     pub fn ids(&self) -> Vec<String> {
         self.lock().containers.keys().cloned().collect()
     }
 
-    /// Tells an event of a container that changes nothing, with one attribute to know it by.
+    /// Emits a container event with one identifying attribute, without changing any state.
     pub fn tell(&self, id: &str, action: &str, attribute: (&str, &str)) {
         self.lock().container_event(id, action, &[attribute]);
     }
@@ -160,7 +163,7 @@ impl Engine {
             state
                 .containers
                 .values()
-                .filter(|made| made.phase == phase)
+                .filter(|container| container.phase == phase)
                 .count()
         };
         let counts = Counts {
@@ -169,51 +172,51 @@ impl Engine {
             paused: count(Phase::Paused),
         };
         drop(state);
-        shapes::info(&self.identity, counts, now())
+        render::info(&self.identity, counts, now())
     }
 
-    /// The engine was killed and is back: what ran has ended, and nobody was told.
+    /// Simulates a crash and restart: running containers exit without events, and event streams close.
     pub fn restart(&self) {
         let mut state = self.lock();
-        state.remembered.clear();
-        state.followers.clear();
+        state.buffered_events.clear();
+        state.subscribers.clear();
         state.end_all(137);
     }
 
-    /// The engine stops its containers in order to shut down, and their programs exit with 0 on SIGTERM.
+    /// Stops all containers as in a graceful shutdown, in which they exit with 0 on SIGTERM.
     pub fn stop_all(&self) {
         self.lock().end_all(0);
     }
 
     /// Returns true if an event stream is open.
-    pub fn has_followers(&self) -> bool {
-        self.lock().followers.iter().any(|one| !one.is_closed())
+    pub fn has_subscribers(&self) -> bool {
+        self.lock().subscribers.iter().any(|one| !one.is_closed())
     }
 
-    /// All who follow its events lose their stream.
-    pub fn drop_followers(&self) {
-        self.lock().followers.clear();
+    /// Closes all event streams.
+    pub fn drop_subscribers(&self) {
+        self.lock().subscribers.clear();
     }
 
-    /// The events remembered since `since`.
-    fn remembered(&self, since: Option<i64>) -> Vec<u8> {
+    /// Returns the buffered events from `since` on.
+    fn buffered_events(&self, since: Option<i64>) -> Vec<u8> {
         let state = self.lock();
         let since = since.unwrap_or_default();
-        let lines = state.remembered.iter().filter(|(at, _)| *at >= since);
+        let lines = state.buffered_events.iter().filter(|(at, _)| *at >= since);
         lines.flat_map(|(_, line)| line.to_vec()).collect()
     }
 
-    /// The events remembered since `since` (nanoseconds since 1970), then those to come.
-    fn follow(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
+    /// Streams the buffered events from `since` (nanoseconds since 1970) on, followed by new ones.
+    fn subscribe(&self, since: Option<i64>) -> mpsc::Receiver<Bytes> {
         let mut state = self.lock();
-        let (sender, receiver) = mpsc::channel(FOLLOWER_BACKLOG);
+        let (sender, receiver) = mpsc::channel(SUBSCRIBER_BACKLOG);
         if let Some(since) = since {
-            for (_, line) in state.remembered.iter().filter(|(at, _)| *at >= since) {
-                // The channel holds more than are remembered.
+            for (_, line) in state.buffered_events.iter().filter(|(at, _)| *at >= since) {
+                // The channel is larger than the event buffer.
                 drop(sender.try_send(line.clone()));
             }
         }
-        state.followers.push(sender);
+        state.subscribers.push(sender);
         receiver
     }
 
@@ -223,21 +226,21 @@ impl Engine {
 }
 
 impl State {
-    /// An id for what is no container.
+    /// Generates an ID for a network, volume or image.
     fn fresh_id(&mut self) -> String {
-        self.others += 1;
-        shapes::id(self.engine, OTHERS + self.others)
+        self.object_ids += 1;
+        render::id(self.engine, FIRST_OBJECT_ID + self.object_ids)
     }
 
     fn event(&mut self, kind: &str, action: &str, actor: &str, attributes: &[(&str, &str)]) {
         let at = self.tick();
-        let line = Bytes::from(shapes::event(kind, action, actor, attributes, at));
-        if self.remembered.len() == REMEMBERED {
-            self.remembered.pop_front();
+        let line = Bytes::from(render::event(kind, action, actor, attributes, at));
+        if self.buffered_events.len() == EVENT_BUFFER_SIZE {
+            self.buffered_events.pop_front();
         }
-        self.remembered.push_back((at, line.clone()));
-        self.followers
-            .retain(|follower| follower.try_send(line.clone()).is_ok());
+        self.buffered_events.push_back((at, line.clone()));
+        self.subscribers
+            .retain(|subscriber| subscriber.try_send(line.clone()).is_ok());
     }
 
     fn tick(&mut self) -> i64 {
@@ -254,7 +257,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// The members of an object of texts.
+/// Returns the entries of a JSON object of strings.
 fn pairs(value: &Value) -> Vec<(String, String)> {
     let members = value.as_object().into_iter().flatten();
     members

@@ -1,12 +1,12 @@
-//! The volumes of a simulated engine.
+//! Volumes and mounts.
 //!
-//! **Invariant**: a volume is there as long as a container has it, running or not.
+//! **Invariant**: a volume exists as long as any container, running or not, mounts it.
 
 use serde_json::Value;
 
-use crate::{Engine, Made, Refused, State, pairs, shapes, text};
+use crate::{ApiError, Container, Engine, State, pairs, render, text};
 
-/// The label of volumes that nobody gave a name.
+/// The label of anonymous volumes.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
 /// A volume.
@@ -14,16 +14,16 @@ const ANONYMOUS: &str = "com.docker.volume.anonymous";
 pub struct Volume {
     /// Its name.
     pub name: String,
-    /// Its labels; nothing if none were given.
+    /// Its labels, or `None` if the request had none.
     pub labels: Option<Vec<(String, String)>>,
     pub(super) options: Option<Vec<(String, String)>>,
-    /// What it holds.
+    /// Its contents.
     pub data: String,
-    /// Set once a container has run with it. Every container writes something.
+    /// True once a container has run with it. Every container writes something.
     pub was_used: bool,
-    /// Set once a container that mounts it has been renamed.
+    /// True once a container that mounts it has been renamed.
     pub has_renamed_user: bool,
-    /// When it was made, in nanoseconds since 1970: another one of its name has another time.
+    /// The creation time in nanoseconds since 1970, which distinguishes volumes that reuse a name.
     pub created_nanos: i64,
 }
 
@@ -32,14 +32,14 @@ pub struct Volume {
 pub struct Mount {
     /// The volume's name.
     pub volume: String,
-    /// Where the container has it.
+    /// The path in the container.
     pub(super) target: String,
-    /// Set unless the engine made up its name.
+    /// False if the engine generated the name.
     pub(super) is_named: bool,
 }
 
 impl Engine {
-    /// Its volumes.
+    /// Returns all volumes.
     #[must_use]
     pub fn volumes(&self) -> Vec<Volume> {
         self.lock().volumes.values().cloned().collect()
@@ -47,30 +47,30 @@ impl Engine {
 
     pub(super) fn list_volumes(&self) -> String {
         let state = self.lock();
-        let items: Vec<_> = state.volumes.values().map(shapes::volume).collect();
+        let items: Vec<_> = state.volumes.values().map(render::volume).collect();
         format!("{{\"Volumes\":[{}],\"Warnings\":null}}\n", items.join(","))
     }
 
-    /// The response to `GET /system/df?type=volume`.
+    /// Returns the response to `GET /system/df?type=volume`.
     pub(super) fn volume_usage(&self) -> String {
         let state = self.lock();
         let measured = state.volumes.values().map(|volume| {
             let size = volume.data.len() + usize::from(volume.was_used);
             let users = state.users(&volume.name).count();
             let usage = format!(r#"{{"UsageData":{{"RefCount":{users},"Size":{size}}},"#);
-            shapes::volume(volume).replacen('{', &usage, 1)
+            render::volume(volume).replacen('{', &usage, 1)
         });
         let items: Vec<_> = measured.collect();
         format!("{{\"Volumes\":[{}]}}\n", items.join(","))
     }
 
-    pub(super) fn inspect_volume(&self, name: &str) -> Result<String, Refused> {
+    pub(super) fn inspect_volume(&self, name: &str) -> Result<String, ApiError> {
         let state = self.lock();
         let volume = state.volumes.get(name).ok_or_else(|| missing(name))?;
-        Ok(shapes::volume(volume))
+        Ok(render::volume(volume))
     }
 
-    /// Makes a volume, or says what there is under that name.
+    /// Creates a volume, or returns the existing one with that name.
     pub(super) fn create_volume(&self, body: &Value) -> String {
         let mut state = self.lock();
         let given = |value: &Value| value.is_object().then(|| pairs(value));
@@ -80,29 +80,29 @@ impl Engine {
             options: given(&body["DriverOpts"]),
             ..Volume::default()
         };
-        let name = state.have_volume(wanted);
-        shapes::volume(&state.volumes[&name])
+        let name = state.ensure_volume(wanted);
+        render::volume(&state.volumes[&name])
     }
 
-    pub(super) fn remove_volume(&self, name: &str, force: bool) -> Result<(), Refused> {
+    pub(super) fn remove_volume(&self, name: &str, force: bool) -> Result<(), ApiError> {
         let mut state = self.lock();
         if !state.volumes.contains_key(name) {
             return if force { Ok(()) } else { Err(missing(name)) };
         }
-        let users = state.users(name).map(|made| made.id.clone());
+        let users = state.users(name).map(|container| container.id.clone());
         let users: Vec<_> = users.collect();
         if !users.is_empty() {
             let users = users.join(", ");
-            let why = format!("remove {name}: volume is in use - [{users}]");
-            return Err((409, why));
+            let reason = format!("remove {name}: volume is in use - [{users}]");
+            return Err((409, reason));
         }
-        state.take_volume(name);
+        state.destroy_volume(name);
         Ok(())
     }
 }
 
 impl State {
-    /// Makes what a new container mounts and is not there.
+    /// Returns the mounts of a create request, creating missing volumes.
     pub(super) fn mount(&mut self, body: &Value) -> Vec<Mount> {
         let host = &body["HostConfig"];
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -122,26 +122,26 @@ impl State {
         let targets = body["Volumes"].as_object().into_iter().flatten();
         let named = binds.chain(mounts).map(|mount| (mount, true));
         let unnamed = targets.map(|(target, _)| ((String::new(), target.clone(), None), false));
-        let mut made = Vec::new();
+        let mut mounted = Vec::new();
         for ((name, target, labels), is_named) in named.chain(unnamed) {
             let wanted = Volume {
                 name,
                 labels,
                 ..Volume::default()
             };
-            made.push(Mount {
-                volume: self.have_volume(wanted),
+            mounted.push(Mount {
+                volume: self.ensure_volume(wanted),
                 target,
                 is_named,
             });
         }
-        made
+        mounted
     }
 
-    /// Tells that a container's volumes were mounted, or are so no more.
+    /// Emits a mount or unmount event for each volume of a container.
     pub(super) fn mount_events(&mut self, container: &str, action: &str) {
-        let made = self.containers.get(container);
-        let mounts = made.map(|made| made.mounts.clone()).unwrap_or_default();
+        let entry = self.containers.get(container);
+        let mounts = entry.map(|entry| entry.mounts.clone()).unwrap_or_default();
         for mount in mounts {
             let mut attributes = vec![("container", container), ("driver", "local")];
             if action == "mount" {
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Removes those of a container that is gone which nobody gave a name, and nobody else has.
+    /// Removes a removed container's anonymous volumes, unless other containers mount them.
     pub(super) fn remove_anonymous(&mut self, mounts: &[Mount]) {
         for mount in mounts {
             let name = &mount.volume;
@@ -167,13 +167,13 @@ impl State {
             let is_anonymous =
                 labels.is_some_and(|labels| labels.iter().any(|(key, _)| key == ANONYMOUS));
             if is_anonymous && self.users(name).next().is_none() {
-                self.take_volume(name);
+                self.destroy_volume(name);
             }
         }
     }
 
-    /// Makes a volume unless there is one of that name. Returns its name.
-    fn have_volume(&mut self, mut wanted: Volume) -> String {
+    /// Creates a volume unless it exists. Returns its name.
+    fn ensure_volume(&mut self, mut wanted: Volume) -> String {
         if wanted.name.is_empty() {
             wanted.name = self.fresh_id();
             let anonymous = (ANONYMOUS.to_owned(), String::new());
@@ -188,18 +188,20 @@ impl State {
         name
     }
 
-    fn take_volume(&mut self, name: &str) {
+    fn destroy_volume(&mut self, name: &str) {
         self.volumes.remove(name);
         self.event("volume", "destroy", name, &[("driver", "local")]);
     }
 
-    /// The containers that have a volume.
-    fn users(&self, volume: &str) -> impl Iterator<Item = &Made> {
-        let has_it = move |made: &&Made| made.mounts.iter().any(|mount| mount.volume == volume);
+    /// Returns the containers that mount a volume.
+    fn users(&self, volume: &str) -> impl Iterator<Item = &Container> {
+        let has_it = move |container: &&Container| {
+            container.mounts.iter().any(|mount| mount.volume == volume)
+        };
         self.containers.values().filter(has_it)
     }
 }
 
-fn missing(name: &str) -> Refused {
+fn missing(name: &str) -> ApiError {
     (404, format!("get {name}: no such volume"))
 }

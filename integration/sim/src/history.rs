@@ -1,59 +1,59 @@
-//! What clients asked for and what they were told, in the order in which it happened.
+//! Records client operations and their outcomes in logical time.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use fake_engine::checker::{Action, Operation, Outcome};
 
-/// What all clients of a world did.
+/// The operations of all clients.
 #[derive(Debug, Default)]
-pub(super) struct History(Mutex<Kept>);
+pub(super) struct History(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct State {
     next: u64,
     operations: Vec<Operation>,
 }
 
 impl History {
-    /// Something is asked for. Returns its place; until [`Self::end`] its outcome is unknown.
+    /// Records the start of an operation and returns its index. The outcome is unknown until [`Self::end`].
     pub(super) fn begin(&self, action: Action) -> usize {
-        let mut kept = self.lock();
-        let begun = kept.tick();
-        kept.operations.push(Operation {
+        let mut state = self.lock();
+        let begun = state.tick();
+        state.operations.push(Operation {
             begun,
             ended: u64::MAX,
             action,
             outcome: Outcome::Unknown,
         });
-        kept.operations.len() - 1
+        state.operations.len() - 1
     }
 
-    /// What came of it.
-    pub(super) fn end(&self, place: usize, outcome: Outcome) {
-        let mut kept = self.lock();
-        let ended = kept.tick();
-        if let Some(operation) = kept.operations.get_mut(place) {
+    /// Records the outcome of an operation.
+    pub(super) fn end(&self, index: usize, outcome: Outcome) {
+        let mut state = self.lock();
+        let ended = state.tick();
+        if let Some(operation) = state.operations.get_mut(index) {
             operation.ended = ended;
             operation.outcome = outcome;
         }
     }
 
-    /// The position of the latest beginning or end.
+    /// Returns the current logical time.
     pub(super) fn position(&self) -> u64 {
         self.lock().next
     }
 
-    /// All of it.
+    /// Returns all operations.
     pub(super) fn all(&self) -> Vec<Operation> {
         self.lock().operations.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl State {
     fn tick(&mut self) -> u64 {
         self.next += 1;
         self.next

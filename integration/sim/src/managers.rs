@@ -1,6 +1,6 @@
-//! What is between several managers: messages and connections, which are lost, late, doubled and cut.
+//! The network between managers, with message loss, delay, duplication and partitions; and membership changes.
 //!
-//! **Invariant**: nothing passes a cut way, in the one direction or in both.
+//! **Invariant**: no message passes a link in a direction that is cut.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,47 +16,47 @@ use raft_store::sim::Dice;
 use raft_store::{Change, MemberId, Message, Peer, Role, Status, Store, Transport, to_promote};
 
 use crate::faults::{Effect, FaultLog};
-use crate::steps::Life;
+use crate::steps::Incarnation;
 use crate::world::World;
 
-/// The time between two looks at the members.
-const UPKEEP: Duration = Duration::from_millis(300);
-/// Time limit for a change of the members.
-const CHANGE: Duration = Duration::from_secs(5);
+/// The interval between membership checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The timeout of a membership change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The ways between managers.
+/// The links between managers.
 #[derive(Debug)]
-pub(super) struct Ways(Mutex<State>);
+pub(super) struct PeerLinks(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    dice: Dice,
-    /// From whom to whom nothing passes.
+    rng: Dice,
+    /// The cut links, as (sender, receiver).
     cut: BTreeSet<(ManagerId, ManagerId)>,
-    /// Messages that are lost or doubled, in percent.
+    /// The percentage of messages that are lost. The same share is duplicated.
     faults: u64,
 }
 
-impl Ways {
+impl PeerLinks {
     pub(super) fn new(seed: u64) -> Self {
         Self(Mutex::new(State {
-            dice: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
+            rng: Dice::new(seed.wrapping_mul(77).wrapping_add(7)),
             cut: BTreeSet::new(),
             faults: 0,
         }))
     }
 
-    /// Loses and doubles so many messages, in percent.
+    /// Sets the percentage of lost messages, and of duplicated ones.
     pub(super) fn set_faults(&self, percent: u64) {
         self.lock().faults = percent;
     }
 
-    /// Cuts the way from one manager to another.
+    /// Cuts the link from one manager to another.
     pub(super) fn cut(&self, from: ManagerId, to: ManagerId) {
         self.lock().cut.insert((from, to));
     }
 
-    /// Opens all ways.
+    /// Clears all cuts and message faults.
     pub(super) fn heal(&self) {
         let mut state = self.lock();
         state.cut.clear();
@@ -67,7 +67,7 @@ impl Ways {
         !self.lock().cut.contains(&(from, to))
     }
 
-    /// The times after which a message arrives: none if it is lost.
+    /// Returns the delay of each delivered copy of a message. Empty if it is lost.
     fn delays(&self, from: ManagerId, to: ManagerId, log: &FaultLog) -> Vec<Duration> {
         let mut state = self.lock();
         if state.cut.contains(&(from, to)) {
@@ -75,7 +75,7 @@ impl Ways {
             return Vec::new();
         }
         let faults = state.faults;
-        let copies = match state.dice.below(100) {
+        let copies = match state.rng.below(100) {
             roll if roll < faults => 0,
             roll if roll < 2 * faults => 2,
             _ => 1,
@@ -84,7 +84,7 @@ impl Ways {
             log.count(Effect::DisturbedMessage);
         }
         let longest = if faults > 0 { 40 } else { 3 };
-        let delay = |_| Duration::from_millis(1 + state.dice.below(longest));
+        let delay = |_| Duration::from_millis(1 + state.rng.below(longest));
         (0..copies).map(delay).collect()
     }
 
@@ -94,21 +94,25 @@ impl Ways {
 }
 
 impl World {
-    /// The way out for the messages of a manager's log.
-    pub(super) fn transport(self: &Arc<Self>, number: usize, life: &Arc<Life>) -> impl Transport {
-        let (world, life) = (Arc::downgrade(self), Arc::clone(life));
+    /// Returns the transport for a manager's outgoing Raft messages.
+    pub(super) fn transport(
+        self: &Arc<Self>,
+        number: usize,
+        incarnation: &Arc<Incarnation>,
+    ) -> impl Transport {
+        let (world, incarnation) = (Arc::downgrade(self), Arc::clone(incarnation));
         let from = self.member(number);
         move |message: Message| {
-            let Some(world) = world.upgrade().filter(|_| !life.is_over()) else {
+            let Some(world) = world.upgrade().filter(|_| !incarnation.is_over()) else {
                 return false;
             };
             let to = ManagerId::from_bytes(message.to.0);
-            for delay in world.ways.delays(from, to, &world.steps.faults) {
+            for delay in world.peer_links.delays(from, to, &world.steps.faults) {
                 let (message, carrier) = (message.clone(), Arc::clone(&world));
                 world.spawn(async move {
                     tokio::time::sleep(delay).await;
                     if let Some(store) = carrier.store_of(to) {
-                        // Whoever is not there hears nothing.
+                        // Messages to a stopped store are dropped.
                         let _ = store.deliver(message).await;
                     }
                 });
@@ -117,23 +121,23 @@ impl World {
         }
     }
 
-    /// How a manager dials the others.
-    pub(super) fn others_of(
+    /// Returns a manager's dialer for its peers.
+    pub(super) fn peer_dialer(
         self: &Arc<Self>,
         number: usize,
-        life: &Arc<Life>,
+        incarnation: &Arc<Incarnation>,
     ) -> Arc<dyn flotilla_transport::PeerDialer> {
-        Arc::new(Others {
+        Arc::new(Peers {
             world: Arc::downgrade(self),
             from: self.member(number),
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
         })
     }
 
-    /// Removes the managers that were replaced, adds those that wait for it, and gives them their votes, until all vote.
-    pub(super) async fn keep_managers(self: Arc<Self>) {
-        while !self.is_complete() {
-            tokio::time::sleep(UPKEEP).await;
+    /// Removes replaced managers, and adds and promotes new ones, until the membership has converged.
+    pub(super) async fn reconcile_members(self: Arc<Self>) {
+        while !self.has_full_membership() {
+            tokio::time::sleep(POLL_INTERVAL).await;
             self.change_members(|status| next_changes(status, &self.members()))
                 .await;
         }
@@ -141,10 +145,10 @@ impl World {
 
     /// Replaces a manager by a new one. It is removed while it runs, or after it was lost with its disk.
     pub(super) async fn replace_manager(self: &Arc<Self>, number: usize, is_lost: bool) {
-        let (old, life) = (self.member(number), self.give_up(number));
+        let (old, incarnation) = (self.member(number), self.retire(number));
         let how = if is_lost { "lost" } else { "removed" };
         self.steps
-            .tell(format!("manager {} is {how} for good", number + 1));
+            .print(format!("manager {} is {how} for good", number + 1));
         if !is_lost {
             let member = MemberId(*old.as_bytes());
             // A leader does not remove itself.
@@ -152,28 +156,29 @@ impl World {
                 Vec::from_iter((status.member != member).then_some(Change::Remove(member)))
             };
             self.change_members(removal).await;
-            tokio::time::sleep(CHANGE).await;
+            tokio::time::sleep(CHANGE_TIMEOUT).await;
         }
-        life.end();
-        while self.member(number) == old && self.refused().is_none() {
-            tokio::time::sleep(UPKEEP).await;
+        incarnation.end();
+        while self.member(number) == old && self.fatal_error().is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        self.spawn(Arc::clone(self).keep_managers());
+        self.spawn(Arc::clone(self).reconcile_members());
     }
 
-    /// Has the leader pass leadership on to another manager.
+    /// Transfers leadership to another manager.
     pub(super) async fn step_down(&self) {
         let leads = |store: &Store<Cluster>| store.status().borrow().is_leader();
         let leader = self.stores().find(leads);
         if let Some(leader) = leader
-            && leader.hand_over(clock::deadline(CHANGE)).await
+            && leader.hand_over(clock::deadline(CHANGE_TIMEOUT)).await
         {
-            self.steps.tell("the leader steps down".to_owned());
+            self.steps.print("the leader steps down".to_owned());
         }
     }
 
-    /// Returns true if each manager knows that all of them are members, and nobody else. All vote, except one of an even number.
-    pub(super) fn is_complete(&self) -> bool {
+    /// Returns true if every manager sees exactly the current managers as members. All must be voters, except one if
+    /// their number is even.
+    pub(super) fn has_full_membership(&self) -> bool {
         let all = self.members();
         let knows = |store: &Store<Cluster>| {
             let status = store.status().borrow().clone();
@@ -185,7 +190,7 @@ impl World {
         self.stores().filter(knows).count() == all.len()
     }
 
-    /// Has the leader, if there is one, try to make these changes.
+    /// Proposes membership changes on the leader, if there is one.
     async fn change_members(&self, decide: impl FnOnce(&Status) -> Vec<Change>) {
         let leader = self
             .stores()
@@ -194,8 +199,8 @@ impl World {
         let status = store.status().borrow().clone();
         let changes = decide(&status);
         if !changes.is_empty() {
-            // It is tried again if it failed.
-            let _ = store.change(changes, clock::deadline(CHANGE)).await;
+            // A failed change is retried later.
+            let _ = store.change(changes, clock::deadline(CHANGE_TIMEOUT)).await;
         }
     }
 
@@ -209,7 +214,7 @@ impl World {
     }
 }
 
-/// The next step towards a cluster in which just these members vote.
+/// Returns the next changes towards a cluster with exactly these voters.
 fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
     if let Some(gone) = status.members.keys().find(|id| !all.contains(id)) {
         return vec![Change::Remove(*gone)];
@@ -224,17 +229,17 @@ fn next_changes(status: &Status, all: &BTreeSet<MemberId>) -> Vec<Change> {
         .collect()
 }
 
-/// The other managers, as one of them reaches them.
+/// One manager's dialer for its peers.
 #[derive(Debug, Clone)]
-struct Others {
+struct Peers {
     world: Weak<World>,
     from: ManagerId,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
 }
 
-impl flotilla_transport::PeerDialer for Others {
+impl flotilla_transport::PeerDialer for Peers {
     fn dial(self: Arc<Self>, manager: ManagerId) -> Arc<dyn Dial> {
-        Arc::new(Way {
+        Arc::new(PeerDial {
             others: Arc::unwrap_or_clone(self),
             to: manager,
         })
@@ -250,24 +255,24 @@ impl flotilla_transport::PeerDialer for Others {
 }
 
 #[derive(Debug)]
-struct Way {
-    others: Others,
+struct PeerDial {
+    others: Peers,
     to: ManagerId,
 }
 
-impl Dial for Way {
+impl Dial for PeerDial {
     fn dial(&self) -> Dialling {
         let (others, to) = (self.others.clone(), self.to);
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
             let world = others.world.upgrade().ok_or_else(refused)?;
-            let is_open =
-                world.ways.is_open(others.from, to) && world.ways.is_open(to, others.from);
+            let is_open = world.peer_links.is_open(others.from, to)
+                && world.peer_links.is_open(to, others.from);
             let end = is_open
-                .then(|| world.enter_as_manager(others.from, to))
+                .then(|| world.connect_peer(others.from, to))
                 .flatten();
             let end = end.ok_or_else(refused)?;
-            Ok(Box::new(end.of(&others.life)) as flotilla_transport::Connection)
+            Ok(Box::new(end.of(&others.incarnation)) as flotilla_transport::Connection)
         })
     }
 }

@@ -1,6 +1,6 @@
-//! What happens in a world, in order: each step has a number, at which a manager can die.
+//! The trace of a simulation. Each numbered step is a point at which a manager can crash.
 //!
-//! **Invariant**: the same seed gives the same steps; once a life is over it has no effect on anything outside.
+//! **Invariant**: the same seed gives the same steps, and an incarnation that has ended has no external effects.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -13,17 +13,17 @@ use tokio::sync::Notify;
 
 use crate::faults::FaultLog;
 
-/// How a manager ends before its time.
+/// The kind of a manager crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// Its process is killed: what it has written to its disk is there.
+    /// The process is killed. All its writes survive.
     Kill,
-    /// Its machine loses power: what it has not synced may be there or not.
+    /// The machine loses power. Unsynced writes may be lost.
     PowerLoss,
 }
 
 impl Crash {
-    /// As a sentence says it.
+    /// Returns the verb phrase used in the trace.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Kill => "is killed",
@@ -34,24 +34,24 @@ impl Crash {
 
 /// One run of a manager, from its start to its end.
 #[derive(Debug, Default)]
-pub(super) struct Life {
+pub(super) struct Incarnation {
     over: AtomicBool,
     ended: Notify,
 }
 
-impl Life {
-    /// Whether it has ended.
+impl Incarnation {
+    /// Returns true if the incarnation has ended.
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    /// Ends it. What is left of it runs into walls until it is swept up.
+    /// Ends the incarnation. Its tasks can do no more I/O, and are cancelled later.
     pub(super) fn end(&self) {
         self.over.store(true, Ordering::Relaxed);
         self.ended.notify_one();
     }
 
-    /// Waits for its end.
+    /// Waits until the incarnation ends.
     pub(super) async fn until_over(&self) {
         while !self.is_over() {
             self.ended.notified().await;
@@ -59,22 +59,22 @@ impl Life {
     }
 }
 
-/// When a manager is to die: at this step or the first one after it, or at the first with these words.
+/// The trigger of a crash: the first step with at least this number, or the first that contains this text.
 #[derive(Debug)]
-enum When {
+enum Trigger {
     Step(u64),
     Words(String),
 }
 
-/// Which manager is to die, when and how.
+/// A scheduled crash.
 #[derive(Debug)]
-struct Plan {
+struct ScheduledCrash {
     manager: usize,
-    when: When,
+    when: Trigger,
     crash: Crash,
 }
 
-/// All that has happened, and when a manager is to die.
+/// The trace and the scheduled crash.
 #[derive(Debug)]
 pub(super) struct Steps {
     pub(super) faults: FaultLog,
@@ -85,14 +85,14 @@ pub(super) struct Steps {
 #[derive(Debug, Default)]
 struct State {
     taken: u64,
-    crash: Option<Plan>,
-    died_at: Option<String>,
-    /// How managers died that were not started again yet.
-    died: BTreeMap<usize, Crash>,
-    lives: BTreeMap<usize, Arc<Life>>,
+    crash: Option<ScheduledCrash>,
+    crashed_at: Option<String>,
+    /// The crashes of managers that have not restarted yet.
+    crashes: BTreeMap<usize, Crash>,
+    incarnations: BTreeMap<usize, Arc<Incarnation>>,
     trace: String,
-    story: Vec<String>,
-    broken: Vec<String>,
+    output: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Steps {
@@ -104,115 +104,117 @@ impl Steps {
         }
     }
 
-    /// Something happened after which a manager can die; it dies if that was planned.
+    /// Records a step, and triggers the scheduled crash if it is due.
     pub(super) fn take(&self, what: impl AsRef<str>) {
         let mut state = self.lock();
         state.taken += 1;
         let taken = state.taken;
         self.write(&mut state, &format!("#{taken} {}", what.as_ref()));
-        let is_due = |plan: &Plan| match &plan.when {
-            When::Step(at) => *at <= taken,
-            When::Words(words) => what.as_ref().contains(words),
+        let is_due = |plan: &ScheduledCrash| match &plan.when {
+            Trigger::Step(at) => *at <= taken,
+            Trigger::Words(words) => what.as_ref().contains(words),
         };
         let Some(plan) = state.crash.take_if(|plan| is_due(plan)) else {
             return;
         };
-        match state.lives.get(&plan.manager) {
-            Some(life) if !life.is_over() => {
-                life.end();
-                state.died.insert(plan.manager, plan.crash);
-                state.died_at = Some(what.as_ref().to_owned());
+        match state.incarnations.get(&plan.manager) {
+            Some(incarnation) if !incarnation.is_over() => {
+                incarnation.end();
+                state.crashes.insert(plan.manager, plan.crash);
+                state.crashed_at = Some(what.as_ref().to_owned());
             }
-            // It dies at the first step after its start.
+            // The manager is down, so it crashes at the first step after its restart.
             _ => state.crash = Some(plan),
         }
     }
 
-    /// Something worth telling.
-    pub(super) fn tell(&self, what: String) {
+    /// Writes a line to the trace and to the script output.
+    pub(super) fn print(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &what);
-        state.story.push(what);
+        state.output.push(what);
     }
 
-    /// Something that only a replay shows.
+    /// Writes a line to the trace only.
     pub(super) fn note(&self, what: impl AsRef<str>) {
         self.write(&mut self.lock(), what.as_ref());
     }
 
-    /// Something that must never be.
-    pub(super) fn break_off(&self, what: String) {
+    /// Records an invariant violation.
+    pub(super) fn record_violation(&self, what: String) {
         let mut state = self.lock();
         self.write(&mut state, &format!("BROKEN: {what}"));
-        state.broken.push(what);
+        state.violations.push(what);
     }
 
-    /// What must never be and was.
-    pub(super) fn broken(&self) -> Vec<String> {
-        self.lock().broken.clone()
+    /// Returns the recorded violations.
+    pub(super) fn violations(&self) -> Vec<String> {
+        self.lock().violations.clone()
     }
 
-    /// How many steps there were.
+    /// Returns the number of steps so far.
     pub(super) fn taken(&self) -> u64 {
         self.lock().taken
     }
 
-    /// Has a manager die at this step, or the next one that is taken while it lives.
+    /// Schedules a crash at this step, or at the next one at which the manager is running.
     pub(super) fn crash_at(&self, step: u64, crash: Crash, manager: usize) {
-        let when = When::Step(step);
-        self.lock().crash = Some(Plan {
+        let when = Trigger::Step(step);
+        self.lock().crash = Some(ScheduledCrash {
             manager,
             when,
             crash,
         });
     }
 
-    /// Ends a manager's life now, if it has one.
+    /// Crashes a manager immediately, if it is running.
     pub(super) fn crash_now(&self, crash: Crash, manager: usize) {
         let mut state = self.lock();
-        let life = state.lives.get(&manager).cloned();
-        if let Some(life) = life.filter(|life| !life.is_over()) {
-            life.end();
-            state.died.insert(manager, crash);
+        let incarnation = state.incarnations.get(&manager).cloned();
+        if let Some(incarnation) = incarnation.filter(|incarnation| !incarnation.is_over()) {
+            incarnation.end();
+            state.crashes.insert(manager, crash);
         }
     }
 
-    /// Has the first manager die at the next step with these words.
+    /// Schedules a crash of the first manager at the next step that contains `words`.
     pub(super) fn crash_on(&self, words: String, crash: Crash) {
-        let when = When::Words(words);
-        self.lock().crash = Some(Plan {
+        let when = Trigger::Words(words);
+        self.lock().crash = Some(ScheduledCrash {
             manager: 0,
             when,
             crash,
         });
     }
 
-    /// Has no manager die that was to.
-    pub(super) fn calm(&self) {
+    /// Cancels the scheduled crash.
+    pub(super) fn cancel_crash(&self) {
         self.lock().crash = None;
     }
 
-    /// The step at which a manager last died.
-    pub(super) fn died_at(&self) -> Option<String> {
-        self.lock().died_at.clone()
+    /// Returns the step of the latest crash.
+    pub(super) fn crashed_at(&self) -> Option<String> {
+        self.lock().crashed_at.clone()
     }
 
-    /// How a manager died that is about to be started again.
+    /// Takes the crash of a manager that is about to restart.
     pub(super) fn crashed(&self, manager: usize) -> Option<Crash> {
-        self.lock().died.remove(&manager)
+        self.lock().crashes.remove(&manager)
     }
 
-    /// The life of a manager, which crashes end.
-    pub(super) fn live(&self, manager: usize, life: &Arc<Life>) {
-        self.lock().lives.insert(manager, Arc::clone(life));
+    /// Registers a manager's current incarnation as the target of crashes.
+    pub(super) fn register(&self, manager: usize, incarnation: &Arc<Incarnation>) {
+        self.lock()
+            .incarnations
+            .insert(manager, Arc::clone(incarnation));
     }
 
-    /// All that was told since this was last called.
-    pub(super) fn story(&self) -> Vec<String> {
-        std::mem::take(&mut self.lock().story)
+    /// Takes the script output since the last call.
+    pub(super) fn take_output(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().output)
     }
 
-    /// All that has happened, a line each.
+    /// Returns the full trace, one event per line.
     pub(super) fn trace(&self) -> String {
         self.lock().trace.clone()
     }

@@ -1,84 +1,85 @@
-//! Compares what clients were told with what is promised and what engines have, once nothing happens any more. Plain
-//! values, so that a simulation and a test with real engines can use the same.
+//! Checks cluster invariants by comparing the clients' history, the committed state and the contents of the engines.
 //!
-//! **Invariant**: nothing here awaits, and an empty list is the only good answer.
+//! Each check is a pure function that returns one message per violation. The inputs are plain values, so the simulation
+//! and the tests on real engines share the checks. Unless stated otherwise, a check requires a settled cluster, with no
+//! operation in progress.
 
-pub mod crossing;
 pub mod images;
-pub mod kept;
-pub mod moves;
 pub mod names;
 pub mod networks;
+pub mod overlay;
+pub mod rescheduling;
 pub mod reservations;
 pub mod restarts;
+pub mod retention;
 pub mod services;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One thing that a client asked for.
+/// A client request and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// Its place in the order of all beginnings and ends.
+    /// The logical time at which the request was sent.
     pub begun: u64,
-    /// The place of its end in that order.
+    /// The logical time at which it finished.
     pub ended: u64,
-    /// What was asked.
+    /// The request.
     pub action: Action,
-    /// What came of it, as far as the client knows.
+    /// The outcome that the client observed.
     pub outcome: Outcome,
 }
 
-/// What a client asks for. Containers are named by their whole ids.
+/// A client request. Containers are identified by their full IDs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// A new container.
+    /// Creates a container.
     Create {
-        /// The name that it is to have; the cluster chooses one if there is none.
+        /// The requested name. If `None`, the cluster generates one.
         name: Option<String>,
-        /// Whether it is removed when it ends.
+        /// True if the container is removed when it exits.
         auto_remove: bool,
         /// Its networks, volumes and image.
         with: With,
     },
-    /// A removal.
+    /// Removes a container.
     Remove {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// Another name.
+    /// Renames a container.
     Rename {
-        /// For this container.
+        /// The container's ID.
         container: String,
-        /// The name.
+        /// The new name.
         new_name: String,
     },
-    /// A start.
+    /// Starts a container.
     Start {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// A stop.
+    /// Stops a container.
     Stop {
-        /// Of this container.
+        /// The container's ID.
         container: String,
     },
-    /// A look at the container that has a name.
+    /// Inspects a container by name.
     LookUp {
         /// The name.
         name: String,
-        /// True if the manager that was asked may not have heard yet that the container is gone.
-        may_be_late: bool,
+        /// True if the responding manager may still show a removed container.
+        may_be_stale: bool,
     },
     /// A request about a network.
-    Network(networks::Asked),
+    Network(networks::NetworkAction),
     /// A request about a volume.
-    Volume(volumes::Asked),
-    /// A request about the name of an image.
-    Image(images::Asked),
+    Volume(volumes::VolumeAction),
+    /// A request about an image tag.
+    Image(images::ImageAction),
     /// A request about a service.
-    Service(services::Asked),
-    /// Anything that neither makes nor removes nor renames anything.
+    Service(services::ServiceAction),
+    /// Any other request that does not create, remove or rename an object.
     Other,
 }
 
@@ -87,53 +88,55 @@ pub enum Action {
 pub struct With {
     /// The names of networks that it joins.
     pub networks: Vec<String>,
-    /// The container whose network it has, as the client named it.
+    /// The container whose network namespace it shares, as the client referenced it.
     pub needs: Option<String>,
-    /// Set if it is to run again whatever becomes of its engine or its node.
+    /// True if it must be restarted after an engine or node failure.
     pub restarts: bool,
     /// The names of volumes that it mounts.
     pub volumes: Vec<String>,
     /// The name of its image.
     pub image: String,
-    /// The memory that it claims on the node for which clients compete.
+    /// The memory that it requests on the contended node.
     pub memory_gib: u64,
 }
 
-/// What a client knows of what it asked for.
+/// The outcome of a request, as observed by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The request succeeded.
     Done {
-        /// The whole id of the new object, if it has one.
+        /// The full ID of the new object, if it has one.
         made: Option<String>,
     },
-    /// The answer was another one.
+    /// The response was an error.
     Refused {
-        /// The status.
+        /// The HTTP status.
         status: u16,
-        /// The words.
+        /// The error message.
         message: String,
     },
-    /// No answer came: it may have been done, or be done later.
+    /// There was no response. The request may have taken effect, or may do so later.
     Unknown,
 }
 
 impl Operation {
-    fn made(&self) -> Option<&str> {
+    fn created_id(&self) -> Option<&str> {
         match (&self.action, &self.outcome) {
             (Action::Create { .. }, Outcome::Done { made }) => made.as_deref(),
             _ => None,
         }
     }
 
-    /// The ids of the containers that it is about.
+    /// Returns the container IDs that the operation refers to.
     pub fn containers_mut(&mut self) -> Vec<&mut String> {
         match &mut self.action {
             Action::Remove { container }
             | Action::Rename { container, .. }
             | Action::Start { container }
             | Action::Stop { container }
-            | Action::Network(networks::Asked::Disconnect { container, .. }) => vec![container],
+            | Action::Network(networks::NetworkAction::Disconnect { container, .. }) => {
+                vec![container]
+            }
             Action::Create { with, .. } => {
                 let made = match &mut self.outcome {
                     Outcome::Done { made } => made.as_mut(),
@@ -157,17 +160,18 @@ impl Operation {
         matches!(self.outcome, Outcome::Done { .. })
     }
 
-    /// The last moment at which it may have had an effect, or 0: what failed or was not answered may be done later.
-    fn may_be_done_until(&self) -> u64 {
+    /// Returns the latest time at which the operation may take effect, or 0 if it cannot. There is no bound after a
+    /// server error or a missing response.
+    fn may_take_effect_until(&self) -> u64 {
         match &self.outcome {
             Outcome::Done { .. } => self.ended,
-            _ if self.may_be_done() => u64::MAX,
+            _ if self.may_take_effect() => u64::MAX,
             _ => 0,
         }
     }
 
-    /// Whether it may have had an effect: a failure says nothing of what happened before it.
-    fn may_be_done(&self) -> bool {
+    /// Returns true if the operation may have taken effect. A server error does not rule that out.
+    fn may_take_effect(&self) -> bool {
         match &self.outcome {
             Outcome::Done { .. } | Outcome::Unknown => true,
             Outcome::Refused { status, .. } => *status >= 500,
@@ -178,90 +182,90 @@ impl Operation {
 /// A placement of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Placed {
-    /// Its request id.
+    /// Its request ID.
     pub request: String,
     /// The container's name.
     pub name: String,
     /// The node's name.
     pub node: String,
-    /// The container's whole id, if it is bound to one.
+    /// The container's full ID, once the placement is bound.
     pub container: Option<String>,
-    /// The ids of the networks that it joins.
+    /// The IDs of the networks that it joins.
     pub networks: Vec<String>,
-    /// Set while it holds CPU, memory and ports.
+    /// True while it reserves CPU, memory and ports.
     pub holds: bool,
-    /// Set while the cluster is about to start it again. Then it holds them although it has ended.
+    /// True while a restart by the cluster is pending. The exited container keeps its reservation meanwhile.
     pub waits_for_restart: bool,
 }
 
 /// A container of an engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Existing {
-    /// Its whole id.
+    /// Its full ID.
     pub id: String,
     /// Its name.
     pub name: String,
-    /// Its request id, if the cluster made it. Copies of our labels on a stranger's container are no request id.
+    /// Its request ID, if the cluster created it. Labels copied to an unmanaged container do not count.
     pub request: Option<String>,
-    /// Set while it runs.
+    /// True while it runs.
     pub is_up: bool,
-    /// Set if it has run and exited.
+    /// True if it has run and exited.
     pub has_ended: bool,
     /// The networks that it joins.
-    pub networks: Vec<networks::Made>,
+    pub networks: Vec<networks::EngineNetwork>,
     /// The names of the volumes that it mounts.
     pub volumes: Vec<String>,
-    /// The id of its image.
+    /// The ID of its image.
     pub image: String,
-    /// Set if it must not run twice.
+    /// True if at most one instance may run.
     pub is_exclusive: bool,
-    /// The task that it was made for, if it belongs to a service.
+    /// Its task, if it belongs to a service.
     pub run: Option<services::Run>,
 }
 
-/// What one engine has.
+/// The objects on one engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The node's name.
     pub node: String,
     /// All its containers.
     pub containers: Vec<Existing>,
-    /// Its networks, without those that every engine has.
-    pub networks: Vec<networks::Made>,
+    /// Its networks, except the predefined ones.
+    pub networks: Vec<networks::EngineNetwork>,
     /// Its volumes.
-    pub volumes: Vec<volumes::Made>,
-    /// The running containers in networks that cross hosts.
-    pub members: Vec<crossing::Member>,
-    /// The switches of such networks. They are not among the containers.
-    pub switches: Vec<crossing::Switch>,
-    /// Set if it has the image of which switches are made.
+    pub volumes: Vec<volumes::EngineVolume>,
+    /// The running containers in overlay networks.
+    pub members: Vec<overlay::Member>,
+    /// The overlay switches, which are not included in `containers`.
+    pub switches: Vec<overlay::Switch>,
+    /// True if the engine has the switch image.
     pub has_switch_image: bool,
 }
 
-/// Lists what is wrong, in sentences; nothing if all is well.
+/// Returns the violations of the container invariants.
 pub fn check(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = contents(engines);
-    wrong.extend(promises(placements, engines));
-    wrong.extend(acknowledged(history, placements, engines));
-    wrong.extend(names_in_turn(history));
-    wrong
+    let mut violations = contents(engines);
+    violations.extend(check_placements(placements, engines));
+    violations.extend(acknowledged(history, placements, engines));
+    violations.extend(check_name_reuse(history));
+    violations
 }
 
-/// What must hold of engines at every moment: no request has two containers, and no address either.
+/// Checks that no two containers share a request ID or an overlay address. Valid at any time.
 pub fn contents(engines: &[Contents]) -> Vec<String> {
-    let mut wrong = crossing::given_twice(engines);
+    let mut violations = overlay::duplicate_addresses(engines);
     let mut seen = BTreeMap::new();
     for (node, container) in containers(engines) {
         let Some(request) = &container.request else {
             continue;
         };
         if let Some(other) = seen.insert(request, node) {
-            wrong.push(format!(
+            violations.push(format!(
                 "request {request} has a container on {other} and one on {node}"
             ));
         }
     }
-    wrong
+    violations
 }
 
 /// Returns every container with the name of its node.
@@ -274,9 +278,9 @@ pub fn containers(engines: &[Contents]) -> impl Iterator<Item = (&String, &Exist
     })
 }
 
-/// Each promise has its container, each container of ours its promise, and no two of ours share a name.
-fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+/// Checks that placements and managed containers match one to one, and that their names are unique.
+fn check_placements(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     let by_request: BTreeMap<_, _> = placements.iter().map(|p| (&p.request, p)).collect();
     let mut names = BTreeMap::new();
     for (node, container) in containers(engines) {
@@ -285,24 +289,24 @@ fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
         };
         let (id, name) = (short(&container.id), &container.name);
         if let Some(other) = names.insert(name, id) {
-            wrong.push(format!("{other} and {id} are both called {name}"));
+            violations.push(format!("{other} and {id} are both called {name}"));
         }
         match by_request.get(request) {
-            None => wrong.push(format!("{name} ({id}) on {node} was promised to nobody")),
+            None => violations.push(format!("{name} ({id}) on {node} has no placement")),
             Some(placed) if placed.container.as_ref() != Some(&container.id) => {
-                wrong.push(format!(
-                    "the promise of {name} is not bound to {id} on {node}"
+                violations.push(format!(
+                    "the placement of {name} is not bound to {id} on {node}"
                 ));
             }
             Some(placed) if placed.node != *node => {
-                wrong.push(format!(
-                    "{name} ({id}) is on {node} and promised on {}",
+                violations.push(format!(
+                    "{name} ({id}) is on {node} but placed on {}",
                     placed.node
                 ));
             }
             Some(placed) if placed.name != *name => {
-                wrong.push(format!(
-                    "{id} is called {name} and promised as {}",
+                violations.push(format!(
+                    "{id} is called {name} but committed as {}",
                     placed.name
                 ));
             }
@@ -312,38 +316,43 @@ fn promises(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
     let existing: BTreeSet<_> = containers(engines).map(|(_, c)| &c.id).collect();
     for placed in placements {
         match &placed.container {
-            None => wrong.push(format!("{} is reserved, and nobody makes it", placed.name)),
+            None => violations.push(format!(
+                "{} is reserved but is not being created",
+                placed.name
+            )),
             Some(id) if !existing.contains(id) => {
                 let (name, id) = (&placed.name, short(id));
-                wrong.push(format!("{name} is bound to {id}, which does not exist"));
+                violations.push(format!("{name} is bound to {id}, which does not exist"));
             }
             Some(_) => {}
         }
     }
-    wrong
+    violations
 }
 
 /// Checks that running containers hold their resources and exited ones hold none.
-pub fn held(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+pub fn check_held_resources(placements: &[Placed], engines: &[Contents]) -> Vec<String> {
+    let mut violations = Vec::new();
     for placed in placements {
         let mut all = containers(engines).map(|(_, container)| container);
         let container = all.find(|container| placed.container.as_ref() == Some(&container.id));
         let Some(container) = container else { continue };
         let name = &placed.name;
         if placed.holds && container.has_ended && !placed.waits_for_restart {
-            wrong.push(format!("{name} has ended and holds CPU, memory and ports"));
+            violations.push(format!(
+                "{name} has exited but still reserves CPU, memory and ports"
+            ));
         }
         if !placed.holds && container.is_up {
-            wrong.push(format!("{name} runs and holds nothing"));
+            violations.push(format!("{name} runs without a reservation"));
         }
     }
-    wrong
+    violations
 }
 
-/// What was made and not removed is there, what was removed is not.
+/// Checks that acknowledged creates and removals have taken effect.
 fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Contents]) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     let found = |id: &str| {
         containers(engines)
             .filter(|(_, container)| container.id == id)
@@ -357,7 +366,9 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
         }
     }
     for create in history {
-        let Some(id) = create.made() else { continue };
+        let Some(id) = create.created_id() else {
+            continue;
+        };
         let Action::Create {
             name, auto_remove, ..
         } = &create.action
@@ -365,23 +376,31 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
             continue;
         };
         let (found, removals) = (found(id), removals.get(id).map_or(&[][..], Vec::as_slice));
-        let shown = name.as_deref().unwrap_or("a container without a name");
+        let label = name.as_deref().unwrap_or("a container without a name");
         if removals.iter().any(|removal| removal.is_done()) {
             if !found.is_empty()
                 || placements
                     .iter()
                     .any(|p| p.container.as_deref() == Some(id))
             {
-                wrong.push(format!("{shown} ({}) was removed and is there", short(id)));
+                violations.push(format!(
+                    "{label} ({}) was removed but still exists",
+                    short(id)
+                ));
             }
             continue;
         }
-        let may_be_gone = *auto_remove || removals.iter().any(|removal| removal.may_be_done());
+        let may_be_gone = *auto_remove || removals.iter().any(|removal| removal.may_take_effect());
         match found.as_slice() {
             [] if may_be_gone => {}
-            [] => wrong.push(format!("{shown} ({}) was made and is not there", short(id))),
+            [] => violations.push(format!(
+                "{label} ({}) was created but is missing",
+                short(id)
+            )),
             [container] => {
-                let renamed = history.iter().filter(|operation| operation.may_be_done());
+                let renamed = history
+                    .iter()
+                    .filter(|operation| operation.may_take_effect());
                 let renamed = renamed.filter_map(|operation| match &operation.action {
                     Action::Rename {
                         container,
@@ -391,30 +410,33 @@ fn acknowledged(history: &[Operation], placements: &[Placed], engines: &[Content
                 });
                 let known: BTreeSet<_> = name.iter().chain(renamed).collect();
                 if name.is_some() && !known.contains(&container.name) {
-                    wrong.push(format!(
-                        "{shown} ({}) is called {}",
+                    violations.push(format!(
+                        "{label} ({}) is called {}",
                         short(id),
                         container.name
                     ));
                 }
             }
-            _ => wrong.push(format!(
-                "{shown} ({}) is there {} times",
+            _ => violations.push(format!(
+                "{label} ({}) exists {} times",
                 short(id),
                 found.len()
             )),
         }
     }
-    wrong
+    violations
 }
 
 /// A name goes to a second container only after the first one may have released it.
 ///
 /// The history is indexed first, because the crash test checks a long one after each kill.
-fn names_in_turn(history: &[Operation]) -> Vec<String> {
+fn check_name_reuse(history: &[Operation]) -> Vec<String> {
     let mut first_release = BTreeMap::<&str, u64>::new();
     let mut creates_by_name = BTreeMap::<&str, Vec<(&Operation, &str, bool)>>::new();
-    for operation in history.iter().filter(|operation| operation.may_be_done()) {
+    for operation in history
+        .iter()
+        .filter(|operation| operation.may_take_effect())
+    {
         match &operation.action {
             Action::Remove { container } | Action::Rename { container, .. } => {
                 let release = first_release.entry(container).or_insert(u64::MAX);
@@ -425,25 +447,27 @@ fn names_in_turn(history: &[Operation]) -> Vec<String> {
                 auto_remove,
                 ..
             } => {
-                let create = operation.made().map(|id| (operation, id, *auto_remove));
+                let create = operation
+                    .created_id()
+                    .map(|id| (operation, id, *auto_remove));
                 creates_by_name.entry(name).or_default().extend(create);
             }
             _ => {}
         }
     }
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, creates) in &creates_by_name {
         for (first, id, _) in creates.iter().filter(|(.., auto_remove)| !auto_remove) {
             let held_until = first_release.get(id).copied().unwrap_or(u64::MAX);
             for (second, other, _) in creates {
                 if second.begun > first.ended && second.ended <= held_until && other != id {
                     let (id, other) = (short(id), short(other));
-                    wrong.push(format!("{name} was given to {other} while {id} had it"));
+                    violations.push(format!("{name} was given to {other} while {id} had it"));
                 }
             }
         }
     }
-    wrong
+    violations
 }
 
 fn short(id: &str) -> &str {
@@ -454,8 +478,8 @@ fn short(id: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// `history`: `create web=1`, `remove 1`, `rename 1 site`, each followed by `!` if refused, `?` if unknown or `5` for a
-    /// server's error; `placements` and `engines`: `web=1@n1`, with `web=-@n1` for a reservation.
+    /// `history`: `create web=1`, `remove 1`, `rename 1 site`, each followed by `!` if refused, `?` if unknown or `5`
+    /// for a server's error; `placements` and `engines`: `web=1@n1`, with `web=-@n1` for a reservation.
     fn verdict(history: &str, placements: &str, engines: &str) -> String {
         let mut order = 0;
         let operations: Vec<_> = history
@@ -510,8 +534,8 @@ mod tests {
         };
         let words: Vec<_> = text.split(' ').collect();
         let (action, made) = match words.as_slice() {
-            ["create", made] | ["run", made] => {
-                let (name, id) = made.split_once('=').expect("name=id");
+            ["create", spec] | ["run", spec] => {
+                let (name, id) = spec.split_once('=').expect("name=id");
                 let action = Action::Create {
                     name: Some(name.to_owned()),
                     auto_remove: words[0] == "run",
@@ -548,9 +572,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_is_there_until_it_may_have_been_removed() {
+    fn created_container_exists_until_removed() {
         check_that("create web=1", "web=1@n1", "web=1@n1", "");
-        check_that("create web=1", "", "", "web (1) was made and is not there");
+        check_that("create web=1", "", "", "web (1) was created but is missing");
         check_that("create web=1?", "", "", "");
         check_that("create web=1, remove 1", "", "", "");
         check_that("create web=1, remove 1?", "", "", "");
@@ -559,14 +583,14 @@ mod tests {
             "create web=1, remove 1!",
             "",
             "",
-            "web (1) was made and is not there",
+            "web (1) was created but is missing",
         );
         check_that("run web=1", "", "", "");
         check_that(
             "create web=1, remove 1",
             "web=1@n1",
             "web=1@n1",
-            "web (1) was removed and is there",
+            "web (1) was removed but still exists",
         );
         check_that("create web=1, rename 1 site", "site=1@n1", "site=1@n1", "");
         check_that(
@@ -578,26 +602,31 @@ mod tests {
     }
 
     #[test]
-    fn promises_and_containers_belong_together() {
-        check_that("", "web=-@n1", "", "web is reserved, and nobody makes it");
+    fn placements_match_containers() {
+        check_that(
+            "",
+            "web=-@n1",
+            "",
+            "web is reserved but is not being created",
+        );
         check_that(
             "",
             "web=1@n1",
             "",
             "web is bound to 1, which does not exist",
         );
-        check_that("", "", "web=1@n1", "web (1) on n1 was promised to nobody");
+        check_that("", "", "web=1@n1", "web (1) on n1 has no placement");
         check_that(
             "",
             "web=1@n2",
             "web=1@n1",
-            "web (1) is on n1 and promised on n2",
+            "web (1) is on n1 but placed on n2",
         );
         check_that(
             "",
             "site=1@n1",
             "web=1@n1",
-            "1 is called web and promised as site",
+            "1 is called web but committed as site",
         );
         check_that(
             "",
@@ -609,12 +638,12 @@ mod tests {
             "",
             "web=1@n1",
             "web=1@n1 site=1@n2",
-            "request r1 has a container on n1 and one on n2; site (1) is on n2 and promised on n1",
+            "request r1 has a container on n1 and one on n2; site (1) is on n2 but placed on n1",
         );
     }
 
     #[test]
-    fn what_has_ended_holds_nothing() {
+    fn exited_container_reserves_nothing() {
         let check = |holds: bool, is_up: bool, has_ended: bool, expected: &str| {
             let placed = Placed {
                 name: "web".to_owned(),
@@ -632,7 +661,10 @@ mod tests {
                 containers: vec![container],
                 ..Contents::default()
             };
-            assert_eq!(held(&[placed], &[contents]).join("; "), expected);
+            assert_eq!(
+                check_held_resources(&[placed], &[contents]).join("; "),
+                expected
+            );
         };
         check(true, true, false, "");
         check(true, false, false, "");
@@ -641,9 +673,9 @@ mod tests {
             true,
             false,
             true,
-            "web has ended and holds CPU, memory and ports",
+            "web has exited but still reserves CPU, memory and ports",
         );
-        check(false, true, false, "web runs and holds nothing");
+        check(false, true, false, "web runs without a reservation");
     }
 
     #[test]

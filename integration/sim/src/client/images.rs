@@ -1,16 +1,16 @@
-//! What a client asks of images.
+//! Image requests.
 
 use fake_engine::checker::Action;
-use fake_engine::checker::images::Asked;
+use fake_engine::checker::images::ImageAction;
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::{Answer, Client, id};
+use super::{Client, Reply, id};
 
 impl Client {
-    /// Has `name` mean what `source` means, which is the image with this id.
-    pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Answer {
-        let action = Action::Image(Asked::Tag {
+    /// Tags `source`, whose image ID is `image`, as `name`.
+    pub(crate) async fn tag(&self, source: &str, image: &str, name: &str) -> Reply {
+        let action = Action::Image(ImageAction::Tag {
             name: name.to_owned(),
             image: image.to_owned(),
         });
@@ -21,21 +21,21 @@ impl Client {
             .await
     }
 
-    /// Removes a name, and with its last one the image.
-    pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Answer {
+    /// Removes a tag, and the image if that was its last tag.
+    pub(crate) async fn remove_image(&self, name: &str, force: bool) -> Reply {
         let target = format!("/images/{name}?force={force}");
         let what = format!("rmi {name}");
         let name = name.to_owned();
-        let action = Action::Image(Asked::Remove { name });
+        let action = Action::Image(ImageAction::Remove { name });
         self.act(action, &what, Method::DELETE, &target, Value::Null)
             .await
     }
 
-    /// The id of the image that this name means, if the manager knows one.
+    /// Resolves an image name to its ID.
     pub(crate) async fn find_image(&self, name: &str) -> Option<String> {
         let target = format!("/images/{name}/json");
-        match self.ask(Method::GET, &target, Value::Null).await {
-            Answer::Given(StatusCode::OK, body) => id(&body),
+        match self.send(Method::GET, &target, Value::Null).await {
+            Reply::Received(StatusCode::OK, body) => id(&body),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
-//! A client of the simulated manager: asks over HTTP, as a command line does, and keeps what it was told.
+//! An HTTP client of the simulated managers that records its operations in the history.
 //!
-//! **Invariant**: a request is recorded before it is sent, and what was not answered is recorded as unknown.
+//! **Invariant**: a request is recorded before it is sent. Without a response, its outcome stays unknown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,57 +19,57 @@ mod networks;
 mod services;
 mod volumes;
 
-pub(super) use services::{Kind, ServiceWanted};
+pub(super) use services::{ServiceMode, ServiceOptions};
 
-/// A client that waits longer for an answer gives up: longer than a manager ever needs.
-const PATIENCE: Duration = Duration::from_secs(400);
+/// The response timeout, longer than a manager ever needs.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// Begins the network mode of a container that has no network of its own.
-const OF_ANOTHER: &str = "container:";
+/// The prefix of the network mode that shares another container's network namespace.
+const CONTAINER_MODE_PREFIX: &str = "container:";
 
-/// What was answered; nothing if the connection broke, or nobody serves.
+/// The result of a request.
 #[derive(Debug, Clone)]
-pub(super) enum Answer {
-    /// Nobody served, so nothing was sent.
-    Nobody,
-    /// It broke off before an answer was there.
+pub(super) enum Reply {
+    /// No manager was serving, so nothing was sent.
+    NoManager,
+    /// The connection failed before the response arrived.
     Broken,
-    /// An answer.
-    Given(StatusCode, Bytes),
+    /// A complete response.
+    Received(StatusCode, Bytes),
 }
 
-impl Answer {
-    pub(super) fn is(&self, wanted: u16) -> bool {
-        matches!(self, Self::Given(status, _) if status.as_u16() == wanted)
+impl Reply {
+    pub(super) fn is(&self, expected: u16) -> bool {
+        matches!(self, Self::Received(status, _) if status.as_u16() == expected)
     }
 
-    /// In a few words: the status, and why if it failed.
-    pub(super) fn in_words(&self) -> String {
+    /// Returns the status and, for an error, its message.
+    pub(super) fn summary(&self) -> String {
         match self {
-            Self::Nobody => "nobody serves".to_owned(),
+            Self::NoManager => "nobody serves".to_owned(),
             Self::Broken => "the connection broke".to_owned(),
-            Self::Given(status, body) if status.as_u16() >= 400 => {
+            Self::Received(status, body) if status.as_u16() >= 400 => {
                 format!("{} {}", status.as_u16(), without_ids(&message(body)))
             }
-            Self::Given(status, _) => status.as_u16().to_string(),
+            Self::Received(status, _) => status.as_u16().to_string(),
         }
     }
 
     fn outcome(&self) -> Outcome {
         match self {
-            Self::Nobody | Self::Broken => Outcome::Unknown,
-            Self::Given(status, body) if status.as_u16() >= 400 => Outcome::Refused {
+            Self::NoManager | Self::Broken => Outcome::Unknown,
+            Self::Received(status, body) if status.as_u16() >= 400 => Outcome::Refused {
                 status: status.as_u16(),
                 message: message(body),
             },
-            Self::Given(_, body) => Outcome::Done { made: id(body) },
+            Self::Received(_, body) => Outcome::Done { made: id(body) },
         }
     }
 
-    /// What came of looking for a name. If nobody has it, it may be the beginning of an id.
+    /// Returns the outcome of a lookup by name. A match by ID prefix counts as not found.
     fn found(&self, name: &str) -> Outcome {
         match self {
-            Self::Given(StatusCode::OK, body) if !has_name(body, name) => Outcome::Refused {
+            Self::Received(StatusCode::OK, body) if !has_name(body, name) => Outcome::Refused {
                 status: 404,
                 message: "found by its id".to_owned(),
             },
@@ -89,7 +89,7 @@ fn message(body: &[u8]) -> String {
     parsed["message"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Leaves out whole ids, which tell readers nothing.
+/// Elides full IDs for readability.
 fn without_ids(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let digits = word.chars().filter(char::is_ascii_hexdigit).count();
@@ -104,36 +104,36 @@ fn id(body: &[u8]) -> Option<String> {
     id.map(str::to_owned)
 }
 
-/// A container as a client wants it.
+/// The options of a container create.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wanted {
+pub(super) struct ContainerOptions {
     pub(super) name: Option<String>,
     /// How long it runs once started.
     pub(super) seconds: f64,
     pub(super) auto_remove: bool,
-    /// It starts again with its engine, and elsewhere if its node is lost.
+    /// Restart with the engine, and reschedule if the node is lost.
     pub(super) restarts: bool,
-    /// It must not run twice.
+    /// Never run two instances at once.
     pub(super) exclusive: bool,
-    /// It leaves a lost node even if it has data there.
+    /// Reschedule from a lost node even if its volumes stay behind.
     pub(super) leaves_data: bool,
     pub(super) cpus: f64,
-    /// So much memory is claimed, on the first node.
+    /// The memory request. A nonzero value also pins the container to the first node.
     pub(super) memory_gib: u64,
-    /// So many GPUs are claimed.
+    /// The number of requested GPUs.
     pub(super) gpus: u64,
-    /// What it is made of; busybox if nothing is said.
+    /// The image, by default busybox.
     pub(super) image: Option<String>,
-    /// The networks that it joins, the default one if there are none. `container:web` is the one of another container.
+    /// The networks to join, or empty for the default one. `container:web` shares another container's namespace.
     pub(super) networks: Vec<String>,
     /// The volumes that it mounts.
     pub(super) volumes: Vec<String>,
-    /// The ports of its host that it has; 0 is any.
+    /// The host ports to publish; 0 requests an ephemeral port.
     pub(super) ports: Vec<u16>,
 }
 
-impl Wanted {
-    /// As the body of a request.
+impl ContainerOptions {
+    /// Returns the body of the create request.
     fn body(&self) -> Value {
         let mut labels = json!({});
         if self.gpus > 0 {
@@ -184,10 +184,10 @@ impl Wanted {
         body
     }
 
-    /// The networks of its own.
+    /// Returns the networks, without `container:` modes.
     fn joined(&self) -> impl Iterator<Item = &String> {
         let networks = self.networks.iter();
-        networks.filter(|name| !name.starts_with(OF_ANOTHER))
+        networks.filter(|name| !name.starts_with(CONTAINER_MODE_PREFIX))
     }
 
     fn image(&self) -> &str {
@@ -203,38 +203,38 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Creates a container; its id if it was made.
-    pub(super) async fn create(&self, wanted: &Wanted) -> (Answer, Option<String>) {
+    /// Creates a container. Also returns its ID on success.
+    pub(super) async fn create(&self, options: &ContainerOptions) -> (Reply, Option<String>) {
         let action = Action::Create {
-            name: wanted.name.clone(),
-            auto_remove: wanted.auto_remove,
+            name: options.name.clone(),
+            auto_remove: options.auto_remove,
             with: With {
-                networks: wanted.joined().cloned().collect(),
-                needs: wanted
+                networks: options.joined().cloned().collect(),
+                needs: options
                     .networks
                     .iter()
-                    .find_map(|name| name.strip_prefix(OF_ANOTHER).map(str::to_owned)),
-                volumes: wanted.volumes.clone(),
-                image: wanted.image().to_owned(),
-                restarts: wanted.restarts,
-                memory_gib: wanted.memory_gib,
+                    .find_map(|name| name.strip_prefix(CONTAINER_MODE_PREFIX).map(str::to_owned)),
+                volumes: options.volumes.clone(),
+                image: options.image().to_owned(),
+                restarts: options.restarts,
+                memory_gib: options.memory_gib,
             },
         };
-        let query = wanted.name.as_ref().map(|name| format!("?name={name}"));
+        let query = options.name.as_ref().map(|name| format!("?name={name}"));
         let target = format!("/containers/create{}", query.unwrap_or_default());
-        let body = wanted.body();
-        let shown = wanted.name.as_deref().unwrap_or("(any)");
+        let body = options.body();
+        let shown = options.name.as_deref().unwrap_or("(any)");
         let what = format!("create {shown}");
-        let answer = self.act(action, &what, Method::POST, &target, body).await;
-        let made = match &answer {
-            Answer::Given(status, body) if status.is_success() => id(body),
+        let response = self.act(action, &what, Method::POST, &target, body).await;
+        let created = match &response {
+            Reply::Received(status, body) if status.is_success() => id(body),
             _ => None,
         };
-        (answer, made)
+        (response, created)
     }
 
-    /// Starts (`start`), stops … a container: whatever needs no more than a verb. `id` is what it is known by in the history.
-    pub(super) async fn verb(&self, verb: &str, reference: &str, id: &str) -> Answer {
+    /// Sends a container action without parameters, such as `start`. `id` identifies the container in the history.
+    pub(super) async fn verb(&self, verb: &str, reference: &str, id: &str) -> Reply {
         let container = id.to_owned();
         let action = match verb {
             "start" => Action::Start { container },
@@ -247,8 +247,8 @@ impl Client {
             .await
     }
 
-    /// Removes a container; `id` is what it is known by in the history.
-    pub(super) async fn remove(&self, reference: &str, id: &str, force: bool) -> Answer {
+    /// Removes a container. `id` identifies it in the history.
+    pub(super) async fn remove(&self, reference: &str, id: &str, force: bool) -> Reply {
         let action = Action::Remove {
             container: id.to_owned(),
         };
@@ -258,8 +258,8 @@ impl Client {
             .await
     }
 
-    /// Renames a container; `id` is what it is known by in the history.
-    pub(super) async fn rename(&self, reference: &str, id: &str, new_name: &str) -> Answer {
+    /// Renames a container. `id` identifies it in the history.
+    pub(super) async fn rename(&self, reference: &str, id: &str, new_name: &str) -> Reply {
         let action = Action::Rename {
             container: id.to_owned(),
             new_name: new_name.to_owned(),
@@ -270,8 +270,8 @@ impl Client {
             .await
     }
 
-    /// Changes what a container may use.
-    pub(super) async fn update(&self, reference: &str, cpus: f64) -> Answer {
+    /// Updates a container's CPU limit.
+    pub(super) async fn update(&self, reference: &str, cpus: f64) -> Reply {
         let target = format!("/containers/{reference}/update");
         let what = format!("update {}", short(reference));
         let body = json!({ "NanoCpus": nanos(cpus) });
@@ -279,67 +279,67 @@ impl Client {
             .await
     }
 
-    /// Takes a node out of the cluster, whatever it has.
-    pub(super) async fn remove_node(&self, node: &str) -> Answer {
+    /// Removes a node by force.
+    pub(super) async fn remove_node(&self, node: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}?force=1");
-        self.ask(Method::DELETE, &target, Value::Null).await
+        self.send(Method::DELETE, &target, Value::Null).await
     }
 
-    /// Has a node take containers (`active`), or give them away (`drain`).
-    pub(super) async fn set_availability(&self, node: &str, availability: &str) -> Answer {
+    /// Sets a node's availability to `active` or `drain`.
+    pub(super) async fn set_availability(&self, node: &str, availability: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}/update");
         let body = json!({ "Availability": availability });
-        self.ask(Method::POST, &target, body).await
+        self.send(Method::POST, &target, body).await
     }
 
-    /// Has new networks cross hosts, and says by which addresses these reach each other. False if the manager does not take it.
-    pub(super) async fn cross_hosts(&self) -> bool {
+    /// Sets the nodes' addresses and makes `overlay` the default network driver. Returns false on failure.
+    pub(super) async fn enable_overlay(&self) -> bool {
         for (host, number) in self.world.hosts.iter().zip(1..) {
             let target = format!("/flotilla/v1/nodes/{}/update", host.name);
             let body = json!({ "Address": format!("192.0.2.{number}") });
-            let said = self.ask(Method::POST, &target, body).await;
-            if !said.is(200) && !said.is(204) {
+            let response = self.send(Method::POST, &target, body).await;
+            if !response.is(200) && !response.is(204) {
                 return false;
             }
         }
         self.set("default-network-driver", "overlay").await
     }
 
-    /// Changes a setting of the cluster. False if the manager does not take it.
+    /// Changes a cluster setting. Returns false on failure.
     pub(super) async fn set(&self, name: &str, value: &str) -> bool {
         let body = json!({ name: value });
-        let set = self.ask(Method::POST, "/flotilla/v1/settings", body);
+        let set = self.send(Method::POST, "/flotilla/v1/settings", body);
         set.await.is(200)
     }
 
-    /// Says that a node's machine is off.
-    pub(super) async fn confirm_lost(&self, node: &str) -> Answer {
-        let lives = self.world.host(node).is_some_and(|host| host.runs());
+    /// Confirms that a node is powered off.
+    pub(super) async fn confirm_lost(&self, node: &str) -> Reply {
+        let is_running = self.world.host(node).is_some_and(|host| host.runs());
         let target = format!("/flotilla/v1/nodes/{node}/confirm-lost");
-        let answer = self.ask(Method::POST, &target, Value::Null).await;
-        if lives && !answer.is(409) {
-            self.world.note_misled();
+        let response = self.send(Method::POST, &target, Value::Null).await;
+        if is_running && !response.is(409) {
+            self.world.record_false_confirmation();
         }
-        answer
+        response
     }
 
-    /// Gives a node another endpoint.
-    pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Answer {
+    /// Changes a node's endpoint.
+    pub(super) async fn set_endpoint(&self, node: &str, endpoint: &str) -> Reply {
         let target = format!("/flotilla/v1/nodes/{node}/endpoint");
         let body = json!({ "Endpoint": endpoint });
-        self.ask(Method::POST, &target, body).await
+        self.send(Method::POST, &target, body).await
     }
 
-    /// Takes an engine into the cluster.
-    pub(super) async fn add_node(&self, endpoint: &str) -> Answer {
+    /// Adds an engine to the cluster.
+    pub(super) async fn add_node(&self, endpoint: &str) -> Reply {
         let body = json!({ "Endpoint": endpoint });
-        self.ask(Method::POST, "/flotilla/v1/nodes", body).await
+        self.send(Method::POST, "/flotilla/v1/nodes", body).await
     }
 
-    /// All containers as the manager lists them: ids and names.
+    /// Lists the IDs and names of all containers.
     pub(super) async fn list(&self) -> Option<Vec<(String, String)>> {
-        let answer = self.ask(Method::GET, "/containers/json?all=1", Value::Null);
-        let Answer::Given(StatusCode::OK, body) = answer.await else {
+        let response = self.send(Method::GET, "/containers/json?all=1", Value::Null);
+        let Reply::Received(StatusCode::OK, body) = response.await else {
             return None;
         };
         let items: Value = serde_json::from_slice(&body).ok()?;
@@ -350,38 +350,38 @@ impl Client {
         items.as_array()?.iter().map(read).collect()
     }
 
-    /// The id of the container that this name or id means, if the manager knows one.
+    /// Resolves a container reference to its ID.
     pub(super) async fn find(&self, reference: &str) -> Option<String> {
         match self.inspect(reference).await {
-            Answer::Given(StatusCode::OK, body) => id(&body),
+            Reply::Received(StatusCode::OK, body) => id(&body),
             _ => None,
         }
     }
 
-    pub(super) async fn inspect(&self, reference: &str) -> Answer {
+    pub(super) async fn inspect(&self, reference: &str) -> Reply {
         let target = format!("/containers/{reference}/json");
-        self.ask(Method::GET, &target, Value::Null).await
+        self.send(Method::GET, &target, Value::Null).await
     }
 
-    /// Looks at the container that has a name.
+    /// Inspects a container by name and records the result in the history.
     pub(super) async fn look_up(&self, name: &str) {
         let action = Action::LookUp {
             name: name.to_owned(),
-            may_be_late: self.world.managers() > 1,
+            may_be_stale: self.world.managers() > 1,
         };
-        let place = self.world.history.begin(action);
-        let answer = self.inspect(name).await;
-        let words = answer.in_words();
-        self.world.history.end(place, answer.found(name));
+        let index = self.world.history.begin(action);
+        let response = self.inspect(name).await;
+        let words = response.summary();
+        self.world.history.end(index, response.found(name));
         self.world
             .steps
-            .tell(format!("{}: look at {name}: {words}", self.name));
+            .print(format!("{}: look at {name}: {words}", self.name));
     }
 
-    /// Waits until a container is gone.
-    pub(super) async fn wait_removed(&self, reference: &str) -> Answer {
+    /// Waits until a container is removed.
+    pub(super) async fn wait_removed(&self, reference: &str) -> Reply {
         let target = format!("/containers/{reference}/wait?condition=removed");
-        self.ask(Method::POST, &target, Value::Null).await
+        self.send(Method::POST, &target, Value::Null).await
     }
 
     async fn act(
@@ -391,40 +391,40 @@ impl Client {
         method: Method,
         target: &str,
         body: Value,
-    ) -> Answer {
+    ) -> Reply {
         let history = &self.world.history;
         let takes_over = matches!(action, Action::Start { .. } | Action::Rename { .. });
         let request = match action {
             Action::Create { .. } => String::new(),
             _ => format!("{target} {body}"),
         };
-        let was_kept = self.world.reaches_kept(&request, takes_over);
-        let place = history.begin(action);
+        let was_retained = self.world.targets_retained(&request, takes_over);
+        let index = history.begin(action);
         self.world.steps.take(format!("{} asks: {what}", self.name));
-        let answer = self.ask(method, target, body).await;
-        // An answer about a kept container says nothing about its replacement.
-        let outcome = match self.world.reaches_kept(&request, takes_over) || was_kept {
+        let response = self.send(method, target, body).await;
+        // A response about a retained container does not apply to its replacement.
+        let outcome = match self.world.targets_retained(&request, takes_over) || was_retained {
             true => Outcome::Unknown,
-            false => answer.outcome(),
+            false => response.outcome(),
         };
-        history.end(place, outcome);
-        let words = answer.in_words();
+        history.end(index, outcome);
+        let words = response.summary();
         self.world
             .steps
-            .tell(format!("{}: {what}: {words}", self.name));
-        answer
+            .print(format!("{}: {what}: {words}", self.name));
+        response
     }
 
-    /// Sends any request. What it does is not in the history that the checker reads.
-    pub(super) async fn ask(&self, method: Method, target: &str, body: Value) -> Answer {
-        let Some(end) = self.world.enter(&self.name) else {
-            return Answer::Nobody;
+    /// Sends a request without recording it in the history.
+    pub(super) async fn send(&self, method: Method, target: &str, body: Value) -> Reply {
+        let Some(end) = self.world.connect(&self.name) else {
+            return Reply::NoManager;
         };
-        let answer = async {
+        let response = async {
             let io = TokioIo::new(end);
             let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await.ok()?;
             self.world.spawn(async move {
-                // What breaks is seen by whoever waits for the answer.
+                // Connection errors also surface in the response future.
                 let _ = connection.await;
             });
             let body = match body {
@@ -445,14 +445,14 @@ impl Client {
             let reply = sender.send_request(request).await.ok()?;
             let status = reply.status();
             let body = reply.into_body().collect().await.ok()?;
-            Some(Answer::Given(status, body.to_bytes()))
+            Some(Reply::Received(status, body.to_bytes()))
         };
-        match tokio::time::timeout(PATIENCE, answer).await {
-            Ok(answer) => answer.unwrap_or(Answer::Broken),
+        match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
+            Ok(response) => response.unwrap_or(Reply::Broken),
             Err(_) => {
-                let what = format!("{} was not answered: {target}", self.name);
-                self.world.steps.break_off(what);
-                Answer::Broken
+                let what = format!("{} got no response: {target}", self.name);
+                self.world.steps.record_violation(what);
+                Reply::Broken
             }
         }
     }

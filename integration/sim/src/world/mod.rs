@@ -1,8 +1,8 @@
-//! The world of one seed: hosts, a disk, a manager that lives and dies, and what is looked at after each step.
+//! The simulated cluster: its hosts, its managers and their disks, and the supervision of crashes and restarts.
 //!
-//! **Invariant**: whatever must always hold is looked at after every change of the state and of an engine.
+//! **Invariant**: the safety invariants of the state and the engines are checked whenever the state changes.
 
-mod reach;
+mod dialers;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,48 +30,48 @@ use raft_store::{
     DurableDisk, Ended, Identity as LogIdentity, MemberId, OpenError, Options, Stepper, Store,
 };
 
-use self::reach::Reach;
+use self::dialers::HostDialers;
 use crate::disk::OpenFile;
 use crate::faults::Effect;
 use crate::history::History;
 use crate::host::Host;
-use crate::managers::Ways;
+use crate::lineage::Lineage;
+use crate::managers::PeerLinks;
 use crate::network::{End, connect};
-use crate::replaced::Lineage;
-use crate::steps::{Crash, Life, Steps};
-use crate::{picture, watching};
+use crate::steps::{Crash, Incarnation, Steps};
+use crate::{snapshot, state_diff};
 
-/// The log hears less often that time passes than it would in earnest: there is one member, which waits for nobody.
+/// The Raft tick, slower than in production because a single member waits for no peer.
 const TICK: Duration = Duration::from_millis(250);
-/// Several members must notice within seconds that one is gone.
-const TICK_OF_SEVERAL: Duration = Duration::from_millis(50);
-/// Whole snapshots come often, so that crashes meet them.
+/// The Raft tick with several members, which must detect a failure within seconds.
+const MULTI_MEMBER_TICK: Duration = Duration::from_millis(50);
+/// Snapshots are frequent, so that crashes interrupt them.
 const SNAPSHOT_ENTRIES: u64 = 40;
 
 /// The memory of each engine.
 pub(super) const MEMORY_GIB: u64 = 16;
 
-/// Tells one volume from another of its name: node, name and time of its making.
+/// Identifies a volume instance by node, name and creation time.
 pub(super) type VolumeKey = (String, String, i64);
 
-/// Who is in a world.
+/// The seed and size of a cluster.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Shape {
+pub(super) struct WorldConfig {
     pub(super) seed: u64,
     pub(super) engines: u64,
-    /// Each engine has so many.
+    /// The number of CPUs per engine.
     pub(super) cpus: u64,
-    /// The cluster has so many managers.
+    /// The number of managers.
     pub(super) managers: usize,
 }
 
-/// What clients meet when a manager serves.
-struct Door {
+/// The components of a serving manager.
+struct Server {
     proxy: Arc<Proxy>,
     fleet: Arc<Fleet>,
     manager: Arc<Manager>,
     process: Process,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
     tasks: Tasks,
 }
 
@@ -83,30 +83,30 @@ struct Machine {
 
 #[derive(Default)]
 struct MachineState {
-    /// The log, once it is made.
+    /// The log file, once created.
     file: Option<Arc<SimulatedFile>>,
-    /// Whether a bit of it was flipped: it may be refused.
+    /// True if a bit of the log was flipped, so that it may be rejected.
     flipped: bool,
     disk_is_full: bool,
     /// It has lost power and was not booted yet.
     is_off: bool,
-    /// Its manager does not come back from its next end: a new one joins in its place.
-    is_given_up: bool,
-    /// It has had another manager before.
+    /// True if a new manager replaces the current one when that stops.
+    is_retired: bool,
+    /// True if the machine's original manager was replaced.
     is_reused: bool,
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
     store: Option<Store<Cluster>>,
-    door: Option<Door>,
+    server: Option<Server>,
 }
 
 #[derive(Default)]
 struct State {
     seen: Arc<Cluster>,
-    /// The index of the log that `seen` shows at least.
+    /// The log index that `seen` includes at least.
     seen_at: u64,
-    /// The volumes of engines that the state has ever meant by their names.
-    meant: BTreeSet<VolumeKey>,
-    /// The volumes of engines that were removed, as clients were told.
+    /// The volume instances that the state has ever resolved a name to.
+    tracked: BTreeSet<VolumeKey>,
+    /// The volume instances whose removal was acknowledged.
     removed: BTreeSet<VolumeKey>,
     /// The position in the history at which each volume of an engine was first seen.
     first_seen: BTreeMap<VolumeKey, u64>,
@@ -116,21 +116,21 @@ struct State {
     first_down: Option<u64>,
     /// The containers that must not be restarted unless their hosts fail.
     protected: Vec<Instance>,
-    /// An operator said of a machine that runs that it is off.
-    was_misled: bool,
+    /// True if an operator confirmed the loss of a host that was still running.
+    has_false_confirmation: bool,
     /// The last task of each service that was created while the service was not exclusive.
     last_not_exclusive: BTreeMap<ServiceId, u64>,
-    /// The last task of each service that was made while its tasks could overlap.
+    /// The last task of each service that was created while its tasks could overlap.
     last_overlapping: BTreeMap<ServiceId, u64>,
-    /// How long the manager is away after a crash.
+    /// The delay before a crashed manager restarts.
     downtime: Duration,
-    refused: Option<String>,
+    fatal_error: Option<String>,
     crashes: u64,
-    /// Set while no manager fails.
-    is_calm: bool,
+    /// True while no manager fails.
+    is_stable: bool,
 }
 
-/// A world. Cheap to share.
+/// A simulated cluster.
 pub(super) struct World {
     pub(super) steps: Arc<Steps>,
     pub(super) hosts: Vec<Arc<Host>>,
@@ -139,8 +139,8 @@ pub(super) struct World {
     pub(super) cluster: ClusterId,
     process: Process,
     machines: Vec<Machine>,
-    pub(super) ways: Ways,
-    dice: Mutex<Dice>,
+    pub(super) peer_links: PeerLinks,
+    rng: Mutex<Dice>,
     state: Mutex<State>,
 }
 
@@ -151,32 +151,32 @@ impl fmt::Debug for World {
 }
 
 impl World {
-    /// A world in which nothing happens yet.
-    pub(super) fn new(shape: Shape) -> Arc<Self> {
+    /// Creates a cluster whose managers are not started yet.
+    pub(super) fn new(config: WorldConfig) -> Arc<Self> {
         let steps = Arc::new(Steps::new());
         let process = Process::new();
-        let mut dice = Dice::new(shape.seed);
+        let mut rng = Dice::new(config.seed);
         let host = |number| {
             let identity = Identity {
                 number,
                 name: format!("n{}", number + 1),
-                cpus: shape.cpus,
+                cpus: config.cpus,
                 memory_bytes: MEMORY_GIB << 30,
                 gpus: 4,
             };
-            let dice = Dice::new(shape.seed.wrapping_mul(31).wrapping_add(number + 1));
+            let rng = Dice::new(config.seed.wrapping_mul(31).wrapping_add(number + 1));
             Arc::new(Host::new(
                 identity,
-                shape.managers,
-                dice,
+                config.managers,
+                rng,
                 Arc::clone(&steps),
                 process.clone(),
             ))
         };
-        let hosts = (0..shape.engines).map(host).collect();
+        let hosts = (0..config.engines).map(host).collect();
         let mut id = || {
             let mut bytes = [0; 16];
-            bytes.fill_with(|| dice.roll().to_le_bytes()[0] | 1);
+            bytes.fill_with(|| rng.roll().to_le_bytes()[0] | 1);
             bytes
         };
         let cluster = ClusterId::from_bytes(id());
@@ -186,14 +186,14 @@ impl World {
         };
         Arc::new(Self {
             cluster,
-            machines: (0..shape.managers).map(machine).collect(),
-            ways: Ways::new(shape.seed),
+            machines: (0..config.managers).map(machine).collect(),
+            peer_links: PeerLinks::new(config.seed),
             steps,
             hosts,
             history: History::default(),
             lineage: Lineage::default(),
             process,
-            dice: Mutex::new(dice),
+            rng: Mutex::new(rng),
             state: Mutex::new(State {
                 downtime: Duration::from_secs(1),
                 ..State::default()
@@ -201,12 +201,12 @@ impl World {
         })
     }
 
-    /// Starts something that is not part of a manager.
+    /// Spawns a task that belongs to no manager.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.process.spawn(task);
     }
 
-    /// Ends all that is left.
+    /// Stops all remaining tasks.
     pub(super) async fn end(&self) {
         for machine in &self.machines {
             *lock(&machine.state) = MachineState::default();
@@ -215,7 +215,7 @@ impl World {
         self.note_panics(&self.process);
     }
 
-    /// Managers live, die when they are told to, and are started again, until a log is refused.
+    /// Runs the managers and restarts them after crashes, until a log is rejected.
     pub(super) async fn supervise(self: Arc<Self>) {
         let all = (0..self.machines.len()).map(|number| self.supervise_one(number));
         futures_util::future::join_all(all).await;
@@ -223,26 +223,26 @@ impl World {
 
     async fn supervise_one(self: &Arc<Self>, number: usize) {
         let machine = &self.machines[number];
-        while self.lock().refused.is_none() {
-            // With a full disk no manager starts: it says so, and somebody makes room.
+        while self.lock().fatal_error.is_none() {
+            // A manager cannot start on a full disk or without power.
             while !machine.can_start() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            let (life, process) = (Arc::<Life>::default(), Process::new());
-            self.steps.live(number, &life);
-            self.prepare(number, &life);
+            let (incarnation, process) = (Arc::<Incarnation>::default(), Process::new());
+            self.steps.register(number, &incarnation);
+            self.prepare(number, &incarnation);
             let world = Arc::clone(self);
-            let (living, inner) = (Arc::clone(&life), process.clone());
+            let (current, inner) = (Arc::clone(&incarnation), process.clone());
             process.spawn(async move {
-                if let Err(why) = world.live(number, &living, inner).await
-                    && !living.is_over()
+                if let Err(reason) = world.run_manager(number, &current, inner).await
+                    && !current.is_over()
                 {
-                    world.failed_to_live(number, why);
-                    living.end();
+                    world.record_failure(number, reason);
+                    current.end();
                 }
             });
-            life.until_over().await;
-            lock(&machine.state).door = None;
+            incarnation.until_over().await;
+            lock(&machine.state).server = None;
             process.kill().await;
             lock(&machine.state).store = None;
             self.note_panics(&process);
@@ -255,7 +255,7 @@ impl World {
                 Crash::PowerLoss => Effect::ManagerPowerLoss,
             });
             let name = self.name_of(number);
-            self.steps.tell(format!("{name} {}", crash.as_str()));
+            self.steps.print(format!("{name} {}", crash.as_str()));
             if crash == Crash::PowerLoss {
                 self.lose_power(machine);
             }
@@ -264,32 +264,32 @@ impl World {
         }
     }
 
-    /// Prepares a machine for the next life of a manager. After one that was given up, that is a new manager with an empty disk.
-    fn prepare(&self, number: usize, life: &Arc<Life>) {
+    /// Prepares a machine for the next incarnation. A retired manager is replaced by a new one with an empty disk.
+    fn prepare(&self, number: usize, incarnation: &Arc<Incarnation>) {
         let machine = &self.machines[number];
         let mut state = lock(&machine.state);
-        state.life = Arc::clone(life);
-        if std::mem::take(&mut state.is_given_up) {
+        state.incarnation = Arc::clone(incarnation);
+        if std::mem::take(&mut state.is_retired) {
             (state.file, state.is_reused) = (None, true);
             self.steps.faults.count(Effect::ReplacedManager);
             *lock(&machine.member) = ManagerId::from_bytes(clock::random_bytes());
             self.steps
-                .tell(format!("{} is a new one", self.name_of(number)));
+                .print(format!("{} is a new one", self.name_of(number)));
         }
     }
 
-    /// Has a new manager take the place of this one once its life, which is returned, is over.
-    pub(super) fn give_up(&self, number: usize) -> Arc<Life> {
+    /// Marks a manager for replacement once its current incarnation ends. Returns that incarnation.
+    pub(super) fn retire(&self, number: usize) -> Arc<Incarnation> {
         let mut state = lock(&self.machines[number].state);
-        state.is_given_up = true;
-        Arc::clone(&state.life)
+        state.is_retired = true;
+        Arc::clone(&state.incarnation)
     }
 
     fn is_founder(&self, number: usize) -> bool {
         number == 0 && !lock(&self.machines[number].state).is_reused
     }
 
-    /// What the story calls a manager.
+    /// Returns a manager's name in the output.
     fn name_of(&self, number: usize) -> String {
         match self.machines.len() {
             1 => "manager".to_owned(),
@@ -297,14 +297,14 @@ impl World {
         }
     }
 
-    /// How often a manager died.
+    /// Returns the number of manager crashes.
     pub(super) fn crashes(&self) -> u64 {
         self.lock().crashes
     }
 
-    /// Why no manager can live any more: its log was damaged, and that was noticed.
-    pub(super) fn refused(&self) -> Option<String> {
-        self.lock().refused.clone()
+    /// Returns the error that stopped the managers permanently, such as a corrupt log.
+    pub(super) fn fatal_error(&self) -> Option<String> {
+        self.lock().fatal_error.clone()
     }
 
     /// Kills the first manager now.
@@ -313,7 +313,7 @@ impl World {
         self.steps.take("the end");
     }
 
-    /// How long the manager is away after its next crashes.
+    /// Sets the restart delay for future crashes.
     pub(super) fn set_downtime(&self, downtime: Duration) {
         self.lock().downtime = downtime;
     }
@@ -323,10 +323,10 @@ impl World {
         let mut state = lock(&self.machines[0].state);
         let Some(file) = &state.file else { return };
         let mut bytes = file.bytes();
-        let mut dice = lock(&self.dice);
-        let at = usize::try_from(dice.below(bytes.len() as u64)).unwrap_or_default();
-        bytes[at] ^= 1 << dice.below(8);
-        drop(dice);
+        let mut rng = lock(&self.rng);
+        let at = usize::try_from(rng.below(bytes.len() as u64)).unwrap_or_default();
+        bytes[at] ^= 1 << rng.below(8);
+        drop(rng);
         state.file = Some(Arc::new(SimulatedFile::holding(bytes)));
         state.flipped = true;
         drop(state);
@@ -335,76 +335,77 @@ impl World {
 
     fn lose_power(&self, machine: &Machine) {
         let mut state = lock(&machine.state);
-        let mut dice = lock(&self.dice);
+        let mut rng = lock(&self.rng);
         state.file = state
             .file
             .as_ref()
-            .map(|file| Arc::new(file.after_power_loss(&mut dice)));
+            .map(|file| Arc::new(file.after_power_loss(&mut rng)));
     }
 
-    fn failed_to_live(&self, number: usize, why: Unlivable) {
+    fn record_failure(&self, number: usize, reason: ManagerError) {
         let flipped = lock(&self.machines[number].state).flipped;
-        match why {
-            Unlivable::Refused(message) if flipped => {
+        match reason {
+            ManagerError::Refused(message) if flipped => {
                 self.steps
-                    .tell(format!("manager refuses its log: {message}"));
-                self.lock().refused = Some(message);
+                    .print(format!("manager refuses its log: {message}"));
+                self.lock().fatal_error = Some(message);
             }
-            Unlivable::Refused(message) => {
+            ManagerError::Refused(message) => {
                 self.steps
-                    .break_off(format!("a sound log was refused: {message}"));
-                self.lock().refused = Some(message);
+                    .record_violation(format!("an intact log was rejected: {message}"));
+                self.lock().fatal_error = Some(message);
             }
-            Unlivable::Failed(message) => {
+            ManagerError::Failed(message) => {
                 self.steps
-                    .break_off(format!("the manager failed: {message}"));
-                self.lock().refused = Some(message);
+                    .record_violation(format!("the manager failed: {message}"));
+                self.lock().fatal_error = Some(message);
             }
         }
     }
 
-    /// The panics so far, of the hosts and of the manager that leads.
+    /// Returns the panics of the hosts and the leader so far.
     pub(super) fn panics(&self) -> Vec<String> {
-        let of_manager = self.at_the_door(|door| door.process.panics());
+        let of_manager = self.with_leader(|server| server.process.panics());
         [self.process.panics(), of_manager.unwrap_or_default()].concat()
     }
 
     fn note_panics(&self, process: &Process) {
         for panic in process.panics() {
-            self.steps.break_off(format!("something panicked: {panic}"));
+            self.steps
+                .record_violation(format!("a task panicked: {panic}"));
         }
     }
 
-    /// One life of a manager, from its start on; wired as `app` wires it.
-    async fn live(
+    /// Runs one incarnation of a manager, wired as in `flotilla-app`.
+    async fn run_manager(
         self: &Arc<Self>,
         number: usize,
-        life: &Arc<Life>,
+        incarnation: &Arc<Incarnation>,
         process: Process,
-    ) -> Result<(), Unlivable> {
+    ) -> Result<(), ManagerError> {
         let machine = &self.machines[number];
-        let disk = self.open_disk(number, life)?;
+        let disk = self.open_disk(number, incarnation)?;
         let mut options = Options::new(clock::instant);
         options.tick = self.tick();
         options.compaction.entries = SNAPSHOT_ENTRIES;
         let member = MemberId(*machine.member().as_bytes());
-        let transport = self.transport(number, life);
+        let transport = self.transport(number, incarnation);
         let opened = Store::open_stepped_with(member, Cluster::new(), disk, transport, options);
-        let (store, stepper) = opened.map_err(|error| Unlivable::Refused(error.to_string()))?;
+        let (store, stepper) = opened.map_err(|error| ManagerError::Refused(error.to_string()))?;
         lock(&machine.state).store = Some(store.clone());
-        self.look(&store);
-        let (world, living) = (Arc::clone(self), Arc::clone(life));
+        self.observe(&store);
+        let (world, current) = (Arc::clone(self), Arc::clone(incarnation));
         let driven = store.clone();
-        process.spawn(async move { world.drive(number, driven, stepper, living).await });
-        // The first manager founds the cluster, and the others wait for its state.
+        process.spawn(async move { world.drive(number, driven, stepper, current).await });
+        // The first manager bootstraps the cluster, and the others wait for its state.
         while !self.is_founder(number) && store.view().id().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let tasks = Tasks::new();
-        let dials = Arc::new(Reach {
+        let dials = Arc::new(HostDialers {
             hosts: self.hosts.clone(),
             manager: number,
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
         });
         let fleet = Fleet::new(dials, tasks.clone());
         let settings = view::Settings {
@@ -418,9 +419,9 @@ impl World {
             store,
             member: machine.member(),
             seal: Arc::new(Seal::new(&[7; KEY_BYTES])),
-            managers: self.others_of(number, life),
+            managers: self.peer_dialer(number, incarnation),
         };
-        let failed = |error: flotilla_control::Error| Unlivable::Failed(error.to_string());
+        let failed = |error: flotilla_control::Error| ManagerError::Failed(error.to_string());
         let opened = Manager::open(settings, log, Arc::clone(&fleet), tasks.clone());
         let manager = opened.await.map_err(failed)?;
         let members = self.hosts.iter().map(|host| Member {
@@ -446,34 +447,34 @@ impl World {
             socket: None,
             keeps_services: false,
         };
-        // No real sockets here.
+        // Ingress is off because it would open real sockets.
         let (cluster, hosts) = (Arc::clone(&manager), Arc::clone(&fleet));
         let entry = EntryPoint::new(Scope::Off, None, cluster, hosts, tasks.clone());
         let proxy = Proxy::new(Arc::clone(&manager), Arc::clone(&fleet), entry, settings);
-        let life = Arc::clone(life);
-        lock(&machine.state).door = Some(Door {
+        let incarnation = Arc::clone(incarnation);
+        lock(&machine.state).server = Some(Server {
             proxy: Arc::new(proxy),
             fleet,
             manager: Arc::clone(&manager),
             process,
-            life,
+            incarnation,
             tasks,
         });
-        self.steps.tell(format!("{} serves", self.name_of(number)));
-        Err(Unlivable::Failed(manager.failed().await))
+        self.steps.print(format!("{} serves", self.name_of(number)));
+        Err(ManagerError::Failed(manager.failed().await))
     }
 
     fn open_disk(
         &self,
         number: usize,
-        life: &Arc<Life>,
-    ) -> Result<DurableDisk<OpenFile>, Unlivable> {
+        incarnation: &Arc<Incarnation>,
+    ) -> Result<DurableDisk<OpenFile>, ManagerError> {
         let machine = &self.machines[number];
         let known = lock(&machine.state).file.clone();
         let file = known.clone().unwrap_or_default();
         let open = Arc::new(OpenFile {
             file: Arc::clone(&file),
-            life: Arc::clone(life),
+            incarnation: Arc::clone(incarnation),
             steps: Arc::clone(&self.steps),
         });
         let name = "log".to_owned();
@@ -484,18 +485,18 @@ impl World {
         let before = file.bytes();
         let opened = match known {
             Some(_) => DurableDisk::open_on(open, name),
-            // It gets its name only once all of it is written.
+            // A new log becomes visible only once it is completely written.
             None if self.is_founder(number) => DurableDisk::create_on(open, name, identity),
             None => DurableDisk::create_joining_on(open, name, identity),
         };
         let opened = opened.map_err(|error| {
             if matches!(error, OpenError::Damaged { .. }) && file.bytes() != before {
                 self.steps
-                    .break_off("a log that was refused was changed".to_owned());
+                    .record_violation("a rejected log was modified".to_owned());
             }
-            Unlivable::Refused(error.to_string())
+            ManagerError::Refused(error.to_string())
         });
-        if opened.is_ok() && !life.is_over() {
+        if opened.is_ok() && !incarnation.is_over() {
             lock(&machine.state).file = Some(file);
         }
         opened
@@ -506,47 +507,49 @@ impl World {
         number: usize,
         store: Store<Cluster>,
         mut stepper: Stepper<Cluster, DurableDisk<OpenFile>>,
-        life: Arc<Life>,
+        incarnation: Arc<Incarnation>,
     ) {
         loop {
             stepper.set_tick(self.tick());
             stepper.until_due().await;
-            if life.is_over() {
+            if incarnation.is_over() {
                 return;
             }
             stepper = match stepper.turn() {
                 Ok(stepper) => stepper,
-                Err(_) if life.is_over() => return,
+                Err(_) if incarnation.is_over() => return,
                 Err(Ended::Shutdown) => return,
-                Err(Ended::Removed) if lock(&self.machines[number].state).is_given_up => {
-                    return life.end();
+                Err(Ended::Removed) if lock(&self.machines[number].state).is_retired => {
+                    return incarnation.end();
                 }
                 Err(ended) => {
-                    return self.steps.break_off(format!("the store ended: {ended}"));
+                    return self
+                        .steps
+                        .record_violation(format!("the store ended: {ended}"));
                 }
             };
-            self.look(&store);
+            self.observe(&store);
         }
     }
 
     fn tick(&self) -> Duration {
-        match self.machines.len() == 1 || self.lock().is_calm {
+        match self.machines.len() == 1 || self.lock().is_stable {
             true => TICK,
-            false => TICK_OF_SEVERAL,
+            false => MULTI_MEMBER_TICK,
         }
     }
 
-    /// While no manager fails (`is_calm`), their logs may tick less often.
-    pub(super) fn set_calm(&self, is_calm: bool) {
-        self.lock().is_calm = is_calm;
+    /// While no manager fails (`is_stable`), their logs may tick less often.
+    pub(super) fn set_stable(&self, is_stable: bool) {
+        self.lock().is_stable = is_stable;
     }
 
-    /// Looks at the state as it is now, and tells what became of it.
-    fn look(&self, store: &Store<Cluster>) {
+    /// Prints the changes since the last observed state and checks the safety invariants.
+    fn observe(&self, store: &Store<Cluster>) {
         let (applied, now) = (store.applied(), &store.view());
         let before = {
             let mut state = self.lock();
-            // Another manager may be as far, or ahead.
+            // Another manager may already have applied this index.
             if applied <= state.seen_at {
                 return;
             }
@@ -559,58 +562,58 @@ impl World {
             let position = self.history.position();
             self.lock().first_down.get_or_insert(position);
         }
-        let not_exclusive = picture::services::not_exclusive(&before, now);
+        let not_exclusive = snapshot::services::not_exclusive(&before, now);
         self.lock().last_not_exclusive.extend(not_exclusive);
-        let overlapping = picture::services::overlapping(&before, now);
+        let overlapping = snapshot::services::overlapping(&before, now);
         self.lock().last_overlapping.extend(overlapping);
-        for line in watching::changes(&before, now) {
-            self.steps.tell(format!("state: {line}"));
+        for line in state_diff::changes(&before, now) {
+            self.steps.print(format!("state: {line}"));
         }
-        for broken in watching::broken(&before, now) {
-            self.steps.break_off(broken);
+        for violation in state_diff::violations(&before, now) {
+            self.steps.record_violation(violation);
         }
         let contents = self.contents();
-        for wrong in checker::contents(&contents) {
-            self.steps.break_off(wrong);
+        for violation in checker::contents(&contents) {
+            self.steps.record_violation(violation);
         }
-        if !self.lock().was_misled {
-            for wrong in checker::moves::run_twice(&contents) {
-                self.steps.break_off(wrong);
+        if !self.lock().has_false_confirmation {
+            for violation in checker::rescheduling::exclusive_duplicates(&contents) {
+                self.steps.record_violation(violation);
             }
             let is_exclusive = |run: &checker::services::Run| self.is_exclusive_run(now, run);
-            for wrong in checker::services::exclusive_overlaps(&contents, is_exclusive) {
-                self.steps.break_off(wrong);
+            for violation in checker::services::exclusive_overlaps(&contents, is_exclusive) {
+                self.steps.record_violation(violation);
             }
         }
-        for wrong in checker::services::overlaps(&self.running(now, &contents)) {
-            self.steps.break_off(wrong);
+        for violation in checker::services::overlaps(&self.running(now, &contents)) {
+            self.steps.record_violation(violation);
         }
-        let manager = self.at_the_door(|door| Arc::clone(&door.manager));
-        for wrong in manager
+        let manager = self.with_leader(|server| Arc::clone(&server.manager));
+        for violation in manager
             .into_iter()
             .flat_map(|manager| manager.stale_nodes())
         {
-            self.steps.break_off(wrong);
+            self.steps.record_violation(violation);
         }
     }
 
-    /// Notes which volumes of engines the state means now.
+    /// Records which volume instances the state now refers to.
     fn note_volumes(&self, before: &Cluster, now: &Cluster) {
-        let is_made = |name: &str| {
+        let is_created = |name: &str| {
             now.volume(Realm::DEFAULT, name)
-                .is_some_and(|it| watching::is_made(it))
+                .is_some_and(|it| state_diff::is_created(it))
         };
-        self.lock().confirmed.retain(|name, _| is_made(name));
+        self.lock().confirmed.retain(|name, _| is_created(name));
         let position = self.history.position();
-        for (node, name) in watching::new_volumes(before, now) {
-            let all = self.volumes_called(&name).into_iter();
-            let meant = all.filter(|(at, ..)| *at == node);
-            self.lock().meant.extend(meant);
+        for (node, name) in state_diff::new_volumes(before, now) {
+            let all = self.volumes_named(&name).into_iter();
+            let tracked = all.filter(|(at, ..)| *at == node);
+            self.lock().tracked.extend(tracked);
             self.lock().confirmed.insert(name, position);
         }
     }
 
-    /// The position in the history at which the state last confirmed that the volume is on its node.
+    /// Returns the position in the history at which the state last confirmed that the volume is on its node.
     pub(super) fn volume_confirmed(&self, name: &str) -> Option<u64> {
         self.lock().confirmed.get(name).copied()
     }
@@ -624,43 +627,43 @@ impl World {
         }
     }
 
-    /// The position in the history at which a removal first found this very volume, or the end of the history.
+    /// Returns the position in the history at which a removal first found this instance, or `u64::MAX`.
     pub(super) fn volume_first_seen(&self, volume: &VolumeKey) -> u64 {
         let seen = self.lock().first_seen.get(volume).copied();
         seen.unwrap_or(u64::MAX)
     }
 
-    /// Says whether the state ever meant this very volume, and whether a client was told that it is removed.
-    pub(super) fn was_meant_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
+    /// Returns whether the state ever referred to this instance, and whether its removal was acknowledged.
+    pub(super) fn was_tracked_and_removed(&self, volume: &VolumeKey) -> (bool, bool) {
         let state = self.lock();
-        let (meant, removed) = (&state.meant, &state.removed);
-        (meant.contains(volume), removed.contains(volume))
+        let (tracked, removed) = (&state.tracked, &state.removed);
+        (tracked.contains(volume), removed.contains(volume))
     }
 
-    /// The position in the history at which a node was first down.
+    /// Returns the position in the history at which a node was first down.
     pub(super) fn first_down(&self) -> Option<u64> {
         self.lock().first_down
     }
 
-    /// The number of the last task that the service created while it was not exclusive, or 0.
+    /// Returns the number of the last task that the service created while it was not exclusive, or 0.
     pub(super) fn last_not_exclusive(&self, service: ServiceId) -> u64 {
         let last = self.lock().last_not_exclusive.get(&service).copied();
         last.unwrap_or_default()
     }
 
-    /// Returns true if the task was made by a spec that has it wait for its predecessor's end.
-    pub(super) fn takes_turns(&self, task: &Task) -> bool {
+    /// Returns true if the task was created from a stop-first spec.
+    pub(super) fn is_stop_first(&self, task: &Task) -> bool {
         let last = self.lock().last_overlapping.get(&task.service).copied();
         last.is_none_or(|last| task.number > last)
     }
 
-    /// Notes that an operator was wrong about a machine. What must not run twice may do so then.
-    pub(super) fn note_misled(&self) {
-        self.lock().was_misled = true;
+    /// Records that an operator wrongly confirmed a host's loss. Exclusive containers may then run twice.
+    pub(super) fn record_false_confirmation(&self) {
+        self.lock().has_false_confirmation = true;
     }
 
-    /// The volumes that engines have under this name now.
-    pub(super) fn volumes_called(&self, name: &str) -> Vec<VolumeKey> {
+    /// Returns the volumes that engines have under this name now.
+    pub(super) fn volumes_named(&self, name: &str) -> Vec<VolumeKey> {
         let key = |host: &Arc<Host>| {
             let mut volumes = host.engine.volumes().into_iter();
             let volume = volumes.find(|volume| volume.name == name)?;
@@ -669,60 +672,70 @@ impl World {
         self.hosts.iter().filter_map(key).collect()
     }
 
-    /// Notes that a client was told of a removal. It was about the volumes that the state meant by the name.
+    /// Records an acknowledged removal. It covers only the instances that the state referred to.
     pub(super) fn note_removed(&self, volumes: Vec<VolumeKey>) {
         let mut state = self.lock();
-        let State { meant, removed, .. } = &mut *state;
-        removed.extend(volumes.into_iter().filter(|volume| meant.contains(volume)));
+        let State {
+            tracked, removed, ..
+        } = &mut *state;
+        removed.extend(
+            volumes
+                .into_iter()
+                .filter(|volume| tracked.contains(volume)),
+        );
     }
 
-    /// A connection to the client's manager, or to another one if that one does not serve.
-    pub(super) fn enter(&self, client: &str) -> Option<End> {
+    /// Connects to the client's manager, or to the next one that is serving.
+    pub(super) fn connect(&self, client: &str) -> Option<End> {
         let own = client.bytes().map(usize::from).sum::<usize>() % self.machines.len();
         let (before, after) = self.machines.split_at(own);
-        let mut in_turn = after.iter().chain(before);
-        let machine = in_turn.find(|machine| machine.serves())?;
-        machine.enter(|there, door| {
+        let mut candidates = after.iter().chain(before);
+        let machine = candidates.find(|machine| machine.serves())?;
+        machine.connect(|there, server| {
             flotilla_proxy::serve_one(
                 there,
                 client.to_owned(),
-                Arc::clone(&door.proxy),
-                door.tasks.stopping(),
+                Arc::clone(&server.proxy),
+                server.tasks.stopping(),
             )
         })
     }
 
-    /// A connection from one manager to another, which takes its requests.
-    pub(super) fn enter_as_manager(&self, from: ManagerId, to: ManagerId) -> Option<End> {
+    /// Opens a connection for forwarding requests from one manager to another.
+    pub(super) fn connect_peer(&self, from: ManagerId, to: ManagerId) -> Option<End> {
         let machine = self
             .machines
             .iter()
             .find(|machine| machine.member() == to)?;
-        machine.enter(|there, door| {
+        machine.connect(|there, server| {
             flotilla_proxy::serve_manager(
                 there,
                 from,
-                Arc::clone(&door.proxy),
-                door.tasks.stopping(),
+                Arc::clone(&server.proxy),
+                server.tasks.stopping(),
             )
         })
     }
 
-    /// What the manager that leads has behind its door, if it serves.
-    fn at_the_door<T>(&self, take: impl Fn(&Door) -> T) -> Option<T> {
+    /// Applies `take` to the leader's components, if a leader is serving.
+    fn with_leader<T>(&self, take: impl Fn(&Server) -> T) -> Option<T> {
         self.machines.iter().find_map(|machine| {
             let state = lock(&machine.state);
-            let door = state.door.as_ref().filter(|door| !door.life.is_over())?;
-            let leads = door.manager.leader() == Leader::Me;
-            leads.then(|| take(door))
+            let server = state
+                .server
+                .as_ref()
+                .filter(|server| !server.incarnation.is_over())?;
+            let leads = server.manager.leader() == Leader::Me;
+            leads.then(|| take(server))
         })
     }
 
-    /// The manager that leads loses what it has for its term of leadership, and begins the next one.
+    /// Discards the leader's per-term state and begins a new term.
     pub(super) async fn begin_term(&self) {
-        let door = self.at_the_door(|door| (Arc::clone(&door.manager), door.process.clone()));
-        if let Some((manager, process)) = door {
-            self.steps.tell("a new term begins".to_owned());
+        let server =
+            self.with_leader(|server| (Arc::clone(&server.manager), server.process.clone()));
+        if let Some((manager, process)) = server {
+            self.steps.print("a new term begins".to_owned());
             self.steps.faults.count(Effect::NewTerm);
             process.enter(async { manager.begin_term() }).await;
         }
@@ -730,14 +743,14 @@ impl World {
 
     /// The first manager stops its background tasks, as after SIGTERM. Requests in progress continue until it is killed.
     pub(super) fn begin_shutdown(&self) {
-        if let Some(door) = &lock(&self.machines[0].state).door {
-            door.tasks.stop();
+        if let Some(server) = &lock(&self.machines[0].state).server {
+            server.tasks.stop();
         }
         let name = self.name_of(0);
-        self.steps.tell(format!("{name} begins to shut down"));
+        self.steps.print(format!("{name} begins to shut down"));
     }
 
-    /// The disk of the first manager's log takes no writes, or takes them again.
+    /// Fills or frees the first manager's disk.
     pub(super) fn fill_disk(&self, is_full: bool) {
         let mut state = lock(&self.machines[0].state);
         state.disk_is_full = is_full;
@@ -746,10 +759,10 @@ impl World {
         }
     }
 
-    /// The leader's next change notification is lost, if one comes soon. Its reconciler takes each at once, so there is hardly
-    /// ever one waiting.
-    pub(super) async fn lose_notes(&self) {
-        let Some(fleet) = self.at_the_door(|door| Arc::clone(&door.fleet)) else {
+    /// Drops the leader's next change notification, if one arrives soon. This has to wait, because the reconciler
+    /// consumes notifications immediately.
+    pub(super) async fn drop_notification(&self) {
+        let Some(fleet) = self.with_leader(|server| Arc::clone(&server.fleet)) else {
             return;
         };
         let changes = fleet.inventory.changes();
@@ -760,22 +773,22 @@ impl World {
         }
     }
 
-    /// Whether a manager serves, and one leads.
+    /// Returns true if a leader is serving.
     pub(super) fn serves(&self) -> bool {
-        self.at_the_door(|_| ()).is_some()
+        self.with_leader(|_| ()).is_some()
     }
 
-    /// How many managers there are.
+    /// Returns the number of managers.
     pub(super) fn managers(&self) -> usize {
         self.machines.len()
     }
 
-    /// The id of a manager.
+    /// Returns the ID of a manager.
     pub(super) fn member(&self, number: usize) -> ManagerId {
         self.machines[number].member()
     }
 
-    /// The log of a manager while it lives.
+    /// Returns the store of a running manager.
     pub(super) fn store_of(&self, member: ManagerId) -> Option<Store<Cluster>> {
         let machine = self
             .machines
@@ -784,17 +797,20 @@ impl World {
         lock(&machine.state).store.clone()
     }
 
-    /// Returns true if the node is ready, by the state and in truth, and every manager reaches it.
+    /// Returns true if the node is ready in the state, its engine responds, and every manager reaches it.
     pub(super) fn is_ready(&self, node: &str) -> bool {
         let is_missed = |machine: &Machine| {
             let state = lock(&machine.state);
-            let host = state.door.as_ref().and_then(|door| door.fleet.named(node));
+            let host = state
+                .server
+                .as_ref()
+                .and_then(|server| server.fleet.named(node));
             host.is_some_and(|host| !host.is_synced())
         };
         if self.machines.len() > 1 && self.machines.iter().any(is_missed) {
             return false;
         }
-        if !self.host(node).is_some_and(|host| host.answers()) {
+        if !self.host(node).is_some_and(|host| host.is_responsive()) {
             return false;
         }
         let seen = self.seen();
@@ -807,7 +823,7 @@ impl World {
         self.hosts.iter().find(|host| host.name == name)
     }
 
-    /// The state as it was last seen.
+    /// Returns the last observed state.
     pub(super) fn seen(&self) -> Arc<Cluster> {
         Arc::clone(&self.lock().seen)
     }
@@ -829,19 +845,25 @@ impl Machine {
 
     fn serves(&self) -> bool {
         let state = lock(&self.state);
-        state.door.as_ref().is_some_and(|door| !door.life.is_over())
+        state
+            .server
+            .as_ref()
+            .is_some_and(|server| !server.incarnation.is_over())
     }
 
     /// Opens a connection that `serve` serves.
-    fn enter<F: Future<Output = ()> + Send + 'static>(
+    fn connect<F: Future<Output = ()> + Send + 'static>(
         &self,
-        serve: impl FnOnce(Connection, &Door) -> F,
+        serve: impl FnOnce(Connection, &Server) -> F,
     ) -> Option<End> {
         let state = lock(&self.state);
-        let door = state.door.as_ref().filter(|door| !door.life.is_over())?;
+        let server = state
+            .server
+            .as_ref()
+            .filter(|server| !server.incarnation.is_over())?;
         let (here, there, _) = connect();
-        let serving = serve(Box::new(there.of(&door.life)), door);
-        door.process.spawn(serving);
+        let serving = serve(Box::new(there.of(&server.incarnation)), server);
+        server.process.spawn(serving);
         Some(here)
     }
 }
@@ -850,10 +872,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Why a manager cannot live.
-enum Unlivable {
-    /// Its log is not what was written.
+/// The reason why a manager cannot run.
+enum ManagerError {
+    /// Its log is corrupt.
     Refused(String),
-    /// Something that should not fail did.
+    /// An unexpected error.
     Failed(String),
 }

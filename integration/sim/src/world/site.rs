@@ -1,7 +1,6 @@
-//! What happens to a whole site: network faults between managers and hosts, and power cuts. And the check that these leave
-//! healthy work alone.
+//! Site-wide network faults and power cuts, and the check that they restart no healthy container.
 //!
-//! **Invariant**: the check reads what happened to hosts and engines, never the state of a manager.
+//! **Invariant**: the check reads the records of hosts and engines, never a manager's state.
 
 use std::sync::Arc;
 
@@ -25,24 +24,24 @@ impl World {
         let to: Vec<_> = hosts.iter().map(|host| host.name.as_str()).collect();
         let (from, to, what) = (from.join(", "), to.join(", "), condition.describe());
         self.steps
-            .tell(format!("the network from {from} to {to} {what}"));
+            .print(format!("the network from {from} to {to} {what}"));
     }
 
-    /// The numbers of all managers.
+    /// Returns the numbers of all managers.
     pub(crate) fn all_managers(&self) -> Vec<usize> {
         (0..self.machines.len()).collect()
     }
 
-    /// The number of the manager that leads.
+    /// Returns the leader's number.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leader = self.at_the_door(|door| Arc::clone(&door.life))?;
+        let leader = self.with_leader(|server| Arc::clone(&server.incarnation))?;
         let mut machines = self.machines.iter();
-        machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).life, &leader))
+        machines.position(|machine| Arc::ptr_eq(&lock(&machine.state).incarnation, &leader))
     }
 
-    /// All hosts and managers lose power, and stay off until each is booted.
+    /// Powers off all hosts and managers until each is booted.
     pub(crate) fn black_out(&self) {
-        self.steps.tell("the site loses power".to_owned());
+        self.steps.print("the site loses power".to_owned());
         self.steps.faults.note_blackout();
         for (number, machine) in self.machines.iter().enumerate() {
             lock(&machine.state).is_off = true;
@@ -59,7 +58,7 @@ impl World {
         }
     }
 
-    /// From now on the running containers must be left alone unless their hosts fail. Returns them.
+    /// Protects the running containers, which must not be restarted unless their hosts fail, and returns them.
     pub(crate) fn protect_work(&self) -> Vec<Instance> {
         let engines = self.hosts.iter().map(|host| &host.engine);
         let running: Vec<_> = engines.flat_map(|it| it.start_journal()).collect();
@@ -67,12 +66,12 @@ impl World {
         running
     }
 
-    /// Clients may change containers again.
+    /// Ends the protection, so that clients may change containers again.
     pub(crate) fn release_work(&self) {
         self.lock().protected.clear();
     }
 
-    /// What engines have done to containers since [`Self::protect_work`], in the order of time.
+    /// Returns the container changes since [`Self::protect_work`], in chronological order.
     pub(crate) fn container_changes(&self) -> Vec<Change> {
         let engines = self.hosts.iter().map(|host| &host.engine);
         let mut changes: Vec<_> = engines.flat_map(|it| it.journal()).collect();
@@ -80,7 +79,7 @@ impl World {
         changes
     }
 
-    /// The protected containers that were restarted without a reason.
+    /// Returns the protected containers that were restarted without a reason.
     pub(crate) fn needless_restarts(&self) -> Vec<String> {
         let (outages, blackouts) = self.steps.faults.outages();
         let hosts = Hosts {
@@ -92,7 +91,7 @@ impl World {
         restarts::check(&protected, &self.container_changes(), &hosts)
     }
 
-    /// A value that differs after every commit and every change on an engine.
+    /// Returns a value that differs after every commit and every change on an engine.
     pub(crate) fn revision(&self) -> (u64, Vec<i64>) {
         let engines = self.hosts.iter().map(|host| host.engine.changed_at());
         let engines = engines.collect();
