@@ -21,8 +21,8 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("compose.yaml");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("compose.yaml");
     std::fs::write(&file, project())?;
     let file = file.display().to_string();
     let up = |docker: &Docker| {
@@ -30,9 +30,9 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
             let line = [&["compose", "-p", "ten", "-f", &*file], words].concat();
             docker.run(&line)?.ok()
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         compose(&["up", "-d"])?;
-        let taken = begun.elapsed().as_secs_f64();
+        let taken = started.elapsed().as_secs_f64();
         let running = compose(&["ps", "-q"])?;
         ensure!(running.lines().count() == CONTAINERS, "{running}");
         compose(&["down", "-v", "-t", "0"])?;

@@ -41,7 +41,7 @@ fn first_page(table: &mut Table, client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Most visitors look at the pool, and every fifth at another node.
+/// Most visitors view the cluster overview; every fifth views a different node.
 fn open_pages(table: &mut Table, managed: &Managed) -> Result<()> {
     let nodes: Vec<admin_api::Node> =
         serde_json::from_slice(managed.client()?.get(admin_api::NODES, 200)?)?;
@@ -72,12 +72,12 @@ fn open_pages(table: &mut Table, managed: &Managed) -> Result<()> {
 }
 
 fn busy_share(managed: &Managed, name: &str) -> Result<f64> {
-    let (begun, before) = (Instant::now(), managed.usage()?.cpu_seconds);
+    let (started, before) = (Instant::now(), managed.usage()?.cpu_seconds);
     for number in 0..CHANGES {
         create(managed, &format!("{name}-{number}"))?;
         sleep(Duration::from_secs(1));
     }
-    Ok(100.0 * (managed.usage()?.cpu_seconds - before) / begun.elapsed().as_secs_f64())
+    Ok(100.0 * (managed.usage()?.cpu_seconds - before) / started.elapsed().as_secs_f64())
 }
 
 fn changes(table: &mut Table, managed: &Managed) -> Result<()> {
@@ -89,14 +89,14 @@ fn changes(table: &mut Table, managed: &Managed) -> Result<()> {
             b"",
             204,
         )?;
-        let (begun, wanted) = (
+        let (started, expected) = (
             Instant::now(),
             format!("{} containers running", 100_001 + number),
         );
-        while !String::from_utf8_lossy(&page.line()?).contains(&wanted) {
-            anyhow::ensure!(begun.elapsed().as_secs() < 30, "never shown: {wanted}");
+        while !String::from_utf8_lossy(&page.line()?).contains(&expected) {
+            anyhow::ensure!(started.elapsed().as_secs() < 30, "never shown: {expected}");
         }
-        longest = longest.max(begun.elapsed().as_secs_f64());
+        longest = longest.max(started.elapsed().as_secs_f64());
     }
     table.part("from a start to the open page", ["", "", "longest"]);
     table.at_most("seconds", "", "", longest, 1.0);

@@ -49,11 +49,11 @@ fn plan(client: &mut Client) -> Result<()> {
         .map(drop)
 }
 
-/// Average milliseconds per repetition.
+/// Returns the average milliseconds per repetition.
 fn took(mut work: impl FnMut() -> Result<()>) -> Result<f64> {
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..EACH {
         work()?;
     }
-    Ok(began.elapsed().as_secs_f64() * 1000.0 / EACH as f64)
+    Ok(started.elapsed().as_secs_f64() * 1000.0 / EACH as f64)
 }

@@ -1,5 +1,4 @@
-//! The cost of a connection through the manager's entry point, compared with a direct one to the node and with a
-//! plain proxy.
+//! The cost of a connection through the ingress, compared with a direct connection to the node and with a plain proxy.
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -17,16 +16,16 @@ use integration::wait;
 
 const ROUNDS: usize = 5;
 /// Connections, each with one request, per round.
-const QUESTIONS: usize = 300;
+const ROUND_TRIPS: usize = 300;
 /// Blocks of 64 KiB per round: 512 MiB.
 const BLOCKS: usize = 8192;
 const BLOCK: usize = 64 << 10;
 /// Number of idle connections: as many as a manager accepts with 20,000 file descriptors, a common limit.
 const IDLE: usize = 8_500;
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The server in the container. It answers `flood N` with N blocks, `hold` with silence, and other lines with `pong`.
-/// It ends with its standard input.
+/// The server in the container. It responds to `flood N` with N blocks, to `hold` with nothing, and to other lines with
+/// `pong`. It exits when its standard input closes.
 const SERVER: &str = r#"
 if ($child = fork) { <STDIN>; kill 9, $child; exit }
 $SIG{CHLD} = "IGNORE";
@@ -62,7 +61,7 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let node: SocketAddr = format!("{}:{number}", host.address()).parse()?;
     let entry: SocketAddr = ([127, 0, 0, 1], number).into();
     for address in [node, entry] {
-        wait::until_true(&format!("an answer at {address}"), SOON, || {
+        wait::until_true(&format!("an answer at {address}"), WAIT_TIMEOUT, || {
             Ok(question(address).is_ok())
         })?;
     }
@@ -88,35 +87,35 @@ fn end(mut server: Child) -> Result<()> {
 }
 
 fn connect(address: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, SOON)?;
+    let stream = TcpStream::connect_timeout(&address, WAIT_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(SOON))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     Ok(stream)
 }
 
-/// Connects, sends a line and reads the answer.
+/// Connects, sends a line and reads the response.
 fn question(address: SocketAddr) -> Result<TcpStream> {
     let mut stream = connect(address)?;
-    ask(&mut stream)?;
+    call(&mut stream)?;
     Ok(stream)
 }
 
-fn ask(stream: &mut TcpStream) -> Result<()> {
+fn call(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(b"ping\n")?;
-    let mut answer = String::new();
-    BufReader::new(&mut *stream).read_line(&mut answer)?;
-    ensure!(answer == "pong\n", "{answer:?}");
+    let mut response = String::new();
+    BufReader::new(&mut *stream).read_line(&mut response)?;
+    ensure!(response == "pong\n", "{response:?}");
     Ok(())
 }
 
 fn latency(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<()> {
     let connections = |address| {
         move || {
-            let mut times = Vec::with_capacity(QUESTIONS);
-            for _ in 0..QUESTIONS {
-                let begun = Instant::now();
+            let mut times = Vec::with_capacity(ROUND_TRIPS);
+            for _ in 0..ROUND_TRIPS {
+                let started = Instant::now();
                 question(address)?;
-                times.push(begun.elapsed().as_secs_f64());
+                times.push(started.elapsed().as_secs_f64());
             }
             Ok(quantile(&mut times, 0.5))
         }
@@ -124,11 +123,11 @@ fn latency(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<()>
     let questions = |address| {
         move || {
             let mut stream = connect(address)?;
-            let mut times = Vec::with_capacity(QUESTIONS);
-            for _ in 0..QUESTIONS {
-                let begun = Instant::now();
-                ask(&mut stream)?;
-                times.push(begun.elapsed().as_secs_f64());
+            let mut times = Vec::with_capacity(ROUND_TRIPS);
+            for _ in 0..ROUND_TRIPS {
+                let started = Instant::now();
+                call(&mut stream)?;
+                times.push(started.elapsed().as_secs_f64());
             }
             Ok(quantile(&mut times, 0.5))
         }
@@ -151,10 +150,10 @@ fn latency(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<()>
     Ok(())
 }
 
-/// Seconds to receive all blocks.
+/// Returns the seconds to receive all blocks.
 fn flood(address: SocketAddr) -> Result<f64> {
     let mut stream = connect(address)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     stream.write_all(format!("flood {BLOCKS}\n").as_bytes())?;
     let mut left = BLOCKS * BLOCK;
     let mut buffer = vec![0; BLOCK];
@@ -163,7 +162,7 @@ fn flood(address: SocketAddr) -> Result<f64> {
         ensure!(length > 0, "the stream ended with {left} bytes left");
         left -= length;
     }
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(started.elapsed().as_secs_f64())
 }
 
 fn throughput(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<()> {
@@ -187,7 +186,7 @@ fn throughput(table: &mut Table, node: SocketAddr, entry: SocketAddr) -> Result<
     Ok(())
 }
 
-/// A minimal proxy: two threads per connection that read and write.
+/// Returns a minimal proxy: two threads per connection that read and write.
 fn plain_proxy(to: SocketAddr) -> Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
@@ -232,7 +231,7 @@ fn idle(table: &mut Table, pool: &Pool, entry: SocketAddr) -> Result<()> {
         held.push(connect(entry)?);
     }
     let sockets = || Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() > 2 * IDLE);
-    wait::until_true("the manager to have joined all", SOON, sockets)?;
+    wait::until_true("the manager to have joined all", WAIT_TIMEOUT, sockets)?;
     let after = resident(pid)?;
     let each = (after - before) / IDLE as f64;
     table.part(

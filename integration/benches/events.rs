@@ -16,8 +16,8 @@ use integration::fake_engine::{Engine, Spec};
 const APART: Duration = Duration::from_millis(10);
 const EVENTS: usize = 500;
 const CHANGES: usize = 300;
-/// Time limit for an event.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for an event.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
     bench::main(measure)
@@ -54,19 +54,19 @@ fn delay(table: &mut Table, managed: &Managed) -> Result<()> {
         // Wait until both streams are open.
         sleep(Duration::from_millis(200));
         for number in 0..EVENTS {
-            let told = Instant::now();
+            let notified_at = Instant::now();
             engine.tell(&id, "exec_detach", ("bench", &number.to_string()));
             let at = |receiver: &Receiver<(usize, Instant)>| loop {
                 let (which, at) = receiver
-                    .recv_timeout(PATIENCE)
+                    .recv_timeout(TIMEOUT)
                     .context("an event did not come")?;
                 if which == number {
-                    return Ok::<_, anyhow::Error>((at - told).as_secs_f64());
+                    return Ok::<_, anyhow::Error>((at - notified_at).as_secs_f64());
                 }
             };
             direct.push(at(&from_engine)?);
             merged.push(at(&from_manager)?);
-            sleep(APART.saturating_sub(told.elapsed()));
+            sleep(APART.saturating_sub(notified_at.elapsed()));
         }
         // Both readers end with the last event.
         Ok::<_, anyhow::Error>(())
@@ -142,22 +142,22 @@ fn changes(managed: &Managed, engine: &Engine, id: &str) -> Result<Vec<f64>> {
     let mut delays = Vec::with_capacity(CHANGES);
     for round in 0..CHANGES {
         let paused = round % 2 == 0;
-        let wanted = if paused {
+        let expected = if paused {
             "\"State\":\"paused\""
         } else {
             "\"State\":\"running\""
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         engine.set_paused(id, paused);
         loop {
             let listed = client.get(&path, 200)?;
-            if std::str::from_utf8(listed)?.contains(wanted) {
+            if std::str::from_utf8(listed)?.contains(expected) {
                 break;
             }
-            anyhow::ensure!(begun.elapsed() < PATIENCE, "a change is not listed");
+            anyhow::ensure!(started.elapsed() < TIMEOUT, "a change is not listed");
             sleep(Duration::from_micros(200));
         }
-        delays.push(begun.elapsed().as_secs_f64());
+        delays.push(started.elapsed().as_secs_f64());
         sleep(Duration::from_millis(3));
     }
     Ok(delays)

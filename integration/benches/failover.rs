@@ -1,5 +1,5 @@
-//! The loss of the leader, and what other managers cost: the time until a change works again, and how much longer each
-//! change takes with three managers than with one.
+//! Leader failover and replication overhead: the time until writes succeed again, and write latency with three managers
+//! versus one.
 //!
 //! `KILLS` is the number of kills (default 200).
 
@@ -20,9 +20,9 @@ use integration::{harness, http};
 const MANAGERS: usize = 3;
 const ROUNDS: usize = 5;
 const EACH: usize = 20;
-/// Time limit for one answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The pause between two reads. Without it, they would take the processors that engines need for their answers.
+/// Timeout for one response.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between reads, which would otherwise starve the engines of CPU.
 const READ_PAUSE: Duration = Duration::from_millis(10);
 /// A read that takes longer has failed.
 const READ: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ fn measure(table: &mut Table) -> Result<()> {
     kills(table, &mut managers)
 }
 
-/// Compares changes at one manager that is alone, at the leader of three, and at one that passes them on.
+/// Compares writes at a single manager, at the leader of three, and at a follower.
 fn changes(table: &mut Table, managers: &Managers<'_>) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(1))?;
     let single = Managers::start(&lab, 1)?;
@@ -87,26 +87,26 @@ fn label(client: &mut Client, number: usize) -> Result<()> {
 }
 
 fn container(client: &mut Client, _: usize) -> Result<()> {
-    let answer = client.request("POST", "/containers/create", CONTAINER, 201)?;
-    let answer: serde_json::Value = serde_json::from_slice(answer)?;
-    let id = answer["Id"].as_str().context("no id")?.to_owned();
+    let response = client.request("POST", "/containers/create", CONTAINER, 201)?;
+    let response: serde_json::Value = serde_json::from_slice(response)?;
+    let id = response["Id"].as_str().context("no id")?.to_owned();
     client
         .request("DELETE", &format!("/containers/{id}"), b"", 204)
         .map(drop)
 }
 
-/// The median in milliseconds.
+/// Returns the median in milliseconds.
 fn median(client: &mut Client, change: Change) -> Result<f64> {
     let mut took = Vec::with_capacity(EACH);
     for number in 0..EACH {
-        let begun = Instant::now();
+        let started = Instant::now();
         change(client, number)?;
-        took.push(begun.elapsed().as_secs_f64() * 1000.0);
+        took.push(started.elapsed().as_secs_f64() * 1000.0);
     }
     Ok(quantile(&mut took, 0.5))
 }
 
-/// What came of one kill.
+/// The result of one leader kill.
 struct Failover {
     /// Seconds until a create succeeded at a survivor.
     took: f64,
@@ -146,17 +146,17 @@ fn kills(table: &mut Table, managers: &mut Managers<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Kills the leader, while both survivors are asked for lists.
+/// Kills the leader while both survivors serve list requests.
 fn kill(managers: &mut Managers<'_>, number: usize) -> Result<Failover> {
     let leader = managers.leader()?;
     let survivors = [1, 2].map(|next| managers.unix((leader + next) % MANAGERS));
-    let asked = &survivors[number % survivors.len()];
+    let target = &survivors[number % survivors.len()];
     let over = AtomicBool::new(false);
     scope(|scope| {
         let readers = survivors
             .each_ref()
             .map(|endpoint| scope.spawn(|| read(endpoint, &over)));
-        let outcome = managers.kill(leader).and_then(|()| until_changed(asked));
+        let outcome = managers.kill(leader).and_then(|()| until_changed(target));
         over.store(true, Ordering::Relaxed);
         let counts = readers.map(|reader| reader.join().unwrap_or((0, 1)));
         Ok(Failover {
@@ -167,7 +167,7 @@ fn kill(managers: &mut Managers<'_>, number: usize) -> Result<Failover> {
     })
 }
 
-/// Reads the list of containers again and again. Returns how often, and how many reads failed.
+/// Lists containers in a loop. Returns the numbers of reads and of failures.
 fn read(endpoint: &str, over: &AtomicBool) -> (usize, usize) {
     let (mut reads, mut failed) = (0, 0);
     while !over.load(Ordering::Relaxed) {
@@ -179,19 +179,19 @@ fn read(endpoint: &str, over: &AtomicBool) -> (usize, usize) {
     (reads, failed)
 }
 
-/// Seconds until a container can be created. An answer that says no is followed by another attempt.
+/// Returns the seconds until a create succeeds, retrying on errors.
 fn until_changed(endpoint: &str) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        let reply = http::request(endpoint, "POST", "/containers/create", CONTAINER, PATIENCE)?;
+        let reply = http::request(endpoint, "POST", "/containers/create", CONTAINER, TIMEOUT)?;
         if reply.status == 201 {
-            let took = begun.elapsed().as_secs_f64();
-            let made = reply.json()?;
-            let path = format!("/containers/{}", made["Id"].as_str().context("no id")?);
-            let removed = http::request(endpoint, "DELETE", &path, b"", PATIENCE)?;
+            let took = started.elapsed().as_secs_f64();
+            let created = reply.json()?;
+            let path = format!("/containers/{}", created["Id"].as_str().context("no id")?);
+            let removed = http::request(endpoint, "DELETE", &path, b"", TIMEOUT)?;
             ensure!(removed.status == 204, "{}", removed.text());
             return Ok(took);
         }
-        ensure!(begun.elapsed() < PATIENCE, "{}", reply.text());
+        ensure!(started.elapsed() < TIMEOUT, "{}", reply.text());
     }
 }

@@ -27,7 +27,7 @@ const ROUNDS: usize = 3;
 const IDLE: Duration = Duration::from_secs(5);
 const ENGINES: usize = 4;
 const CONTAINERS: usize = 50;
-/// The functions by which Rust takes memory from our allocator.
+/// The allocator's entry points.
 const ALLOCATORS: [&str; 3] = [
     "mi_malloc_aligned",
     "mi_zalloc_aligned",
@@ -53,7 +53,7 @@ const OF_A_PROJECT: &str =
 fn main() -> ExitCode {
     bench::main(|table| {
         let (mut counted, mut record) = (Counted::start()?, String::new());
-        // The first seconds still have work of the start.
+        // The first seconds still include startup work.
         let idle = counted.idle().and_then(|_| counted.idle())?;
         for path in PATHS {
             let counts = counted.least(path, idle)?;
@@ -70,7 +70,7 @@ fn judge(table: &mut Table, recorded: &str, now: &str) -> Result<()> {
     for (column, unit) in [(1, "instructions"), (2, "allocations")] {
         table.part(unit, ["recorded", "now", "ratio"]);
         for (name, ..) in PATHS {
-            let (before, now) = (figure(recorded, name, column)?, figure(now, name, column)?);
+            let (before, now) = (metric(recorded, name, column)?, metric(now, name, column)?);
             table.at_most(
                 name,
                 &before.to_string(),
@@ -83,14 +83,14 @@ fn judge(table: &mut Table, recorded: &str, now: &str) -> Result<()> {
     Ok(())
 }
 
-fn figure(record: &str, name: &str, column: usize) -> Result<f64> {
+fn metric(record: &str, name: &str, column: usize) -> Result<f64> {
     let mut rows = record
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>());
-    let figure = rows
+    let metric = rows
         .find(|row| row[0] == name)
         .and_then(|row| row.get(column)?.parse().ok());
-    figure.with_context(|| format!("{name} is not recorded: UPDATE=1 does that"))
+    metric.with_context(|| format!("{name} is not recorded: UPDATE=1 does that"))
 }
 
 /// A manager under callgrind, with a client.
@@ -110,13 +110,13 @@ impl Counted {
             labelled: true,
             ..Spec::sized(ENGINES, CONTAINERS)
         })?;
-        let folder = tempfile::tempdir()?;
-        // Under valgrind, engines must not seem lost.
+        let dir = tempfile::tempdir()?;
+        // A long node timeout keeps engines from being marked as down under valgrind.
         let mut manager = Flotilla::prepared(
             fleet.endpoints(),
             &["--log", "warn", "--node-timeout", "60s"],
         )?;
-        manager.run_under(callgrind(&folder)?);
+        manager.run_under(callgrind(&dir)?);
         manager.start_again()?;
         let counted = Self {
             client: Client::connect(&manager.unix())?,
@@ -124,7 +124,7 @@ impl Counted {
             id: fleet.engines()[0].ids().remove(0),
             manager,
             fleet,
-            dumps: (folder, 0),
+            dumps: (dir, 0),
         };
         let is_read = || Ok(counted.fleet.inspects() >= (ENGINES * CONTAINERS) as u64);
         wait::until_true(
@@ -135,7 +135,7 @@ impl Counted {
         counted.tell("instrumentation on").map(|()| counted)
     }
 
-    /// The instructions and allocations of a second without requests.
+    /// Returns the instructions and allocations of a second without requests.
     fn idle(&mut self) -> Result<[f64; 2]> {
         let (counts, seconds) = self.count(|_| {
             std::thread::sleep(IDLE);
@@ -144,8 +144,8 @@ impl Counted {
         Ok(counts.map(|count| count / seconds))
     }
 
-    /// The instructions and allocations of one repetition. A busy machine takes longer, so timers and probes add more there: their
-    /// part is taken off.
+    /// Returns the instructions and allocations of one repetition, minus the cost of timers and probes, which grows
+    /// with elapsed time.
     fn least(&mut self, (_, repetitions, work): Path, idle: [f64; 2]) -> Result<[f64; 2]> {
         let mut least = [f64::MAX; 2];
         for _ in 0..ROUNDS {
@@ -157,18 +157,18 @@ impl Counted {
         Ok(least)
     }
 
-    /// The counts during `work`, and its seconds.
+    /// Returns the counts during `work`, and its seconds.
     fn count(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<([f64; 2], f64)> {
         self.tell("zero")?;
-        let began = Instant::now();
+        let started = Instant::now();
         work(self)?;
-        let seconds = began.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         Ok((counts(&self.dump()?)?.map(|count| count as f64), seconds))
     }
 
     fn get(&mut self, path: &str) -> Result<()> {
-        let answer = self.client.get(&format!("/v1.51{path}"), 200)?;
-        ensure!(answer.trim_ascii() != b"[]", "{path} finds nothing");
+        let response = self.client.get(&format!("/v1.51{path}"), 200)?;
+        ensure!(response.trim_ascii() != b"[]", "{path} finds nothing");
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Counted {
         self.get(&format!("/containers/{}/json", self.id))
     }
 
-    /// One event on its way from an engine to a client.
+    /// Passes one event from an engine to a client.
     fn event(&mut self) -> Result<()> {
         let events = match &mut self.events {
             Some(events) => events,
@@ -208,17 +208,17 @@ impl Counted {
     /// Gives callgrind a command, and returns once it is done.
     fn tell(&self, command: &str) -> Result<()> {
         let pid = self.manager.pid().context("the manager has ended")?;
-        let told = Command::new("vgdb")
+        let output = Command::new("vgdb")
             .arg(format!("--pid={pid}"))
             .args(command.split(' '))
             .output()?;
-        ensure!(told.status.success(), "{command}: {told:?}");
+        ensure!(output.status.success(), "{command}: {output:?}");
         Ok(())
     }
 }
 
-/// The command that runs a manager. With one worker, no thread spins while it waits for another.
-fn callgrind(folder: &TempDir) -> Result<Vec<String>> {
+/// Returns the command that runs a manager. With one worker, no thread spins while it waits for another.
+fn callgrind(dir: &TempDir) -> Result<Vec<String>> {
     let valgrind = install::valgrind()?;
     Ok(vec![
         "env".to_owned(),
@@ -227,7 +227,7 @@ fn callgrind(folder: &TempDir) -> Result<Vec<String>> {
         "--tool=callgrind".to_owned(),
         "--instr-atstart=no".to_owned(),
         "--compress-strings=no".to_owned(),
-        format!("--callgrind-out-file={}/counts", folder.path().display()),
+        format!("--callgrind-out-file={}/counts", dir.path().display()),
     ])
 }
 

@@ -1,4 +1,4 @@
-//! HTTP mode beside nginx as a proxy: the same three tasks, the same headers, and the same load from wrk, in turns.
+//! Compares HTTP mode with an nginx proxy in alternating rounds, with the same three tasks, headers and wrk load.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,12 +13,12 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::{http, images, install, wait};
 
-/// Rounds that count. One more warms up.
+/// Number of measured rounds, after one warm-up round.
 const ROUNDS: usize = 7;
 const LOAD: [&str; 3] = ["--threads=1", "--connections=32", "--duration=2s"];
-const SOON: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Has wrk end with a line of requests per second, the 99th percentile in seconds, and failures.
+/// A wrk script that prints requests per second, the 99th percentile in seconds, and failures.
 const REPORT: &str = "
 function done(all, latency)
   local e = all.errors
@@ -58,18 +58,18 @@ fn main() -> ExitCode {
 
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, folder, ours) = (Pool::over(lab)?, tempfile::tempdir()?, free_port()?);
+    let (pool, dir, actual) = (Pool::over(lab)?, tempfile::tempdir()?, free_port()?);
     pool.ok("swarm init")?;
-    pool.ok(&format!("service create -d --no-resolve-image --replicas 3 -l com.flotilla.http=true -p {ours}:80 nginx"))?;
-    pool.comes_to_say("service ls --format {{.Replicas}}", "3/3", SOON)?;
-    let ports = [free_port()?, ours];
-    let _nginx = nginx(&pool, folder.path(), ports[0])?;
+    pool.ok(&format!("service create -d --no-resolve-image --replicas 3 -l com.flotilla.http=true -p {actual}:80 nginx"))?;
+    pool.wait_for_output("service ls --format {{.Replicas}}", "3/3", WAIT_TIMEOUT)?;
+    let ports = [free_port()?, actual];
+    let _nginx = nginx(&pool, dir.path(), ports[0])?;
     for address in ports.map(|port| format!("tcp://127.0.0.1:{port}")) {
-        wait::until_true(&address, SOON, || {
-            Ok(http::get(&address, "/", SOON)?.status == 200)
+        wait::until_true(&address, WAIT_TIMEOUT, || {
+            Ok(http::get(&address, "/", WAIT_TIMEOUT)?.status == 200)
         })?;
     }
-    let script = folder.path().join("report.lua");
+    let script = dir.path().join("report.lua");
     fs::write(&script, REPORT)?;
     let rounds = (0..=ROUNDS).map(|_| Ok([load(&script, ports[0])?, load(&script, ports[1])?]));
     report(table, &rounds.collect::<Result<Vec<_>>>()?[1..]);
@@ -90,28 +90,34 @@ fn report(table: &mut Table, rounds: &[[Run; 2]]) {
         "32 kept-alive connections, median",
         ["nginx", "the manager", "ratio"],
     );
-    let [its, ours] = both(0.5, |run| run.rate);
+    let [its, actual] = both(0.5, |run| run.rate);
     table.at_least(
         "requests a second",
         &whole(its),
-        &whole(ours),
-        ours / its,
+        &whole(actual),
+        actual / its,
         0.8,
     );
-    let [its, ours] = both(0.5, |run| run.p99);
-    table.at_most("99th percentile", &time(its), &time(ours), ours / its, 1.5);
-    let [its, ours] = both(1.0, |run| run.failed);
+    let [its, actual] = both(0.5, |run| run.p99);
+    table.at_most(
+        "99th percentile",
+        &time(its),
+        &time(actual),
+        actual / its,
+        1.5,
+    );
+    let [its, actual] = both(1.0, |run| run.failed);
     table.at_most(
         "failed, in the worst round",
         &whole(its),
-        &whole(ours),
-        ours,
+        &whole(actual),
+        actual,
         0.0,
     );
 }
 
 /// Starts nginx as a proxy for all tasks.
-fn nginx(pool: &Pool, folder: &Path, port: u16) -> Result<Companion> {
+fn nginx(pool: &Pool, dir: &Path, port: u16) -> Result<Companion> {
     let mut servers = String::new();
     for task in pool.ok("ps -q")?.lines() {
         let shown = pool.ok(&format!("port {task} 80"))?;
@@ -121,14 +127,14 @@ fn nginx(pool: &Pool, folder: &Path, port: u16) -> Result<Companion> {
         );
     }
     fs::write(
-        folder.join("nginx.conf"),
+        dir.join("nginx.conf"),
         NGINX
             .replace("SERVERS", &servers)
             .replace("PORT", &port.to_string()),
     )?;
     let mut nginx = Command::new(install::nginx()?.join("usr/sbin/nginx"));
-    nginx.args(["-c", "nginx.conf", "-p"]).arg(folder);
-    Companion::start(&nginx, &folder.join("log"))
+    nginx.args(["-c", "nginx.conf", "-p"]).arg(dir);
+    Companion::start(&nginx, &dir.join("log"))
 }
 
 fn load(script: &Path, port: u16) -> Result<Run> {
@@ -136,13 +142,13 @@ fn load(script: &Path, port: u16) -> Result<Run> {
     wrk.args(LOAD).arg("--script").arg(script);
     let output = wrk.arg(format!("http://127.0.0.1:{port}/")).output()?;
     ensure!(output.status.success(), "{output:?}");
-    let said = String::from_utf8(output.stdout)?;
-    let mut figures = said.lines().last().unwrap_or_default().split_whitespace();
+    let text = String::from_utf8(output.stdout)?;
+    let mut metrics = text.lines().last().unwrap_or_default().split_whitespace();
     let mut next = || {
-        figures
+        metrics
             .next()
             .and_then(|it| it.parse::<f64>().ok())
-            .with_context(|| format!("wrk said {said}"))
+            .with_context(|| format!("wrk said {text}"))
     };
     Ok(Run {
         rate: next()?,

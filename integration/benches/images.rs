@@ -1,4 +1,4 @@
-//! The cost of creating a container on a node without its image. It must not exceed copying the image by hand.
+//! The cost of creating a container on a node without its image. It must not exceed copying the image manually.
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -14,7 +14,7 @@ use integration::{images, wait};
 const ROUNDS: usize = 5;
 const BYTES: usize = 100 << 20;
 const NAME: &str = "large:1";
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     bench::in_lab(2, measure)
@@ -23,12 +23,12 @@ fn main() -> ExitCode {
 fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let (source, target) = (lab.host(0), lab.host(1));
     let pool = Pool::over(lab)?;
-    images::make(source, NAME, BYTES)?;
+    images::create(source, NAME, BYTES)?;
     seen_on(&pool, source, true)?;
     let hand = || {
-        let begun = Instant::now();
-        by_hand(source, target)?;
-        let taken = begun.elapsed().as_secs_f64();
+        let started = Instant::now();
+        manual(source, target)?;
+        let taken = started.elapsed().as_secs_f64();
         target.docker(&["rmi", NAME])?;
         seen_on(&pool, target, false)?;
         Ok(taken)
@@ -39,9 +39,9 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     );
     let pooled = || {
         seen_on(&pool, target, false)?;
-        let begun = Instant::now();
+        let started = Instant::now();
         pool.ok(&line)?;
-        let taken = begun.elapsed().as_secs_f64();
+        let taken = started.elapsed().as_secs_f64();
         pool.ok("rm it")?;
         target.docker(&["rmi", NAME])?;
         seen_on(&pool, target, false)?;
@@ -57,7 +57,7 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
 }
 
 /// Copies the image with `docker save | docker load`.
-fn by_hand(source: &Host, target: &Host) -> Result<()> {
+fn manual(source: &Host, target: &Host) -> Result<()> {
     let mut save = source.client().command()?;
     let mut save = save.args(["save", NAME]).stdout(Stdio::piped()).spawn()?;
     let archive = save.stdout.take().context("no archive")?;
@@ -74,10 +74,10 @@ fn by_hand(source: &Host, target: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the manager has noticed that a node has the image, or no longer has it.
+/// Waits until the manager has detected that a node has the image, or no longer has it.
 fn seen_on(pool: &Pool, host: &Host, there: bool) -> Result<()> {
     let line = format!("images -q --filter node={} {NAME}", host.name());
-    wait::until_true("the pool to notice", SOON, || {
+    wait::until_true("the pool to notice", WAIT_TIMEOUT, || {
         Ok(pool.ok(&line)?.is_empty() != there)
     })
 }

@@ -15,7 +15,7 @@ use integration::fake_engine::{Fleet, Spec};
 const REQUESTS: usize = 1500;
 const ROUNDS: usize = 15;
 const FINDS: usize = 20_000;
-/// Requests choose among this many ids, which every fleet has.
+/// Requests choose among this many IDs, which every fleet has.
 const SAMPLE: usize = 500;
 
 fn main() -> ExitCode {
@@ -54,11 +54,11 @@ fn measure(table: &mut Table) -> Result<()> {
     full_list(table, &managed)
 }
 
-/// Builds the path of the n-th request from the available ids.
-type Ask = fn(&[String], usize) -> String;
+/// Builds the path of the n-th request from the available IDs.
+type PathBuilder = fn(&[String], usize) -> String;
 
 fn requests(table: &mut Table, managed: &[Managed], ids: &[Vec<String>]) -> Result<()> {
-    let asks: [(&str, u16, Ask); 6] = [
+    let asks: [(&str, u16, PathBuilder); 6] = [
         ("look-up of a full id (list by id)", 200, |ids, n| {
             let id = &ids[n % ids.len()];
             format!("/containers/json?all=1&filters=%7B%22id%22%3A%5B%22{id}%22%5D%7D")
@@ -92,13 +92,13 @@ fn requests(table: &mut Table, managed: &[Managed], ids: &[Vec<String>]) -> Resu
             &format!("requests, {engines} nodes x {containers}"),
             ["1,000", "100,000", "ratio"],
         );
-        for (what, status, ask) in asks {
+        for (what, status, call) in asks {
             let (first, rest) = clients.split_at_mut(1);
             let [few, many] = pair(
                 [&mut first[0], &mut rest[larger - 1]],
                 [&ids[0], &ids[larger]],
                 status,
-                ask,
+                call,
             )?;
             table.at_most(what, &time(few), &time(many), many / few, 1.3);
         }
@@ -110,14 +110,14 @@ fn pair(
     clients: [&mut Client; 2],
     ids: [&Vec<String>; 2],
     status: u16,
-    ask: Ask,
+    call: PathBuilder,
 ) -> Result<[f64; 2]> {
     let [few, many] = clients;
     let mut numbers = [0, 0];
     let [number_few, number_many] = &mut numbers;
     let run = |client: &mut Client, ids: &[String], number: &mut usize| {
         *number += 1;
-        let path = ask(ids, *number);
+        let path = call(ids, *number);
         seconds_each(1, |_| client.get(&path, status).map(drop))
     };
     let medians = interleaved(
@@ -187,7 +187,7 @@ fn finds(table: &mut Table, managed: &[Managed], ids: &[Vec<String>]) -> Result<
     Ok(())
 }
 
-/// The inventory that a manager would have of this fleet.
+/// Returns the inventory that a manager would have of this fleet.
 fn inventory(fleet: &Fleet) -> Result<SharedInventory> {
     let inventory = SharedInventory::default();
     let cluster = ClusterId::from_bytes([7; 16]);
@@ -214,7 +214,7 @@ fn inventory(fleet: &Fleet) -> Result<SharedInventory> {
     Ok(inventory)
 }
 
-/// Lists all containers, from a manager and from one engine that renders them anew.
+/// Lists all containers, from a manager and from one engine that renders them for each request.
 fn full_list(table: &mut Table, managed: &[Managed]) -> Result<()> {
     let raw = Fleet::start(&Spec {
         labelled: true,

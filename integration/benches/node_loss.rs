@@ -1,5 +1,5 @@
-//! The loss of a host: how soon it is noticed and its work runs elsewhere, and how long many containers take, compared with
-//! the same creates and starts by hand.
+//! The loss of a host: how soon it is detected and its work runs elsewhere, and how long many containers take, compared
+//! with the same creates and starts manually.
 //!
 //! `LOSSES` is the number of losses of each kind (default 5).
 
@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use flotilla_model::admin_api::{self, Node, State};
-use integration::bench::{self, AT_ONCE, Client, Table, at_once, by_hand, make, quantile};
+use integration::bench::{self, AT_ONCE, Client, Table, at_once, make, manual, quantile};
 use integration::lab::{Host, Lab, Spec};
 use integration::managers::Managers;
 use integration::pool::Pool;
 use integration::{harness, http, wait};
 
 const HOSTS: usize = 4;
-/// Number of containers on the host that is lost with many.
+/// Number of containers on the lost host in the bulk measurement.
 const MANY: usize = 100;
-/// The grace time for engines that are gone while their hosts answer.
+/// The grace period for an engine that is down while its host is reachable.
 const GRACE: Duration = Duration::from_secs(2);
-/// Time limit for everything that is waited for.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn main() -> ExitCode {
     bench::main(measure)
@@ -85,13 +85,13 @@ fn show(table: &mut Table, what: &str, all: Vec<Loss>, grace: f64, [soon, later]
     }
 }
 
-/// Makes the container `web` anew and returns its host. With `there` it begins on that host.
+/// Recreates the container `web`, on `there` if given, and returns its host.
 fn web_on<'lab>(endpoint: &str, lab: &'lab Lab, there: Option<&Host>) -> Result<&'lab Host> {
     let mut client = Client::connect(endpoint)?;
-    let gone = http::request(endpoint, "DELETE", "/containers/web?force=1", b"", PATIENCE)?;
+    let gone = http::request(endpoint, "DELETE", "/containers/web?force=1", b"", TIMEOUT)?;
     ensure!([204, 404].contains(&gone.status), "{}", gone.text());
     make(&mut client, "web", there.map(Host::name))?;
-    let node = node_of(&http::get(endpoint, "/containers/web/json", PATIENCE)?.json()?);
+    let node = node_of(&http::get(endpoint, "/containers/web/json", TIMEOUT)?.json()?);
     lab.host_named(&node)
 }
 
@@ -102,34 +102,34 @@ fn node_of(inspected: &serde_json::Value) -> String {
 
 fn is_down(endpoint: &str, node: &str) -> Result<bool> {
     let path = format!("{}/{node}", admin_api::NODES);
-    let node: Node = serde_json::from_value(http::get(endpoint, &path, PATIENCE)?.json()?)?;
+    let node: Node = serde_json::from_value(http::get(endpoint, &path, TIMEOUT)?.json()?)?;
     Ok(node.status.state == State::Down)
 }
 
 /// Loses a host that runs `web`.
 fn lose(endpoint: &str, host: &Host, fault: impl FnOnce() -> Result<()>) -> Result<Loss> {
-    let begun = Instant::now();
+    let started = Instant::now();
     fault()?;
-    wait::until_true("the loss to be noticed", PATIENCE, || {
+    wait::until_true("the loss to be noticed", TIMEOUT, || {
         is_down(endpoint, host.name())
     })?;
-    let noticed = begun.elapsed().as_secs_f64();
-    wait::until_true("its work to run elsewhere", PATIENCE, || {
-        let web = http::get(endpoint, "/containers/web/json", PATIENCE)?.json()?;
+    let noticed = started.elapsed().as_secs_f64();
+    wait::until_true("its work to run elsewhere", TIMEOUT, || {
+        let web = http::get(endpoint, "/containers/web/json", TIMEOUT)?.json()?;
         Ok(web["State"]["Running"] == true && node_of(&web) != host.name())
     })?;
     Ok(Loss {
         noticed,
-        moved: begun.elapsed().as_secs_f64(),
+        moved: started.elapsed().as_secs_f64(),
     })
 }
 
-/// Compares the move of many containers with their creates and starts by hand, on the same engines.
+/// Compares the move of many containers with their creates and starts manually, on the same engines.
 fn many(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
     let endpoint = pool.manager.unix();
     let (lost, others) = lab.hosts().split_first().context("no hosts")?;
-    let by_hand = by_hand(others, MANY)?;
-    let made = (0..AT_ONCE).map(|part| {
+    let manual = manual(others, MANY)?;
+    let created = (0..AT_ONCE).map(|part| {
         let (endpoint, lost) = (endpoint.clone(), lost.name());
         move || {
             let mut client = Client::connect(&endpoint)?;
@@ -140,23 +140,23 @@ fn many(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
             Ok(())
         }
     });
-    at_once(made.collect())?;
+    at_once(created.collect())?;
     lost.power_off()?;
-    wait::until_true("the loss to be noticed", PATIENCE, || {
+    wait::until_true("the loss to be noticed", TIMEOUT, || {
         is_down(&endpoint, lost.name())
     })?;
-    let begun = Instant::now();
+    let started = Instant::now();
     until_all_run_elsewhere(&endpoint, lost.name())?;
-    let moved = begun.elapsed().as_secs_f64();
+    let moved = started.elapsed().as_secs_f64();
     table.part(
         &format!("{MANY} containers of one host (s)"),
         ["by hand", "moved", "ratio"],
     );
     table.at_most(
         "until all run on three others",
-        &format!("{by_hand:.2}"),
+        &format!("{manual:.2}"),
         &format!("{moved:.2}"),
-        moved / by_hand,
+        moved / manual,
         1.2,
     );
     lost.power_on()?;
@@ -167,8 +167,8 @@ fn many(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
 }
 
 fn until_all_run_elsewhere(endpoint: &str, lost: &str) -> Result<()> {
-    wait::until_true("all containers to run elsewhere", PATIENCE, || {
-        let running = http::get(endpoint, "/containers/json", PATIENCE)?.json()?;
+    wait::until_true("all containers to run elsewhere", TIMEOUT, || {
+        let running = http::get(endpoint, "/containers/json", TIMEOUT)?.json()?;
         let running = running.as_array().context("no list")?;
         let elsewhere = running.iter().filter(|item| {
             let name = item["Names"][0].as_str().unwrap_or_default();
@@ -178,7 +178,7 @@ fn until_all_run_elsewhere(endpoint: &str, lost: &str) -> Result<()> {
     })
 }
 
-/// Loses the leader's machine, with its engine and the work there.
+/// Fails the leader's machine, including its engine and containers.
 fn with_leader(table: &mut Table, lab: &Lab, losses: usize) -> Result<()> {
     let mut managers = Managers::start(lab, 3)?;
     let mut all = Vec::new();

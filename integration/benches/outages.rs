@@ -38,7 +38,7 @@ fn measure(table: &mut Table) -> Result<()> {
         ["restarted", "created", "total"],
     );
     for (fault, seconds) in FAULTS {
-        let damage = cluster.endure(fault, seconds)?;
+        let damage = cluster.run_fault(fault, seconds)?;
         let (restarted, created) = (damage.restarted.len(), damage.created.len());
         table.at_most(
             &format!("{fault} for {seconds} s"),

@@ -1,5 +1,5 @@
-//! Networks that cross hosts, beside Docker's own attachable overlay: the same two hosts, in turn, over a wire that carries no
-//! packets larger than a real one does.
+//! Compares overlay networks with Docker's attachable overlay in alternating rounds, on the same two hosts and a link
+//! with realistic packet sizes.
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -20,19 +20,19 @@ const ROUNDS: usize = 9;
 /// The time for which data flows in each round.
 const FLOW: Duration = Duration::from_secs(1);
 const BLOCK: usize = 256 << 10;
-/// Round trips, and look-ups, of each round.
-const QUESTIONS: usize = 500;
+/// Round trips, and lookups, of each round.
+const ROUND_TRIPS: usize = 500;
 const STARTS: usize = 5;
-/// The time for which a host is cut off: names and addresses are given up meanwhile.
+/// Duration of a partition, long enough for names and addresses to be withdrawn.
 const CUT: Duration = Duration::from_secs(20);
-const SOON: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const LATE: Duration = Duration::from_secs(90);
-/// The largest frame of a usual network.
+/// The maximum standard Ethernet frame size.
 const FRAME: f64 = 1514.0;
 
 const STREAM: u16 = 5001;
 const ECHO: u16 = 5002;
-/// The engine's server for names, in every container.
+/// The engine's embedded DNS server.
 const NAMES: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11)), 53);
 
 fn main() -> ExitCode {
@@ -47,20 +47,20 @@ fn measure(table: &mut Table) -> Result<()> {
     let lab = Lab::start(&Spec::hosts(2))?;
     lab.each(true_to_size)?;
     let pool = Pool::over(&lab)?;
-    let (theirs, ours) = (dockers(&lab)?, flotillas(&lab, &pool)?);
+    let (reference, actual) = (dockers(&lab)?, flotillas(&lab, &pool)?);
     table.part(
         "one network over two hosts",
         ["Docker's", "Flotilla's", "ratio"],
     );
-    speed(table, &lab, &theirs, &ours)?;
-    faults(table, &lab, &theirs, &ours)?;
+    speed(table, &lab, &reference, &actual)?;
+    faults(table, &lab, &reference, &actual)?;
     memory(table, &lab)?;
     starts(table, &lab, &pool)?;
     drop(pool);
     lab.end()
 }
 
-/// Has a host send packets as large as a real card would, and not in bundles.
+/// Limits a host to the packet sizes of a physical NIC, without segmentation offload.
 fn true_to_size(host: &Host) -> Result<()> {
     let mut command = host.command("ip")?;
     let set = command.args(["link", "set", "eth0", "gso_max_segs", "1"]);
@@ -128,14 +128,14 @@ fn flotillas(lab: &Lab, pool: &Pool) -> Result<Pair> {
     Pair::new(lab, "ours")
 }
 
-fn speed(table: &mut Table, lab: &Lab, theirs: &Pair, ours: &Pair) -> Result<()> {
-    let begun = sent(lab.host(0))?;
+fn speed(table: &mut Table, lab: &Lab, reference: &Pair, actual: &Pair) -> Result<()> {
+    let started = sent(lab.host(0))?;
     let flows = interleaved(
         ROUNDS,
-        &mut [Box::new(|| flow(theirs)), Box::new(|| flow(ours))],
+        &mut [Box::new(|| flow(reference)), Box::new(|| flow(actual))],
     )?;
     let ended = sent(lab.host(0))?;
-    let size = (ended.0 - begun.0) / (ended.1 - begun.1);
+    let size = (ended.0 - started.0) / (ended.1 - started.1);
     ensure!(
         size <= FRAME,
         "frames of {size} bytes: this wire flatters everybody"
@@ -149,21 +149,24 @@ fn speed(table: &mut Table, lab: &Lab, theirs: &Pair, ours: &Pair) -> Result<()>
     let trips = interleaved(
         ROUNDS,
         &mut [
-            Box::new(|| round_trip(theirs)),
-            Box::new(|| round_trip(ours)),
+            Box::new(|| round_trip(reference)),
+            Box::new(|| round_trip(actual)),
         ],
     )?;
     let ratio = trips[1] / trips[0];
     table.at_most("round trip", &time(trips[0]), &time(trips[1]), ratio, 1.5);
-    let looks = interleaved(
+    let lookups = interleaved(
         ROUNDS,
-        &mut [Box::new(|| look_up(theirs)), Box::new(|| look_up(ours))],
+        &mut [
+            Box::new(|| look_up(reference)),
+            Box::new(|| look_up(actual)),
+        ],
     )?;
-    let millis = looks[1] * 1e3;
+    let millis = lookups[1] * 1e3;
     table.at_most(
         "look-up (ms)",
-        &time(looks[0]),
-        &time(looks[1]),
+        &time(lookups[0]),
+        &time(lookups[1]),
         millis,
         1.0,
     );
@@ -174,8 +177,8 @@ fn speed(table: &mut Table, lab: &Lab, theirs: &Pair, ours: &Pair) -> Result<()>
 fn sent(host: &Host) -> Result<(f64, f64)> {
     let count = |what: &str| -> Result<f64> {
         let path = format!("/sys/class/net/eth0/statistics/tx_{what}");
-        let said = host.command("cat")?.arg(path).output()?.stdout;
-        Ok(String::from_utf8(said)?.trim().parse()?)
+        let output = host.command("cat")?.arg(path).output()?.stdout;
+        Ok(String::from_utf8(output)?.trim().parse()?)
     };
     Ok((count("bytes")?, count("packets")?))
 }
@@ -211,7 +214,7 @@ where
     })
 }
 
-/// Bytes a second of one connection.
+/// Returns the throughput of one connection in bytes per second.
 fn flow(pair: &Pair) -> Result<f64> {
     let drain = |listener: TcpListener| {
         let (mut stream, _) = listener.accept()?;
@@ -221,35 +224,35 @@ fn flow(pair: &Pair) -> Result<f64> {
         Ok(())
     };
     let send = || {
-        let mut stream = TcpStream::connect_timeout(&(pair.address, STREAM).into(), SOON)?;
+        let mut stream = TcpStream::connect_timeout(&(pair.address, STREAM).into(), WAIT_TIMEOUT)?;
         let block = vec![0; BLOCK];
-        let (begun, mut bytes) = (Instant::now(), 0.0);
-        while begun.elapsed() < FLOW {
+        let (started, mut bytes) = (Instant::now(), 0.0);
+        while started.elapsed() < FLOW {
             stream.write_all(&block)?;
             bytes += BLOCK as f64;
         }
         stream.shutdown(std::net::Shutdown::Write)?;
-        // All has arrived.
+        // Wait until the server has received everything.
         stream.read_exact(&mut [0])?;
-        Ok(bytes / begun.elapsed().as_secs_f64())
+        Ok(bytes / started.elapsed().as_secs_f64())
     };
     let listen = || {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STREAM))?;
-        // A client that cannot connect must not keep the server.
-        set_socket_timeout(&listener, Timeout::Recv, Some(SOON))?;
+        // The server must not block forever if the client cannot connect.
+        set_socket_timeout(&listener, Timeout::Recv, Some(WAIT_TIMEOUT))?;
         Ok(listener)
     };
     between(pair, listen, drain, send)
 }
 
-/// Sends back what comes, until an empty packet does, or none for long.
+/// Echoes datagrams until an empty one arrives or a read times out.
 fn echo(socket: UdpSocket) -> Result<()> {
     let mut packet = [0; 64];
     while let Ok((length, client)) = socket.recv_from(&mut packet) {
         if length == 0 {
             break;
         }
-        // The client asks again.
+        // The client retries.
         drop(socket.send_to(&packet[..length], client));
     }
     Ok(())
@@ -261,17 +264,17 @@ fn listen() -> Result<UdpSocket> {
     Ok(socket)
 }
 
-fn client(to: impl Into<SocketAddr>, patience: Duration) -> Result<UdpSocket> {
+fn client(to: impl Into<SocketAddr>, timeout: Duration) -> Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect(to.into())?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     Ok(socket)
 }
 
-/// The median time of a packet there and back.
+/// Returns the median round-trip time.
 fn round_trip(pair: &Pair) -> Result<f64> {
-    let ask = || {
-        let socket = client((pair.address, ECHO), SOON)?;
+    let call = || {
+        let socket = client((pair.address, ECHO), WAIT_TIMEOUT)?;
         let times = questions(|| {
             socket.send(b"there?")?;
             Ok(socket.recv(&mut [0; 64])?)
@@ -279,24 +282,24 @@ fn round_trip(pair: &Pair) -> Result<f64> {
         socket.send(b"")?;
         times
     };
-    between(pair, listen, echo, ask)
+    between(pair, listen, echo, call)
 }
 
-/// The median time of a question.
-fn questions(mut ask: impl FnMut() -> Result<usize>) -> Result<f64> {
-    let mut times = Vec::with_capacity(QUESTIONS);
-    for _ in 0..QUESTIONS {
-        let begun = Instant::now();
-        ask()?;
-        times.push(begun.elapsed().as_secs_f64());
+/// Returns the median duration of a request.
+fn questions(mut call: impl FnMut() -> Result<usize>) -> Result<f64> {
+    let mut times = Vec::with_capacity(ROUND_TRIPS);
+    for _ in 0..ROUND_TRIPS {
+        let started = Instant::now();
+        call()?;
+        times.push(started.elapsed().as_secs_f64());
     }
     Ok(quantile(&mut times, 0.5))
 }
 
-/// The median time in which a container finds the address of the one on the other host.
+/// Returns the median time to resolve the container on the other host.
 fn look_up(pair: &Pair) -> Result<f64> {
     within(&pair.from, || {
-        let socket = client(NAMES, SOON)?;
+        let socket = client(NAMES, WAIT_TIMEOUT)?;
         questions(|| {
             ensure!(finds(&socket, &pair.name)?, "{} has no address", pair.name);
             Ok(0)
@@ -340,10 +343,10 @@ fn finds(socket: &UdpSocket, name: &str) -> Result<bool> {
     Ok(length > query.len() && reply[7] > 0)
 }
 
-fn faults(table: &mut Table, lab: &Lab, theirs: &Pair, ours: &Pair) -> Result<()> {
+fn faults(table: &mut Table, lab: &Lab, reference: &Pair, actual: &Pair) -> Result<()> {
     let mut silences = Vec::new();
     for host in lab.hosts().iter().cycle().take(6) {
-        silences.push(silence(ours, || kill_switch(host))?.as_secs_f64());
+        silences.push(silence(actual, || kill_switch(host))?.as_secs_f64());
     }
     let median = quantile(&mut silences, 0.5);
     let most = quantile(&mut silences, 1.0);
@@ -361,14 +364,14 @@ fn faults(table: &mut Table, lab: &Lab, theirs: &Pair, ours: &Pair) -> Result<()
     second.heal()?;
     let healed = Instant::now();
     let [their, our] = thread::scope(|scope| {
-        [theirs, ours]
+        [reference, actual]
             .map(|pair| scope.spawn(move || back(pair, healed)))
             .map(|waiting| waiting.join().map_err(|_| anyhow!("it panicked")))
     });
     let (their, our) = (their??, our??);
     let shown = [their, our].map(|one| time(one.as_secs_f64()));
     let what = "name and way back after a healed cut (s)";
-    // The manager looks for a silent host about once a second.
+    // The manager probes an unreachable host about once a second.
     table.at_most(what, &shown[0], &shown[1], our.as_secs_f64(), 2.0);
     Ok(())
 }
@@ -378,19 +381,19 @@ fn kill_switch(host: &Host) -> Result<()> {
     let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", switch.trim()])?;
     let killed = host.command("kill")?.args(["-KILL", pid.trim()]).status()?;
     ensure!(killed.success(), "the switch cannot be killed");
-    // It is back after that, or it never is.
-    thread::sleep(SOON);
+    // Recovery happens within this time or not at all.
+    thread::sleep(WAIT_TIMEOUT);
     Ok(())
 }
 
-/// The longest time without a reply from the other host while `work` goes on.
+/// Returns the longest time without a reply from the other host while `work` goes on.
 fn silence(pair: &Pair, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
     let is_over = AtomicBool::new(false);
-    let ask = || {
+    let call = || {
         let socket = client((pair.address, ECHO), Duration::from_millis(5))?;
         let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
         loop {
-            // A switch that is away may make the network say so.
+            // Sending may fail while the switch is down.
             drop(socket.send(b"there?"));
             if socket.recv(&mut [0; 64]).is_ok() {
                 longest = longest.max(last.elapsed());
@@ -405,7 +408,7 @@ fn silence(pair: &Pair, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
         }
     };
     thread::scope(|scope| {
-        let asking = scope.spawn(|| between(pair, listen, echo, ask));
+        let asking = scope.spawn(|| between(pair, listen, echo, call));
         let worked = work();
         is_over.store(true, Ordering::Relaxed);
         let longest = asking.join().map_err(|_| anyhow!("it panicked"))?;
@@ -413,12 +416,12 @@ fn silence(pair: &Pair, work: impl FnOnce() -> Result<()>) -> Result<Duration> {
     })
 }
 
-/// The time since `healed` until the other container is found by name, and replies.
+/// Returns the time since `healed` until the other container is found by name, and replies.
 fn back(pair: &Pair, healed: Instant) -> Result<Duration> {
-    let ask = || {
-        let patience = Duration::from_millis(50);
-        let names = client(NAMES, patience)?;
-        let way = client((pair.address, ECHO), patience)?;
+    let call = || {
+        let timeout = Duration::from_millis(50);
+        let names = client(NAMES, timeout)?;
+        let way = client((pair.address, ECHO), timeout)?;
         loop {
             let is_found = finds(&names, &pair.name).unwrap_or(false);
             drop(way.send(b"there?"));
@@ -430,7 +433,7 @@ fn back(pair: &Pair, healed: Instant) -> Result<Duration> {
             ensure!(healed.elapsed() < LATE, "{} is not back", pair.name);
         }
     };
-    between(pair, listen, echo, ask)
+    between(pair, listen, echo, call)
 }
 
 fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
@@ -438,9 +441,9 @@ fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
         let switch = host.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
         let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", switch.trim()])?;
         let status = format!("/proc/{}/status", pid.trim());
-        let said = host.command("cat")?.arg(status).output()?.stdout;
-        let said = String::from_utf8(said)?;
-        let line = said.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let output = host.command("cat")?.arg(status).output()?.stdout;
+        let output = String::from_utf8(output)?;
+        let line = output.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let most = line.context("no memory")?.trim().trim_end_matches(" kB");
         let megabytes = most.parse::<f64>()? / 1024.0;
         let what = format!("memory of the switch on {} (MB)", host.name());
@@ -449,7 +452,7 @@ fn memory(table: &mut Table, lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The first container of a network brings bridge and switch; the second one finds them.
+/// The first container of a network creates the bridge and switch; the second reuses them.
 fn starts(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
     let node = lab.host(0).name();
     let (mut first, mut second) = ([vec![], vec![]], [vec![], vec![]]);
@@ -457,10 +460,10 @@ fn starts(table: &mut Table, lab: &Lab, pool: &Pool) -> Result<()> {
         for (kind, driver) in ["bridge", "overlay"].into_iter().enumerate() {
             pool.ok(&format!("network create -d {driver} new"))?;
             let run = |name: &str| {
-                let begun = Instant::now();
+                let started = Instant::now();
                 let line = format!("run -d --name {name} --network new -e constraint:node=={node}");
                 pool.ok(&format!("{line} busybox sleep 600"))?;
-                anyhow::Ok(begun.elapsed().as_secs_f64())
+                anyhow::Ok(started.elapsed().as_secs_f64())
             };
             let took = (run("one")?, run("two")?);
             if round > 0 {

@@ -1,6 +1,6 @@
 //! The speed of placement decisions, and the quality of binpack and spread, over simulated nodes.
 //!
-//! A decision here uses only the scheduler and its ledger. Nothing is committed and no engine is asked. Times are for
+//! A decision here uses only the scheduler and its ledger. Nothing is committed and no engine is queried. Times are for
 //! one thread. The quality does not depend on the machine: the same seeds give the same tables everywhere.
 
 #![expect(clippy::disallowed_methods, reason = "benches measure in real time")]
@@ -60,13 +60,13 @@ fn per_second(containers: usize, wishes: bool, placements: usize) -> Result<f64>
     let requests: Vec<_> = (0..placements)
         .map(|_| request(&mut random, wishes))
         .collect();
-    let began = Instant::now();
+    let started = Instant::now();
     let mut placed = Vec::with_capacity(placements);
     for request in &requests {
         let chosen = ledger.place(request, "it").context("a node fits")?;
         placed.push((chosen.node, request.claim));
     }
-    let took = began.elapsed();
+    let took = started.elapsed();
     ensure!(placed.len() == placements, "not all were placed");
     Ok(placements as f64 / took.as_secs_f64())
 }
@@ -83,9 +83,9 @@ fn latency(table: &mut Table) -> Result<()> {
         let mut took = Vec::new();
         for _ in 0..5_000 {
             let request = request(&mut random, wishes);
-            let began = Instant::now();
+            let started = Instant::now();
             let chosen = ledger.place(&request, "it").context("a node fits")?;
-            took.push(began.elapsed().as_secs_f64() * 1000.0);
+            took.push(started.elapsed().as_secs_f64() * 1000.0);
             ledger.give_back(chosen.node, &request);
         }
         let (half, most) = (quantile(&mut took, 0.5), quantile(&mut took, 0.99));
@@ -106,12 +106,12 @@ const ORDERS: u64 = 20;
 
 /// The strategies that are compared for packing.
 #[derive(Clone, Copy, PartialEq)]
-enum Way {
-    /// Our strategy, which sees one request at a time.
+enum Algorithm {
+    /// Flotilla's strategy, which sees one request at a time.
     Binpack,
-    /// The first of the order that has room.
+    /// The first node with enough capacity.
     FirstFit,
-    /// The node with the fewest containers that has room.
+    /// The node with the fewest containers that has capacity.
     Count,
     /// Knows all requests in advance: places the largest first, each on the node that it fits best.
     Offline,
@@ -119,7 +119,7 @@ enum Way {
 
 /// Compares the number of nodes that a whole workload needs with best fit, which knows all requests in advance.
 fn packing(table: &mut Table) -> Result<()> {
-    let ways = [Way::Binpack, Way::FirstFit, Way::Count];
+    let ways = [Algorithm::Binpack, Algorithm::FirstFit, Algorithm::Count];
     let mut ratios = ways.map(|_| Vec::new());
     let mut beyond: f64 = 0.0;
     let mut worse = 0;
@@ -128,13 +128,13 @@ fn packing(table: &mut Table) -> Result<()> {
         let mut sums = [0; 4];
         for order in 0..ORDERS {
             let nodes = shuffled(&mut Random(77 + order * 7919 + workload), 160);
-            let offline = fewest(Way::Offline, &claims, &nodes)?;
+            let offline = fewest(Algorithm::Offline, &claims, &nodes)?;
             sums[3] += offline;
             for (at, way) in ways.iter().enumerate() {
                 let needed = fewest(*way, &claims, &nodes)?;
                 sums[at] += needed;
                 ratios[at].push(needed as f64 / offline as f64);
-                if *way == Way::Binpack {
+                if *way == Algorithm::Binpack {
                     // The number of nodes above both limits: 5 % more, and one more.
                     let allowed = (offline as f64 * 1.05).max(offline as f64 + 1.0);
                     beyond = beyond.max(needed as f64 - allowed);
@@ -185,8 +185,8 @@ fn packing(table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-/// The smallest number of nodes, from the front of the order, that have room for all requests.
-fn fewest(way: Way, claims: &[Resources], nodes: &[Candidate]) -> Result<usize> {
+/// Returns the smallest number of nodes, from the front of the order, that have capacity for all requests.
+fn fewest(way: Algorithm, claims: &[Resources], nodes: &[Candidate]) -> Result<usize> {
     let sum = claims
         .iter()
         .fold(Resources::ZERO, |sum, claim| sum.saturating_add(*claim));
@@ -200,19 +200,19 @@ fn fewest(way: Way, claims: &[Resources], nodes: &[Candidate]) -> Result<usize> 
     anyhow::bail!("the nodes do not take the workload")
 }
 
-fn takes(way: Way, claims: &[Resources], nodes: &[Candidate]) -> bool {
+fn takes(way: Algorithm, claims: &[Resources], nodes: &[Candidate]) -> bool {
     let mut ledger = Ledger::new(nodes.to_vec());
     let mut claims = claims.to_vec();
-    if way == Way::Offline {
+    if way == Algorithm::Offline {
         claims.sort_by_key(|claim| std::cmp::Reverse(size(*claim)));
     }
     claims.iter().all(|claim| {
         let request = packed(*claim);
         let fits = |node: &&Candidate| claim.fits_in(node.free());
         let node = match way {
-            Way::Binpack | Way::Offline => return ledger.place(&request, "it").is_ok(),
-            Way::FirstFit => ledger.nodes().iter().find(fits),
-            Way::Count => ledger
+            Algorithm::Binpack | Algorithm::Offline => return ledger.place(&request, "it").is_ok(),
+            Algorithm::FirstFit => ledger.nodes().iter().find(fits),
+            Algorithm::Count => ledger
                 .nodes()
                 .iter()
                 .filter(fits)
@@ -234,7 +234,7 @@ fn packed(claim: Resources) -> Request {
     }
 }
 
-/// The scarcer resource of a request, as a share of a typical node.
+/// Returns the scarcer resource of a request, as a share of a typical node.
 fn size(claim: Resources) -> u64 {
     let share = |amount: u64, of: u64| amount / (of / 1_000_000);
     share(claim.cpu_nanos, 32 * CPU).max(share(claim.memory_bytes, 128 * GIB))
@@ -353,7 +353,7 @@ fn plain() -> Request {
     }
 }
 
-/// A small request. With `wishes`, it has two hard wishes and a soft one.
+/// Returns a small request. With `wishes`, it has two hard placement rules and a soft one.
 fn request(random: &mut Random, wishes: bool) -> Request {
     let mut request = Request {
         claim: claim(random),
@@ -391,7 +391,7 @@ fn heavy_tailed(random: &mut Random, count: usize, least_gib: f64) -> Vec<Resour
     (0..count).map(|_| one(random)).collect()
 }
 
-/// Nodes of three sizes in random order. Their ids follow the order.
+/// Nodes of three sizes in random order. Their IDs follow the order.
 fn shuffled(random: &mut Random, count: u64) -> Vec<Candidate> {
     let sizes = [(16, 64), (24, 96), (32, 128)];
     let mut nodes: Vec<_> = (0..count)

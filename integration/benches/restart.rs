@@ -38,16 +38,16 @@ fn measure(table: &mut Table) -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let empty = tempfile::tempdir()?;
-    runtime.block_on(fill(folder.path(), 0))?;
+    runtime.block_on(fill(dir.path(), 0))?;
     runtime.block_on(fill(empty.path(), 1))?;
     table.part(
         "until the promises are read",
         ["none", "100,000", "seconds"],
     );
     let few = runtime.block_on(open(empty.path(), 0))?;
-    let many = runtime.block_on(open(folder.path(), PLACEMENTS))?;
+    let many = runtime.block_on(open(dir.path(), PLACEMENTS))?;
     table.at_most(
         "open the data directory (s)",
         &seconds(few),
@@ -56,7 +56,7 @@ fn measure(table: &mut Table) -> Result<()> {
         BOUND,
     );
     // No engine listens at that address, so the connection is refused at once.
-    let (few, many) = (serve(empty.path())?, serve(folder.path())?);
+    let (few, many) = (serve(empty.path())?, serve(dir.path())?);
     table.at_most(
         "serve the first request (s)",
         &seconds(few),
@@ -72,16 +72,16 @@ fn seconds(time: Duration) -> String {
 }
 
 async fn open(path: &Path, expected: u64) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let data = Data::open(path)?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let found = data.store.view().placements().count() as u64;
     ensure!(found >= expected, "{found} placements of {expected}");
     data.store.shutdown().await;
     Ok(took)
 }
 
-/// Time from the start of the process to its first answer.
+/// Time from the start of the process to its first response.
 fn serve(path: &Path) -> Result<Duration> {
     let nobody = ["tcp://127.0.0.1:1".to_owned()];
     let mut manager = Flotilla::start(&nobody, &[])?;
@@ -93,9 +93,9 @@ fn serve(path: &Path) -> Result<Duration> {
         // Sync the copy now, so that the manager does not pay for it.
         std::fs::File::open(copy)?.sync_all()?;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     manager.start_again()?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     manager.stop()?;
     Ok(took)
 }

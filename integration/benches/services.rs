@@ -1,8 +1,10 @@
-//! Services: how soon many tasks run, how soon those of a silent host run elsewhere, and how long lists of many services take.
+//! Services: how soon many tasks run, how soon those of a silent host run elsewhere, and how long lists of many
+//! services take.
 //!
-//! The same engines do the same by hand and in swarm mode first.
+//! The same engines do the same manually and in swarm mode first.
 //!
-//! `LOSSES` is the number of hosts that are lost (default 5), `SERVICES` the number of services in lists (default 1000).
+//! `LOSSES` is the number of hosts that are lost (default 5), `SERVICES` the number of services in lists (default
+//! 1000).
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -11,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use integration::bench::{
-    self, Client, Managed, Table, by_hand, interleaved, quantile, seconds_each, time,
+    self, Client, Managed, Table, interleaved, manual, quantile, seconds_each, time,
 };
 use integration::lab::{Host, Lab, Spec};
 use integration::pool::Pool;
@@ -27,8 +29,8 @@ const FEW: usize = 6;
 const EACH: usize = 10;
 /// Measured rounds of starts, and of lists.
 const ROUNDS: [usize; 2] = [3, 200];
-/// Time limit for everything that is waited for.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn main() -> ExitCode {
     bench::main(measure)
@@ -43,7 +45,7 @@ fn measure(table: &mut Table) -> Result<()> {
     let medians = interleaved(
         ROUNDS[0],
         &mut [
-            Box::new(|| by_hand(lab.hosts(), MANY)),
+            Box::new(|| manual(lab.hosts(), MANY)),
             Box::new(|| start(&endpoint, &lab)),
         ],
     )?;
@@ -79,7 +81,7 @@ fn measure(table: &mut Table) -> Result<()> {
     lists(table)
 }
 
-/// Seconds in swarm mode: until many tasks run, and until those of a silent host run elsewhere.
+/// Returns the seconds in swarm mode: until many tasks run, and until those of a silent host run elsewhere.
 fn in_swarm_mode(lab: &Lab) -> Result<[f64; 2]> {
     let (manager, workers) = lab.hosts().split_first().context("no hosts")?;
     manager.docker(&["swarm", "init", "--advertise-addr", manager.address()])?;
@@ -100,34 +102,34 @@ fn in_swarm_mode(lab: &Lab) -> Result<[f64; 2]> {
     Ok([quantile(&mut started, 0.5), moved])
 }
 
-/// Seconds until all tasks of a new service run. Removes it.
+/// Returns the seconds until all tasks of a new service run. Removes it.
 fn start(endpoint: &str, lab: &Lab) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     create(endpoint, "web", MANY)?;
     until_running(endpoint, MANY, None)?;
-    let took = begun.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     remove(endpoint, lab)?;
     Ok(took)
 }
 
-/// Seconds from the loss of a host's power until its tasks run on others. Switches it on again.
+/// Returns the seconds from the loss of a host's power until its tasks run on others. Switches it on again.
 fn lose(endpoint: &str, lab: &Lab, host: &Host) -> Result<f64> {
     create(endpoint, "web", FEW)?;
     until_running(endpoint, FEW, None)?;
-    let nodes = http::get(endpoint, "/nodes", PATIENCE)?.json()?;
+    let nodes = http::get(endpoint, "/nodes", TIMEOUT)?.json()?;
     let mut nodes = nodes.as_array().into_iter().flatten();
     let node = nodes.find(|node| node["Description"]["Hostname"] == host.name());
     let node = node.context("the host is no node")?["ID"].clone();
-    let begun = Instant::now();
+    let started = Instant::now();
     host.power_off()?;
     until_running(endpoint, FEW, Some(&node))?;
-    let took = begun.elapsed().as_secs_f64();
+    let took = started.elapsed().as_secs_f64();
     host.power_on()?;
     remove(endpoint, lab)?;
     Ok(took)
 }
 
-/// Creates a service. Its containers are those that are made by hand.
+/// Creates a service whose containers match those of the manual baseline.
 fn create(endpoint: &str, name: &str, replicas: usize) -> Result<()> {
     let spec = json!({
         "Name": name,
@@ -138,22 +140,22 @@ fn create(endpoint: &str, name: &str, replicas: usize) -> Result<()> {
         },
     });
     let spec = spec.to_string();
-    let made = http::request(
+    let created = http::request(
         endpoint,
         "POST",
         "/services/create",
         spec.as_bytes(),
-        PATIENCE,
+        TIMEOUT,
     )?;
-    ensure!(made.status == 201, "{}", made.text());
+    ensure!(created.status == 201, "{}", created.text());
     Ok(())
 }
 
-/// Waits until so many tasks run, none of them on the node `lost`.
+/// Waits until this many tasks run, none of them on the node `lost`.
 fn until_running(endpoint: &str, count: usize, lost: Option<&Value>) -> Result<()> {
     let path = "/tasks?filters=%7B%22desired-state%22%3A%5B%22running%22%5D%7D";
-    wait::until_true("tasks that run", PATIENCE, || {
-        let tasks = http::get(endpoint, path, PATIENCE)?.json()?;
+    wait::until_true("tasks that run", TIMEOUT, || {
+        let tasks = http::get(endpoint, path, TIMEOUT)?.json()?;
         let tasks = tasks.as_array().context("no list")?;
         let runs =
             |task: &&Value| task["Status"]["State"] == "running" && Some(&task["NodeID"]) != lost;
@@ -162,16 +164,16 @@ fn until_running(endpoint: &str, count: usize, lost: Option<&Value>) -> Result<(
 }
 
 fn remove(endpoint: &str, lab: &Lab) -> Result<()> {
-    let removed = http::request(endpoint, "DELETE", "/services/web", b"", PATIENCE)?;
+    let removed = http::request(endpoint, "DELETE", "/services/web", b"", TIMEOUT)?;
     ensure!(removed.status == 200, "{}", removed.text());
-    wait::until_true("its containers to be gone", PATIENCE, || {
+    wait::until_true("its containers to be gone", TIMEOUT, || {
         let left = lab.hosts().iter().map(|host| host.docker(&["ps", "-aq"]));
         let left = left.collect::<Result<Vec<_>>>()?;
         Ok(left.iter().all(String::is_empty))
     })
 }
 
-/// What `docker service ls` asks for, and what the CLI asks for again and again while it shows the progress of a service.
+/// Measures the requests of `docker service ls`, and those that the CLI polls to show a service's progress.
 fn lists(table: &mut Table) -> Result<()> {
     let services = usize::try_from(harness::number("SERVICES", 1000)?)?;
     let managed = Managed::start(&fake_engine::Spec::sized(10, 0))?;
@@ -182,7 +184,7 @@ fn lists(table: &mut Table) -> Result<()> {
         create(&endpoint, &format!("s{number}"), EACH)?;
     }
     let all = services * EACH;
-    wait::until_true("all tasks to run", PATIENCE, || {
+    wait::until_true("all tasks to run", TIMEOUT, || {
         let info: Value = serde_json::from_slice(client.get("/info", 200)?)?;
         Ok(info["ContainersRunning"] == all)
     })?;
@@ -200,14 +202,14 @@ fn lists(table: &mut Table) -> Result<()> {
         ("the list", &[list][..]),
         ("a look at the progress of one", &progress),
     ] {
-        let mut ask = || seconds_each(1, |_| ask(&mut client, paths));
-        let took = interleaved(ROUNDS[1], &mut [Box::new(&mut ask)])?[0];
+        let mut call = || seconds_each(1, |_| call(&mut client, paths));
+        let took = interleaved(ROUNDS[1], &mut [Box::new(&mut call)])?[0];
         table.at_most(what, "", "", took * 1e3, 1.0);
     }
     Ok(())
 }
 
-fn ask(client: &mut Client, paths: &[&str]) -> Result<()> {
+fn call(client: &mut Client, paths: &[&str]) -> Result<()> {
     paths
         .iter()
         .try_for_each(|path| client.drain(path).map(drop))

@@ -65,9 +65,9 @@ fn one(
 ) -> Result<()> {
     let id = managed.fleet.engines()[0].ids().remove(0);
     let run = |endpoint: &str| {
-        let begun = Instant::now();
+        let started = Instant::now();
         stream(endpoint, &id)?;
-        Ok(begun.elapsed().as_secs_f64())
+        Ok(started.elapsed().as_secs_f64())
     };
     let before = managed.usage()?.cpu_seconds;
     let mut probes: [Probe<'_>; 2] = [Box::new(|| run(direct)), Box::new(|| run(through))];
@@ -102,13 +102,13 @@ fn logs(endpoint: &str, id: &str) -> Result<()> {
 
 fn attach(endpoint: &str, id: &str) -> Result<()> {
     let path = format!("/v1.51/containers/{id}/attach?stream=1&stdout=1");
-    let count = Client::connect(endpoint)?.take_over(&path)?;
+    let count = Client::connect(endpoint)?.hijack(&path)?;
     ensure!(count == PACE.bytes, "{count} bytes came");
     Ok(())
 }
 
 fn upload(endpoint: &str, id: &str) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut sent = 0;
     let path = format!("/v1.51/containers/{id}/archive?path=/");
     Client::connect(endpoint)?.upload(&path, || {
@@ -117,7 +117,7 @@ fn upload(endpoint: &str, id: &str) -> Result<()> {
         }
         let due = Duration::from_secs_f64(sent as f64 / PACE.bytes_per_second as f64);
         sent += PIECE.len() as u64;
-        let early = due.saturating_sub(begun.elapsed());
+        let early = due.saturating_sub(started.elapsed());
         // Fake engines do the same: a real source is not precise to the microsecond either.
         if early >= TIMER {
             sleep(early);

@@ -1,4 +1,4 @@
-//! The time to move a volume to another node. It must not much exceed copying the data out and in by hand.
+//! The time to move a volume to another node. It must not much exceed copying the data out and in manually.
 
 #![expect(clippy::disallowed_methods, reason = "benches measure real time")]
 
@@ -27,9 +27,9 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let mut round = 0;
     let hand = || {
-        let begun = Instant::now();
-        by_hand(first, second)?;
-        let taken = begun.elapsed().as_secs_f64();
+        let started = Instant::now();
+        manual(first, second)?;
+        let taken = started.elapsed().as_secs_f64();
         in_volume(second, "rm -r /data/*")?;
         Ok(taken)
     };
@@ -40,10 +40,10 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
         pool.ok(&format!(
             "run --rm {there} -v {volume}:/data busybox sh -c '{FILL}'"
         ))?;
-        let begun = Instant::now();
+        let started = Instant::now();
         pool.flotilla(&format!("volume move {volume} {}", second.name()))?
             .ok()?;
-        let taken = begun.elapsed().as_secs_f64();
+        let taken = started.elapsed().as_secs_f64();
         pool.ok(&format!("volume rm {volume}"))?;
         Ok(taken)
     };
@@ -56,14 +56,14 @@ fn measure(table: &mut Table, lab: &Lab) -> Result<()> {
     )
 }
 
-/// Runs a script on an engine, beside the volume that is copied by hand.
+/// Runs a script on an engine, beside the volume that is copied manually.
 fn in_volume(host: &Host, script: &str) -> Result<()> {
     let run = ["run", "--rm", "-v", "hand:/data", "busybox", "sh", "-c"];
     host.docker(&[&run[..], &[script]].concat()).map(drop)
 }
 
 /// Copies with `docker cp` into a file, and from there into the other node's volume.
-fn by_hand(source: &Host, target: &Host) -> Result<()> {
+fn manual(source: &Host, target: &Host) -> Result<()> {
     let archive = tempfile::NamedTempFile::new()?;
     let mut out = source.client().command()?;
     let out = out.args(["cp", "-a", "hand:/data/.", "-"]);

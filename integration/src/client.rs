@@ -1,6 +1,6 @@
-//! The stock docker CLI, unmodified, with its own configuration, a deadline, and optionally a terminal.
+//! Runs the stock docker CLI with a private configuration, a timeout, and optionally a terminal.
 //!
-//! **Invariant**: the CLI sees none of the caller's Docker settings. Its endpoint is the one asked for.
+//! **Invariant**: the CLI inherits none of the caller's Docker settings and uses only the given endpoint.
 
 use std::fmt::Write as _;
 use std::io::{Read, Write};
@@ -18,8 +18,8 @@ use tempfile::TempDir;
 use crate::install::{self, Engine, EngineVersion};
 use crate::{process, wait};
 
-/// Default time limit for a command.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Default timeout for a command.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Variables of the caller that would change the CLI's behaviour.
 const FOREIGN: [&str; 3] = ["DOCKER_", "COMPOSE_", "BUILDX_"];
@@ -34,20 +34,20 @@ pub struct Docker {
     limit: Duration,
 }
 
-/// A folder for the CLI's settings and state.
+/// A directory for the CLI's settings and state.
 #[derive(Debug)]
 enum Config {
     /// Removed together with the last [`Docker`] that uses it.
     Temporary(TempDir),
-    /// Removed by the owner of the surrounding folder.
+    /// Removed by the owner of the surrounding directory.
     Within(PathBuf),
 }
 
 impl Config {
     fn path(&self) -> &Path {
         match self {
-            Self::Temporary(folder) => folder.path(),
-            Self::Within(folder) => folder,
+            Self::Temporary(dir) => dir.path(),
+            Self::Within(dir) => dir,
         }
     }
 }
@@ -82,7 +82,7 @@ impl Output {
     }
 
     /// Returns the trimmed error output of a command that must fail. Fails if it succeeded.
-    pub fn refusal(self) -> Result<String> {
+    pub fn error_text(self) -> Result<String> {
         if self.code == 0 {
             bail!(
                 "`{}` succeeded and said: {}{}",
@@ -98,20 +98,20 @@ impl Output {
 }
 
 impl Docker {
-    /// The CLI of [`install::clients`] for `tcp://…` or `unix://…`.
+    /// Returns the CLI of [`install::clients`] for `tcp://…` or `unix://…`.
     pub fn new(endpoint: &str) -> Result<Self> {
         let config = tempfile::Builder::new().prefix("docker-config").tempdir();
         Self::configured(
             endpoint,
-            Config::Temporary(config.context("no folder for temporary files")?),
+            Config::Temporary(config.context("no directory for temporary files")?),
         )
     }
 
-    /// Like [`Self::new`], but with its settings in a folder that the caller removes.
-    pub(crate) fn within(endpoint: &str, folder: PathBuf) -> Result<Self> {
-        std::fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        Self::configured(endpoint, Config::Within(folder))
+    /// Like [`Self::new`], but with its settings in a directory that the caller removes.
+    pub(crate) fn within(endpoint: &str, dir: PathBuf) -> Result<Self> {
+        std::fs::create_dir_all(&dir)
+            .with_context(|| format!("cannot create {}", dir.display()))?;
+        Self::configured(endpoint, Config::Within(dir))
     }
 
     fn configured(endpoint: &str, config: Config) -> Result<Self> {
@@ -123,7 +123,7 @@ impl Docker {
             endpoint: endpoint.to_owned(),
             engine,
             config: Arc::new(config),
-            limit: PATIENCE,
+            limit: TIMEOUT,
         })
     }
 
@@ -133,28 +133,27 @@ impl Docker {
         Ok(self)
     }
 
-    /// Sets another time limit for commands.
+    /// Sets the command timeout.
     #[must_use]
-    pub fn patience(mut self, limit: Duration) -> Self {
+    pub fn timeout(mut self, limit: Duration) -> Self {
         self.limit = limit;
         self
     }
 
-    /// The endpoint it talks to.
+    /// Returns the endpoint it talks to.
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// The CLI as a command without arguments.
+    /// Returns the CLI as a command without arguments.
     pub fn command(&self) -> Result<Command> {
         let mut command = Command::new(self.engine.program("docker")?);
         self.point(&mut command)?;
         Ok(command)
     }
 
-    /// Gives a program the endpoint, and the path of the CLI in case it runs that. Hides the caller's Docker
-    /// settings.
+    /// Passes the endpoint and the CLI's path to a program, and hides the caller's Docker settings from it.
     pub fn point(&self, program: &mut Command) -> Result<()> {
         for (name, _) in std::env::vars_os() {
             let foreign = name
@@ -165,7 +164,7 @@ impl Docker {
             }
         }
         let inherited = std::env::var_os("PATH").unwrap_or_default();
-        let folders = self
+        let dirs = self
             .engine
             .programs()
             .into_iter()
@@ -173,25 +172,25 @@ impl Docker {
         program
             .env(
                 "PATH",
-                std::env::join_paths(folders).context("the PATH cannot be extended")?,
+                std::env::join_paths(dirs).context("the PATH cannot be extended")?,
             )
             .env("DOCKER_HOST", &self.endpoint)
             .env("DOCKER_CONFIG", self.config.path());
         Ok(())
     }
 
-    /// Runs the CLI to its end.
+    /// Runs the CLI to completion.
     pub fn run(&self, arguments: &[&str]) -> Result<Output> {
         self.run_with(arguments, b"")
     }
 
-    /// Runs the CLI to its end with these bytes as standard input.
+    /// Runs the CLI to completion with these bytes as standard input.
     pub fn run_with(&self, arguments: &[&str], stdin: &[u8]) -> Result<Output> {
         let mut command = self.command()?;
         self.finish(command.args(arguments), stdin)
     }
 
-    /// Runs a command from [`Self::command`] to its end. Lets the caller set a working directory or variables first.
+    /// Runs a command from [`Self::command`] to completion. Lets the caller set a working directory or variables first.
     pub fn finish(&self, command: &mut Command, stdin: &[u8]) -> Result<Output> {
         let line = process::describe(command);
         let finished = process::run(command, stdin, self.limit)?;
@@ -204,7 +203,7 @@ impl Docker {
         })
     }
 
-    /// Runs the CLI on its own terminal, 120 columns wide, as a person would see it.
+    /// Runs the CLI on a pseudo-terminal that is 120 columns wide.
     pub fn on_terminal(&self, arguments: &[&str]) -> Result<Terminal> {
         let mut line = "stty rows 40 cols 120; exec ".to_owned();
         let docker = self.command()?;
@@ -302,10 +301,10 @@ impl Terminal {
         let mut stty = Command::new("stty");
         stty.arg("-F").arg(terminal);
         stty.args(["rows", &rows.to_string(), "cols", &columns.to_string()]);
-        process::succeed(&mut stty, PATIENCE).map(drop)
+        process::succeed(&mut stty, TIMEOUT).map(drop)
     }
 
-    /// All output so far.
+    /// Returns all output so far.
     #[must_use]
     pub fn screen(&self) -> String {
         process::text(&self.screen.lock().unwrap_or_else(PoisonError::into_inner))
@@ -319,7 +318,7 @@ impl Terminal {
         .with_context(|| format!("it showed: {}", self.screen()))
     }
 
-    /// Waits for the end. The result has the command's exit code, and all output in `stdout`.
+    /// Waits for the command to exit. Returns its exit code, with all output in `stdout`.
     pub fn finish(mut self, limit: Duration) -> Result<Output> {
         let line = self.line.clone();
         let status = wait::until(&format!("the end of `{line}`"), limit, || {

@@ -1,5 +1,5 @@
-//! A clock that a manager follows instead of the machine's, so that a test can have it jump. Only the time of day jumps, not the
-//! time since the start, as on a machine whose clock is set.
+//! A fake wall clock for a manager, to test clock jumps. The monotonic clock is unaffected, as when a machine's time is
+//! set.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,37 +11,37 @@ use tempfile::TempDir;
 
 use crate::install;
 
-/// A clock; clones are the same one.
+/// A fake clock. Clones share its offset.
 #[derive(Debug, Clone)]
 pub struct Clock {
     library: PathBuf,
-    folder: Arc<TempDir>,
+    dir: Arc<TempDir>,
 }
 
 impl Clock {
-    /// A clock that shows the machine's time. Installs what is needed for it.
+    /// Creates a clock with no offset. Installs libfaketime if needed.
     pub fn new() -> Result<Self> {
         let clock = Self {
             library: install::faketime()?,
-            folder: Arc::new(tempfile::tempdir().context("no folder for temporary files")?),
+            dir: Arc::new(tempfile::tempdir().context("no directory for temporary files")?),
         };
         clock.set(0)?;
         Ok(clock)
     }
 
-    /// Has the clock be ahead of the machine's by so many seconds.
+    /// Sets the offset from the system clock, in seconds.
     pub fn set(&self, ahead: i64) -> Result<()> {
-        let new = self.folder.path().join("new");
+        let new = self.dir.path().join("new");
         fs::write(&new, format!("{ahead:+}\n"))?;
         fs::rename(&new, self.file()).context("cannot set a clock")
     }
 
     fn file(&self) -> PathBuf {
-        self.folder.path().join("ahead")
+        self.dir.path().join("ahead")
     }
 
-    /// Has a program follow this clock.
-    pub(crate) fn govern(&self, command: &mut Command) {
+    /// Configures `command` to use this clock.
+    pub(crate) fn apply_to(&self, command: &mut Command) {
         command
             .env("LD_PRELOAD", &self.library)
             .env("FAKETIME_TIMESTAMP_FILE", self.file())

@@ -1,6 +1,6 @@
 //! A server that runs on this machine beside a lab.
 //!
-//! **Invariant**: it ends with its owner, as a lab does: the first process of its process namespace waits on a pipe.
+//! **Invariant**: it stops with its owner, as a lab does: the first process of its PID namespace waits on a pipe.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 pub struct Companion(Child);
 
 impl Companion {
-    /// Starts the program of `command` with its arguments and variables. All that it prints goes to `log`.
+    /// Starts `command` with its arguments and environment, and redirects its output to `log`.
     pub fn start(command: &Command, log: &Path) -> Result<Self> {
         let log = File::create(log).context("cannot write a server's log")?;
         let variables = command

@@ -1,4 +1,4 @@
-//! A compose project in its own folder, run by the stock CLI against a cluster.
+//! A compose project in its own directory, run by the stock CLI against a cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,69 +10,69 @@ use tempfile::TempDir;
 use crate::client::{Output, Terminal};
 use crate::pool::{self, Pool};
 
-/// Time limit for a command, including a build and waiting for health.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for a command, including a build and waiting for health.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A project: its name, its files, and its cluster.
 #[derive(Debug)]
 pub struct Project<'a> {
     pool: &'a Pool,
     name: &'a str,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl<'a> Project<'a> {
     /// Creates a project with this name and `compose.yaml`.
     pub fn new(pool: &'a Pool, name: &'a str, file: &str) -> Result<Self> {
-        let folder = tempfile::tempdir().context("no folder for temporary files")?;
-        let project = Self { pool, name, folder };
+        let dir = tempfile::tempdir().context("no directory for temporary files")?;
+        let project = Self { pool, name, dir };
         project.write("compose.yaml", file)?;
         Ok(project)
     }
 
-    /// The folder with its files.
+    /// Returns the directory with its files.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Writes or replaces one of its files.
     pub fn write(&self, name: &str, text: &str) -> Result<()> {
-        let path = self.folder().join(name);
-        let folder = path.parent().context("a file in no folder")?;
-        std::fs::create_dir_all(folder)
+        let path = self.dir().join(name);
+        let dir = path.parent().context("a file in no directory")?;
+        std::fs::create_dir_all(dir)
             .and_then(|()| std::fs::write(&path, text))
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// `docker compose -p <name>` in its folder, without further arguments.
+    /// `docker compose -p <name>` in its directory, without additional arguments.
     pub fn command(&self) -> Result<Command> {
         let mut command = self.pool.docker().command()?;
-        command.current_dir(self.folder());
+        command.current_dir(self.dir());
         command.args(["compose", "-p", self.name]);
         Ok(command)
     }
 
-    /// Runs a command made from [`Self::command`] to its end.
+    /// Runs a command made from [`Self::command`] to completion.
     pub fn finish(&self, command: &mut Command) -> Result<Output> {
-        let docker = self.pool.docker().clone().patience(PATIENCE);
+        let docker = self.pool.docker().clone().timeout(TIMEOUT);
         docker.finish(command, b"")
     }
 
-    /// Runs `docker compose <line>` to its end.
+    /// Runs `docker compose <line>` to completion.
     pub fn run(&self, line: &str) -> Result<Output> {
         let mut command = self.command()?;
         self.finish(command.args(pool::words(line)))
     }
 
-    /// The output of `docker compose <line>`; an error if it fails.
+    /// Returns the output of `docker compose <line>`; an error if it fails.
     pub fn ok(&self, line: &str) -> Result<String> {
         self.run(line)?.ok()
     }
 
     /// Runs `docker compose <line>` on its own terminal.
     pub fn on_terminal(&self, line: &str) -> Result<Terminal> {
-        let file = self.folder().join("compose.yaml");
+        let file = self.dir().join("compose.yaml");
         let file = file.display();
         self.pool
             .on_terminal(&format!("compose -p {} -f {file} {line}", self.name))
@@ -93,7 +93,7 @@ impl<'a> Project<'a> {
         Ok(())
     }
 
-    /// The ids and nodes of its containers, sorted by id.
+    /// Returns the IDs and nodes of its containers, sorted by ID.
     pub fn containers(&self) -> Result<Vec<(String, String)>> {
         let listed = self.pool.ok(&format!(
             "ps -a --no-trunc --filter label=com.docker.compose.project={} --format '{{{{.ID}}}} {{{{.Label \"com.flotilla.node\"}}}}'",
@@ -108,7 +108,7 @@ impl<'a> Project<'a> {
         Ok(all)
     }
 
-    /// The node of all its containers. Fails if they are on several nodes, or if there are none.
+    /// Returns the node of all its containers. Fails if they are on several nodes, or if there are none.
     pub fn node(&self) -> Result<String> {
         let all = self.containers()?;
         let (_, node) = all.first().context("no containers")?;

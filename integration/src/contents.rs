@@ -1,4 +1,4 @@
-//! What an engine has, for the checks that compare it with what the cluster has promised.
+//! Reads an engine's actual state, for comparison with the cluster's committed state.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use serde_json::Value;
 use crate::http;
 use crate::lab::Host;
 
-/// Time limit for the engine's answer.
-const ANSWER: Duration = Duration::from_secs(30);
+/// Timeout for the engine's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks an engine for its containers.
+/// Lists an engine's containers.
 pub fn of(host: &Host) -> Result<Contents> {
-    let all = http::get(&host.tcp(), "/containers/json?all=1", ANSWER)?.json()?;
+    let all = http::get(&host.tcp(), "/containers/json?all=1", RESPONSE_TIMEOUT)?.json()?;
     let all = all.as_array().context("no list of containers")?;
     let containers = all.iter().map(|item| Existing {
         id: text(&item["Id"]),
@@ -32,12 +32,12 @@ pub fn of(host: &Host) -> Result<Contents> {
     })
 }
 
-/// The name of a container in a list.
+/// Returns the name of a container in a list.
 pub(crate) fn name(item: &Value) -> String {
     text(&item["Names"][0]).trim_start_matches('/').to_owned()
 }
 
-/// The text of a field, empty if there is none.
+/// Returns the text of a field, empty if there is none.
 pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }

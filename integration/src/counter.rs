@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// A moment in the life of a request.
+/// A stage of a proxied request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
     /// The request has arrived here, but not at the engine.
     Arrived,
     /// The engine has received it.
     Passed,
-    /// The answer has arrived here, but not at the client.
-    Answered,
-    /// The client has received the answer.
+    /// The response has arrived here, but not at the client.
+    Responded,
+    /// The client has received the response.
     Returned,
 }
 
@@ -36,7 +36,7 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Listens in front of `tcp://address:port` until this program ends.
+    /// Starts a proxy for `tcp://address:port` that runs until this process exits.
     pub fn before(engine: &str) -> Result<Self> {
         Self::watched(engine, Arc::new(|_, _| true))
     }
@@ -46,7 +46,7 @@ impl Counter {
     pub fn events_first(engine: &str) -> Result<Self> {
         let hold = |moment, request: &str| {
             let is_read = request.starts_with("GET ") || request.starts_with("HEAD ");
-            if moment == Moment::Answered && !is_read {
+            if moment == Moment::Responded && !is_read {
                 thread::sleep(Duration::from_millis(150));
             }
             true
@@ -69,7 +69,7 @@ impl Counter {
                 let (engine, counted) = (engine.clone(), Arc::clone(&counted));
                 let watcher = Arc::clone(&watcher);
                 thread::spawn(move || {
-                    // A broken connection is noticed at both ends.
+                    // A broken connection is detected at both ends.
                     drop(pass(client, &engine, &counted, &watcher));
                 });
             }
@@ -77,13 +77,13 @@ impl Counter {
         Ok(Self { address, seen })
     }
 
-    /// Its address: `tcp://127.0.0.1:port`.
+    /// Returns its address: `tcp://127.0.0.1:port`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("tcp://{}", self.address)
     }
 
-    /// The requests since the last call, as `GET /path`, without version and query. Probes are left out.
+    /// Returns the requests since the last call, as `GET /path`, without version and query. Probes are left out.
     #[must_use]
     pub fn take(&self) -> Vec<String> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -103,13 +103,13 @@ fn pass(
     let engine = TcpStream::connect(engine)?;
     client.set_nodelay(true)?;
     engine.set_nodelay(true)?;
-    let asked: Arc<Mutex<Option<String>>> = Arc::default();
+    let pending: Arc<Mutex<Option<String>>> = Arc::default();
     let answering = {
-        let (answers, back) = (engine.try_clone()?, client.try_clone()?);
-        let (asked, watcher) = (Arc::clone(&asked), Arc::clone(watcher));
+        let (responses, back) = (engine.try_clone()?, client.try_clone()?);
+        let (pending, watcher) = (Arc::clone(&pending), Arc::clone(watcher));
         thread::spawn(move || {
-            // A broken connection is noticed at both ends.
-            drop(pass_back(answers, back, &asked, &watcher));
+            // A broken connection is detected at both ends.
+            drop(pass_back(responses, back, &pending, &watcher));
         })
     };
     let (mut client, mut engine) = (client, engine);
@@ -117,10 +117,10 @@ fn pass(
     let mut buffer = [0; 64 << 10];
     while let Ok(count @ 1..) = client.read(&mut buffer) {
         let requests = reader.read(&buffer[..count])?;
-        // Record before forwarding, so that a client with an answer finds its request recorded.
+        // Record before forwarding, so that a client with a response finds its request recorded.
         for request in &requests {
             lock(seen).push(request.clone());
-            *lock(&asked) = Some(request.clone());
+            *lock(&pending) = Some(request.clone());
             if !watcher(Moment::Arrived, request) {
                 cut(&client, &engine);
             }
@@ -138,26 +138,26 @@ fn pass(
 }
 
 fn pass_back(
-    mut answers: TcpStream,
+    mut responses: TcpStream,
     mut back: TcpStream,
-    asked: &Mutex<Option<String>>,
+    pending: &Mutex<Option<String>>,
     watcher: &Watcher,
 ) -> Result<()> {
     let mut buffer = [0; 64 << 10];
-    while let Ok(count @ 1..) = answers.read(&mut buffer) {
-        // The first bytes answer the last request, because requests follow one another.
-        let request = lock(asked).take();
+    while let Ok(count @ 1..) = responses.read(&mut buffer) {
+        // Requests are sequential, so the first bytes belong to the response to the latest one.
+        let request = lock(pending).take();
         let tell = |moment| {
             request
                 .as_ref()
                 .is_none_or(|request| watcher(moment, request))
         };
-        if !tell(Moment::Answered) {
-            cut(&back, &answers);
+        if !tell(Moment::Responded) {
+            cut(&back, &responses);
         }
         back.write_all(&buffer[..count])?;
         if !tell(Moment::Returned) {
-            cut(&back, &answers);
+            cut(&back, &responses);
         }
     }
     back.shutdown(Shutdown::Write)?;
@@ -317,11 +317,11 @@ mod tests {
     use super::Reader;
 
     #[test]
-    fn requests_are_found_however_the_bytes_come() {
+    fn requests_are_parsed_across_read_boundaries() {
         let bytes = b"POST /v1.51/containers/create?name=x HTTP/1.1\r\nContent-Length: 3\r\n\r\nGETPUT /a HTTP/1.1\r\n\
             Transfer-Encoding: chunked\r\n\r\n4\r\nGET \r\n0\r\n\r\nGET /volumes/x HTTP/1.1\r\n\r\nPOST /v1.51/exec/1/start \
             HTTP/1.1\r\nUpgrade: tcp\r\n\r\nGET /no HTTP/1.1\r\n\r\n";
-        let wanted = [
+        let expected = [
             "POST /containers/create",
             "PUT /a",
             "GET /volumes/x",
@@ -331,7 +331,7 @@ mod tests {
             let mut reader = Reader::default();
             let parts = bytes.chunks(size).map(|part| reader.read(part));
             let found: Vec<String> = parts.flat_map(|part| part.expect("requests")).collect();
-            assert_eq!(found, wanted, "in parts of {size}");
+            assert_eq!(found, expected, "in parts of {size}");
         }
     }
 }

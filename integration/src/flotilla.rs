@@ -1,4 +1,4 @@
-//! The `flotilla` binary: built once, started in its own folder, and shut down cleanly.
+//! The `flotilla` binary: built once, started in its own directory, and shut down cleanly.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -35,7 +35,8 @@ pub fn take_logs() -> Vec<String> {
         .collect()
 }
 
-/// The path of the binary, in the build profile of this program. Builds it if needed. `$FLOTILLA_BIN` overrides it.
+/// Returns the path of the binary, in the build profile of this program. Builds it if needed. `$FLOTILLA_BIN` overrides
+/// it.
 pub fn binary() -> Result<PathBuf> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let binary = BINARY.get_or_init(|| build().map_err(|error| format!("{error:#}")));
@@ -49,78 +50,79 @@ fn build() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let own = std::env::current_exe().context("this program has no path")?;
-    let mut folder = own.parent().context("this program has no folder")?;
-    if folder.ends_with("deps") || folder.ends_with("examples") {
-        folder = folder
+    let mut dir = own.parent().context("this program has no directory")?;
+    if dir.ends_with("deps") || dir.ends_with("examples") {
+        dir = dir
             .parent()
-            .context("this program is in no target folder")?;
+            .context("this program is in no target directory")?;
     }
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command
         .args(["build", "-q", "-p", "flotilla", "--bin", "flotilla"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));
-    match folder.file_name().and_then(|name| name.to_str()) {
+    match dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => {}
         Some(profile) => {
             command.args(["--profile", profile]);
         }
     }
-    if let Some(target) = folder.parent() {
+    if let Some(target) = dir.parent() {
         command.arg("--target-dir").arg(target);
     }
     process::succeed(&mut command, BUILD)?;
-    Ok(folder.join("flotilla"))
+    Ok(dir.join("flotilla"))
 }
 
 /// A running manager.
 #[derive(Debug)]
 pub struct Flotilla {
     child: Option<Child>,
-    tether: Option<Tether>,
+    watchdog: Option<Watchdog>,
     arguments: Vec<String>,
-    /// The folder in which it looks for programs; `None` uses ours.
+    /// The directory for its `PATH`; `None` inherits this process's.
     programs: Option<PathBuf>,
-    /// A process whose network it uses; `None` uses ours.
+    /// A process whose network namespace it joins; `None` inherits this process's.
     network_of: Option<i32>,
-    /// The words before its command that make it use the lab's name server.
+    /// The command prefix that selects the lab's name server.
     name_server: Vec<String>,
-    /// The clock that it follows; `None` uses the machine's.
+    /// Its fake clock; `None` uses the system clock.
     clock: Option<Clock>,
-    /// The file with the authorities that it trusts; `None` uses the machine's.
-    authorities: Option<PathBuf>,
-    /// Time limit for its first answer.
-    patience: Duration,
+    /// The file of trusted CAs; `None` uses the system's.
+    ca_file: Option<PathBuf>,
+    /// Timeout for its first response.
+    timeout: Duration,
     /// The command that runs it, such as valgrind. Empty if it runs by itself.
     wrapper: Vec<String>,
     /// The program that it runs; `None` is the one under test.
     program: Option<PathBuf>,
     port: u16,
     data: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
     starter: ThreadId,
 }
 
 impl Flotilla {
-    /// Starts a manager for these engines (`tcp://…`, `unix://…`) with further arguments, and waits until it answers.
+    /// Starts a manager for these engines (`tcp://…`, `unix://…`) with additional arguments, and waits until it
+    /// responds.
     pub fn start(engines: &[String], arguments: &[&str]) -> Result<Self> {
-        Self::start_among(None, engines, arguments)
+        Self::start_with_path(None, engines, arguments)
     }
 
-    /// Like [`Self::start`], but the manager finds only the programs in one folder.
-    pub fn start_among(
+    /// Like [`Self::start`], but the manager finds only the programs in one directory.
+    pub fn start_with_path(
         programs: Option<&Path>,
         engines: &[String],
         arguments: &[&str],
     ) -> Result<Self> {
-        let folder = Self::folder()?;
-        let data = folder.path().join("data");
-        Self::start_in(folder, data, programs, engines, arguments)
+        let dir = Self::temp_dir()?;
+        let data = dir.path().join("data");
+        Self::start_in(dir, data, programs, engines, arguments)
     }
 
     /// Like [`Self::start`], with its data in this directory.
     pub fn start_on(data: &Path, engines: &[String]) -> Result<Self> {
-        Self::start_in(Self::folder()?, data.to_owned(), None, engines, &[])
+        Self::start_in(Self::temp_dir()?, data.to_owned(), None, engines, &[])
     }
 
     /// Starts a manager in the network of a lab host, next to its engine.
@@ -131,62 +133,63 @@ impl Flotilla {
         Ok(flotilla)
     }
 
-    /// Starts a manager as a program of a lab host: in its network, and with its files in a folder that its engine sees too.
+    /// Starts a manager as a program of a lab host: in its network, and with its files in a directory that its engine
+    /// sees too.
     pub fn start_as_program_of(host: &Host, engines: &[String]) -> Result<Self> {
-        let mut folder = tempfile::Builder::new();
-        let folder = folder.prefix("manager").tempdir_in(host.folder());
-        let folder = folder.context("no folder for a manager")?;
-        let data = folder.path().join("data");
-        let mut flotilla = Self::new_in(folder, data, engines, &[])?;
+        let mut dir = tempfile::Builder::new();
+        let dir = dir.prefix("manager").tempdir_in(host.dir());
+        let dir = dir.context("no directory for a manager")?;
+        let data = dir.path().join("data");
+        let mut flotilla = Self::new_in(dir, data, engines, &[])?;
         flotilla.move_beside(host)?;
         flotilla.start_again()?;
         Ok(flotilla)
     }
 
-    /// A manager that [`Self::start_again`] starts for the first time.
+    /// Configures a manager without starting it. Use [`Self::start_again`] to start it.
     pub fn prepared(engines: &[String], arguments: &[&str]) -> Result<Self> {
-        let folder = Self::folder()?;
-        let data = folder.path().join("data");
-        Self::new_in(folder, data, engines, arguments)
+        let dir = Self::temp_dir()?;
+        let data = dir.path().join("data");
+        Self::new_in(dir, data, engines, arguments)
     }
 
-    /// Has it use the network of a lab host from its next start on. A host gets a new network when it is switched on.
+    /// Uses a lab host's network namespace from the next start. A host gets a new namespace each time it is powered on.
     pub fn move_beside(&mut self, host: &Host) -> Result<()> {
         self.network_of = Some(host.first_pid()?);
         Ok(())
     }
 
-    /// Runs it on a machine without an engine from its next start on.
+    /// Runs it on a machine without an engine from the next start.
     pub fn move_to(&mut self, machine: &Machine) {
         self.network_of = Some(machine.pid());
     }
 
-    /// Has it follow this clock from its next start on.
+    /// Uses this clock from the next start.
     pub fn follow(&mut self, clock: Clock) {
         self.clock = Some(clock);
     }
 
-    /// Has it trust the authorities of this file from its next start on.
-    pub fn trust(&mut self, authorities: PathBuf) {
-        self.authorities = Some(authorities);
+    /// Trusts the CAs in this file from the next start.
+    pub fn trust(&mut self, ca_file: PathBuf) {
+        self.ca_file = Some(ca_file);
     }
 
-    /// Gives it this long for its first answer, from its next start on.
-    pub fn allow(&mut self, patience: Duration) {
-        self.patience = patience;
+    /// Sets how long later starts wait for the first response.
+    pub fn allow(&mut self, timeout: Duration) {
+        self.timeout = timeout;
     }
 
-    /// Has this command run it from its next start on. The command must become the manager's process, as `env` does.
+    /// Runs under `wrapper` from the next start. The wrapper must `exec` the manager, as `env` does.
     pub fn run_under(&mut self, wrapper: Vec<String>) {
         self.wrapper = wrapper;
     }
 
-    /// Runs this program from its next start on, such as an earlier release. `None` is the one under test.
+    /// Runs this program from the next start, such as an earlier release. `None` is the one under test.
     pub fn use_program(&mut self, program: Option<PathBuf>) {
         self.program = program;
     }
 
-    /// The command that starts it, without its arguments.
+    /// Returns the command that starts it, without its arguments.
     fn command(&self) -> Result<Command> {
         let program = self.program.clone().map_or_else(binary, Ok)?;
         let entering = self
@@ -197,45 +200,40 @@ impl Flotilla {
         let mut words = before.map(PathBuf::from).chain([program]);
         let mut command = Command::new(words.next().context("no program")?);
         command.args(words);
-        // A manager would warn that it has no such settings.
+        // The manager would warn about these as unknown settings.
         for own in ["BIN", "CLIENTS", "LAB", "LAB_DIR"] {
             command.env_remove(format!("FLOTILLA_{own}"));
         }
         Ok(command)
     }
 
-    fn folder() -> Result<TempDir> {
-        let mut folder = tempfile::Builder::new();
-        let folder = folder.prefix("flotilla").tempdir();
-        folder.context("no folder for temporary files")
+    fn temp_dir() -> Result<TempDir> {
+        let mut dir = tempfile::Builder::new();
+        let dir = dir.prefix("flotilla").tempdir();
+        dir.context("no directory for temporary files")
     }
 
     fn start_in(
-        folder: TempDir,
+        dir: TempDir,
         data: PathBuf,
         programs: Option<&Path>,
         engines: &[String],
         arguments: &[&str],
     ) -> Result<Self> {
-        let mut flotilla = Self::new_in(folder, data, engines, arguments)?;
+        let mut flotilla = Self::new_in(dir, data, engines, arguments)?;
         flotilla.programs = programs.map(Path::to_owned);
         flotilla.start_again()?;
         Ok(flotilla)
     }
 
-    fn new_in(
-        folder: TempDir,
-        data: PathBuf,
-        engines: &[String],
-        arguments: &[&str],
-    ) -> Result<Self> {
+    fn new_in(dir: TempDir, data: PathBuf, engines: &[String], arguments: &[&str]) -> Result<Self> {
         // The port is free now, and unlikely to be taken before the manager uses it.
         let port = TcpListener::bind("127.0.0.1:0")
             .and_then(|listener| listener.local_addr())?
             .port();
         let mut all = vec!["serve".to_owned()];
         for listen in [
-            format!("unix://{}", folder.path().join("flotilla.sock").display()),
+            format!("unix://{}", dir.path().join("flotilla.sock").display()),
             format!("tcp://127.0.0.1:{port}"),
         ] {
             all.extend(["--listen".to_owned(), listen]);
@@ -247,19 +245,19 @@ impl Flotilla {
         all.extend(arguments.iter().map(|&argument| argument.to_owned()));
         Ok(Self {
             child: None,
-            tether: None,
+            watchdog: None,
             arguments: all,
             programs: None,
             network_of: None,
             name_server: lab::with_name_server(),
             clock: None,
-            authorities: None,
-            patience: START,
+            ca_file: None,
+            timeout: START,
             wrapper: Vec::new(),
             program: None,
             port,
             data,
-            folder,
+            dir,
             starter: thread::current().id(),
         })
     }
@@ -278,11 +276,11 @@ impl Flotilla {
         if let Some(programs) = &self.programs {
             command.env("PATH", programs);
         }
-        if let Some(authorities) = &self.authorities {
-            command.env("SSL_CERT_FILE", authorities);
+        if let Some(ca_file) = &self.ca_file {
+            command.env("SSL_CERT_FILE", ca_file);
         }
         if let Some(clock) = &self.clock {
-            clock.govern(&mut command);
+            clock.apply_to(&mut command);
         }
         let child = command
             .args(&self.arguments)
@@ -292,71 +290,68 @@ impl Flotilla {
             .process_group(0)
             .spawn()
             .context("cannot start the product")?;
-        self.tether = Some(Tether::new(&child)?);
+        self.watchdog = Some(Watchdog::new(&child)?);
         self.child = Some(child);
         let endpoint = self.unix();
-        let answer = wait::until("an answer of flotilla", self.patience, || {
+        let response = wait::until("an answer of flotilla", self.timeout, || {
             if let Some(child) = &mut self.child
                 && let Some(status) = child.try_wait()?
             {
-                self.tether = None;
+                self.watchdog = None;
                 self.child = None;
                 return Ok(Some(Err(anyhow!("flotilla ended with {status}"))));
             }
             let ready = http::get(&endpoint, "/_ping", Duration::from_secs(2))?.status == 200;
             Ok(ready.then_some(Ok(())))
         });
-        answer
+        response
             .flatten()
             .with_context(|| format!("its log ends with\n{}", tail(&self.log())))
     }
 
-    /// Its socket as an endpoint.
+    /// Returns its socket as an endpoint.
     #[must_use]
     pub fn unix(&self) -> String {
-        format!(
-            "unix://{}",
-            self.folder.path().join("flotilla.sock").display()
-        )
+        format!("unix://{}", self.dir.path().join("flotilla.sock").display())
     }
 
-    /// Its port as an endpoint.
+    /// Returns its port as an endpoint.
     #[must_use]
     pub fn tcp(&self) -> String {
         format!("tcp://127.0.0.1:{}", self.port)
     }
 
-    /// The stock CLI for this manager.
+    /// Returns the stock CLI for this manager.
     pub fn docker(&self) -> Result<Docker> {
         Docker::new(&self.unix())
     }
 
-    /// Its process id, while it runs.
+    /// Returns its process ID, while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Number of its child processes that have ended without being waited for.
+    /// Returns the number of its zombie child processes.
     #[must_use]
     pub fn zombies(&self) -> usize {
         let pid = self.pid().and_then(|pid| i32::try_from(pid).ok());
         pid.map_or(0, process::zombies)
     }
 
-    /// The folder with its data.
+    /// Returns the directory with its data.
     #[must_use]
     pub fn data(&self) -> PathBuf {
         self.data.clone()
     }
 
-    /// Its log so far.
+    /// Returns its log so far.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// Suspends it: it answers nobody, and its connections stay open.
+    /// Suspends the manager: it stops responding, but its connections stay open.
     pub fn hang(&self) -> Result<()> {
         self.process()?.signal(Signal::STOP)
     }
@@ -374,7 +369,7 @@ impl Flotilla {
 
     /// Stops it cleanly. Fails if it had to be killed or ended with an error.
     pub fn stop(&mut self) -> Result<()> {
-        self.tether = None;
+        self.watchdog = None;
         let Some(mut child) = self.child.take() else {
             return Ok(());
         };
@@ -397,7 +392,7 @@ impl Flotilla {
 
     /// Kills it, as a crash would.
     pub fn kill(&mut self) -> Result<()> {
-        self.tether = None;
+        self.watchdog = None;
         let Some(mut child) = self.child.take() else {
             bail!("the manager does not run")
         };
@@ -409,7 +404,7 @@ impl Flotilla {
     }
 
     fn log_path(&self) -> PathBuf {
-        Path::new(self.folder.path()).join("flotilla.log")
+        Path::new(self.dir.path()).join("flotilla.log")
     }
 }
 
@@ -424,12 +419,12 @@ impl Drop for Flotilla {
     }
 }
 
-/// Kills a manager whose owner died. It is a shell that waits on a pipe of the owner. It must end before the manager
-/// is waited for, because the manager's process id may be reused after that.
+/// Kills a manager whose owner died. It is a shell that waits on a pipe of the owner. It must end before the manager is
+/// waited for, because the manager's process ID may be reused after that.
 #[derive(Debug)]
-struct Tether(Child);
+struct Watchdog(Child);
 
-impl Tether {
+impl Watchdog {
     fn new(child: &Child) -> Result<Self> {
         let script = "read -r _; kill -KILL \"$1\"";
         let shell = Command::new("sh")
@@ -443,7 +438,7 @@ impl Tether {
     }
 }
 
-impl Drop for Tether {
+impl Drop for Watchdog {
     fn drop(&mut self) {
         // It only waits.
         drop(self.0.kill());
@@ -453,7 +448,7 @@ impl Drop for Tether {
 
 fn signal(child: &Child, signal: Signal) {
     if let Some(process) = i32::try_from(child.id()).ok().and_then(Process::find) {
-        // The process may have ended already; the caller waits for it anyway.
+        // The process may have exited already; the caller waits for it anyway.
         drop(process.signal(signal));
     }
 }

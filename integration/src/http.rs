@@ -1,4 +1,4 @@
-//! Simple requests without a client library: one request per connection, and the whole answer.
+//! Simple requests without a client library: one request per connection, and the whole response.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 
-/// An answer.
+/// A response.
 #[derive(Debug, Clone)]
 pub struct Reply {
     /// The status code.
@@ -19,13 +19,13 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// The body as text.
+    /// Returns the body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON.
+    /// Returns the body as JSON.
     pub fn json(&self) -> Result<serde_json::Value> {
         serde_json::from_slice(&self.body).with_context(|| format!("not JSON: {}", self.text()))
     }
@@ -37,7 +37,7 @@ pub fn get(endpoint: &str, path: &str, limit: Duration) -> Result<Reply> {
 }
 
 /// Sends one request with a JSON body (none if empty). Uses HTTP/1.0, so that the end of the connection ends the
-/// answer.
+/// response.
 pub fn request(
     endpoint: &str,
     method: &str,
@@ -116,7 +116,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn an_answer_is_split_at_the_blank_line() {
+    fn a_response_is_split_at_the_blank_line() {
         let reply = parse(b"HTTP/1.0 404 Not Found\r\nA: b\r\n\r\n{\"message\":\"x\"}")
             .expect("a whole answer");
         assert_eq!(reply.status, 404);

@@ -10,15 +10,15 @@ const END: usize = 1024;
 const BLOCK: usize = 512;
 
 /// Creates an image with one file of this size on this host only.
-pub fn make(host: &Host, name: &str, bytes: usize) -> Result<()> {
-    let folder = tempfile::tempdir().context("no folder for temporary files")?;
-    let file = folder.path().join("it.tar");
+pub fn create(host: &Host, name: &str, bytes: usize) -> Result<()> {
+    let dir = tempfile::tempdir().context("no directory for temporary files")?;
+    let file = dir.path().join("it.tar");
     std::fs::write(&file, archive("file", &noise(bytes))).context("cannot write an archive")?;
     host.docker(&["import", &file.display().to_string(), name])
         .map(drop)
 }
 
-/// Creates the image `nginx` on this host. `install/nginx.sh` has what it answers.
+/// Creates the image `nginx` on this host. See `install/nginx.sh` for its responses.
 pub fn nginx(host: &Host) -> Result<()> {
     let files = install::nginx()?.join("nginx.tar").display().to_string();
     host.docker(&["import", "--change", r#"CMD ["/nginx"]"#, &files, "nginx"])
@@ -38,7 +38,7 @@ pub fn noise(count: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(count).collect()
 }
 
-/// A tar archive with one file.
+/// Returns a tar archive with one file.
 #[must_use]
 pub fn archive(name: &str, content: &[u8]) -> Vec<u8> {
     let mut head = [0u8; BLOCK];

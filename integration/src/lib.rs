@@ -7,10 +7,10 @@
 //! * [`pool`]: a cluster of engines behind one manager, and short ways to run the CLI against it
 //! * [`managers`]: several managers over the engines of a lab, each beside one of them, and their faults
 //! * [`outage`]: a cluster with healthy work, and faults that must not restart it
-//! * [`mod@contents`]: what an engine has, to compare it with what was promised
+//! * [`mod@contents`]: an engine's actual state, for comparison with the committed state
 //! * [`small_disk`]: a disk that a test can fill
 //! * [`counter`]: a proxy that records the requests to an engine
-//! * [`liar`]: a proxy that falsifies an engine's answers
+//! * [`corruption`]: a proxy that corrupts an engine's responses
 //! * [`fake_engine`]: fake engines in this process, for more than a machine can run
 //! * [`mod@bench`]: tables with bounds, and managers over such fleets
 //! * [`mod@images`]: creates images for a test
@@ -22,7 +22,7 @@
 //! * [`wait`]: waiting for conditions, never for time
 //! * [`install`]: provides the engines, the CLI and the image
 //!
-//! **Invariant**: nothing outlives the process that started it. Every process of a lab hangs on a pipe held by its
+//! **Invariant**: nothing outlives the process that started it. Every process of a lab waits on a pipe held by its
 //! owner, and lives in namespaces that end with it.
 
 #![expect(
@@ -36,6 +36,7 @@ pub mod clock;
 pub mod companion;
 pub mod compose;
 pub mod contents;
+pub mod corruption;
 pub mod counter;
 pub mod fake_engine;
 pub mod flotilla;
@@ -44,7 +45,6 @@ pub mod http;
 pub mod images;
 pub mod install;
 pub mod lab;
-pub mod liar;
 pub mod managers;
 pub mod outage;
 pub mod pool;

@@ -1,9 +1,9 @@
-//! Several managers over the engines of a lab. Each is a process in the network of its own host, and can be killed,
-//! suspended or cut off.
+//! Several managers for the engines of a lab. Each runs in its host's network namespace and can be killed, suspended or
+//! partitioned.
 //!
-//! Clients use the managers' sockets, which they reach whatever happens to the network.
+//! Clients use the managers' Unix sockets, which network faults do not affect.
 //!
-//! **Invariant**: what one case does to a network ends with it. A [`Cut`] heals when it is dropped.
+//! **Invariant**: network faults do not outlive their test case. A [`Cut`] heals when it is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -25,14 +25,14 @@ use crate::{http, wait};
 
 /// The port where managers listen for each other, beside the engine's 2375.
 pub(crate) const PORT: u16 = 2376;
-/// Time limit for one question to a manager.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Time limit for the removal of a manager, on which all others have to agree.
-const REMOVAL: Duration = Duration::from_secs(30);
-/// Time limit until all managers and nodes are there again.
-pub const SETTLED: Duration = Duration::from_secs(60);
+/// Timeout for one request to a manager.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the removal of a manager, on which all others have to agree.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for all managers and nodes to recover.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A container as managers list it: its id, name and node.
+/// A container as managers list it: its ID, name and node.
 type Listed = (String, String, String);
 
 /// Several managers of one cluster.
@@ -44,7 +44,7 @@ pub struct Managers<'lab> {
 }
 
 impl<'lab> Managers<'lab> {
-    /// Starts this many managers, each beside an engine of the lab, and waits until all decide together.
+    /// Starts `count` managers, one per lab host, and waits until they form a cluster.
     pub fn start(lab: &'lab Lab, count: usize) -> Result<Self> {
         Self::start_with(lab, count, |_, _| Ok(()))
     }
@@ -71,7 +71,7 @@ impl<'lab> Managers<'lab> {
         Ok(managers)
     }
 
-    /// The manager with this index before its first start. The first one has the engines, the others join it.
+    /// Configures a manager without starting it. The first is given the engines; the others join it.
     fn prepared(&self, index: usize) -> Result<Flotilla> {
         let host = self.lab.host(index);
         let mut arguments = vec![
@@ -95,9 +95,9 @@ impl<'lab> Managers<'lab> {
     /// cluster, and the new one joins with an empty data directory.
     pub fn replace(&mut self, index: usize) -> Result<()> {
         ensure!(!self.runs(index), "manager {index} still runs");
-        let asked = self.running().next().context("no manager runs")?;
+        let queried = self.running().next().context("no manager runs")?;
         let path = format!("{}/{}", admin_api::MANAGERS, address(self.lab.host(index)));
-        let reply = http::request(&self.unix(asked), "DELETE", &path, b"", REMOVAL)?;
+        let reply = http::request(&self.unix(queried), "DELETE", &path, b"", REMOVAL_TIMEOUT)?;
         ensure!(reply.status == 204, "{}", reply.text());
         let mut manager = self.prepared(index)?;
         manager.start_again()?;
@@ -106,30 +106,30 @@ impl<'lab> Managers<'lab> {
         Ok(())
     }
 
-    /// Their number.
+    /// Returns the number of managers.
     #[must_use]
     pub fn count(&self) -> usize {
         self.all.len()
     }
 
-    /// The manager with this index, which is beside the lab's host of the same index.
+    /// Returns the manager with this index, which is beside the lab's host of the same index.
     #[must_use]
     pub fn manager(&self, index: usize) -> &Flotilla {
         &self.all[index]
     }
 
-    /// The manager with this index, to be stopped, killed or started again.
+    /// Returns the manager with this index, to be stopped, killed or started again.
     pub fn manager_mut(&mut self, index: usize) -> &mut Flotilla {
         &mut self.all[index]
     }
 
-    /// The socket of a manager.
+    /// Returns the socket of a manager.
     #[must_use]
     pub fn unix(&self, index: usize) -> String {
         self.all[index].unix()
     }
 
-    /// The stock CLI for a manager.
+    /// Returns the stock CLI for a manager.
     #[must_use]
     pub fn docker(&self, index: usize) -> &Docker {
         &self.dockers[index]
@@ -159,17 +159,17 @@ impl<'lab> Managers<'lab> {
         (0..self.count()).filter(|&index| self.runs(index))
     }
 
-    /// Kills one, as a crash would.
+    /// Kills a manager to simulate a crash.
     pub fn kill(&mut self, index: usize) -> Result<()> {
         self.all[index].kill()
     }
 
-    /// Stops one cleanly.
+    /// Stops a manager gracefully.
     pub fn stop(&mut self, index: usize) -> Result<()> {
         self.all[index].stop()
     }
 
-    /// Suspends one.
+    /// Suspends a manager.
     pub fn hang(&mut self, index: usize) -> Result<()> {
         self.all[index].hang()
     }
@@ -182,7 +182,7 @@ impl<'lab> Managers<'lab> {
         }
     }
 
-    /// Starts all that do not run, at once: none serves clients before most of them are there.
+    /// Starts all stopped managers concurrently, because none serves clients without a quorum.
     pub fn start_all(&mut self) -> Result<()> {
         let lab = self.lab;
         let ended = self.all.iter_mut().enumerate();
@@ -203,12 +203,12 @@ impl<'lab> Managers<'lab> {
         each(self.all.iter_mut().collect(), Flotilla::stop)
     }
 
-    /// The managers as this one sees them.
+    /// Returns the member list that this manager reports.
     pub fn seen_by(&self, index: usize) -> Result<Vec<Manager>> {
-        ask(&self.unix(index), admin_api::MANAGERS)
+        call(&self.unix(index), admin_api::MANAGERS)
     }
 
-    /// The leader in the eyes of this manager; `None` if it knows of none.
+    /// Returns the leader that this manager reports, if any.
     pub fn leader_seen_by(&self, index: usize) -> Result<Option<usize>> {
         let seen = self.seen_by(index)?;
         let leader = seen.iter().find(|one| one.role == ManagerRole::Leader);
@@ -217,15 +217,15 @@ impl<'lab> Managers<'lab> {
         Ok(self.lab.hosts().iter().position(is_there))
     }
 
-    /// The state of a node in the eyes of this manager.
+    /// Returns the node state that this manager reports.
     pub fn state_seen_by(&self, index: usize, node: &str) -> Result<State> {
-        let node: Node = ask(&self.unix(index), &format!("{}/{node}", admin_api::NODES))?;
+        let node: Node = call(&self.unix(index), &format!("{}/{node}", admin_api::NODES))?;
         Ok(node.status.state)
     }
 
-    /// Waits until these managers name the same leader among them, and returns it.
+    /// Waits until these managers agree on one of them as leader, and returns it.
     pub fn leader_among(&self, witnesses: &[usize]) -> Result<usize> {
-        wait::until("a leader", SETTLED, || {
+        wait::until("a leader", SETTLE_TIMEOUT, || {
             let named = witnesses.iter().map(|&index| self.leader_seen_by(index));
             let named = named.collect::<Result<BTreeSet<_>>>()?;
             let leader = named.first().copied().flatten();
@@ -233,7 +233,7 @@ impl<'lab> Managers<'lab> {
         })
     }
 
-    /// The leader, once all running managers name the same.
+    /// Waits until all running managers agree on a leader, and returns it.
     pub fn leader(&self) -> Result<usize> {
         self.leader_among(&self.running().collect::<Vec<_>>())
     }
@@ -242,13 +242,13 @@ impl<'lab> Managers<'lab> {
     pub fn until_settled(&self) -> Result<()> {
         let running: Vec<_> = self.running().collect();
         let mut leader = self.leader()?;
-        wait::until_true("managers that have all decisions", SETTLED, || {
+        wait::until_true("managers that have all decisions", SETTLE_TIMEOUT, || {
             leader = self.leader()?;
             let seen = self.seen_by(leader)?;
             let with = |one: &&Manager| one.reachable && one.behind == Some(0);
             let in_step = seen.iter().filter(with).count();
             let votes = seen.iter().filter(|one| one.role != ManagerRole::Learner);
-            // Two vote together only with a third.
+            // A cluster of two managers has only one voter.
             let is_voting = votes.count() == self.count() - usize::from(self.count() == 2);
             ensure!(
                 in_step == running.len() && is_voting,
@@ -258,8 +258,8 @@ impl<'lab> Managers<'lab> {
         })?;
         for index in running {
             let all = self.lab.hosts().len();
-            wait::until_true("nodes that are ready", SETTLED, || {
-                let nodes: Vec<Node> = ask(&self.unix(index), admin_api::NODES)?;
+            wait::until_true("nodes that are ready", SETTLE_TIMEOUT, || {
+                let nodes: Vec<Node> = call(&self.unix(index), admin_api::NODES)?;
                 let is_ready = |node: &&Node| node.status.state == State::Ready && node.counted;
                 let ready = nodes.iter().filter(is_ready).count();
                 ensure!(ready == all, "manager {index} has {ready} ready nodes");
@@ -269,24 +269,24 @@ impl<'lab> Managers<'lab> {
         Ok(())
     }
 
-    /// The containers that a manager lists.
+    /// Returns the containers that a manager lists.
     pub fn listed(&self, index: usize) -> Result<BTreeSet<Listed>> {
-        let all: Value = ask(&self.unix(index), "/containers/json?all=1")?;
+        let all: Value = call(&self.unix(index), "/containers/json?all=1")?;
         let all = all.as_array().context("no list of containers")?;
         let listed = all.iter().map(|item| {
             let node = text(&item["Labels"]["com.flotilla.node"]);
             let (id, name) = (text(&item["Id"]), name(item));
-            // A kept container is listed under an alias of its engine's id.
+            // A kept container is listed under an alias of its engine's ID.
             let own = superseded::name_before(&name).and_then(|_| superseded::alias_of_prefix(&id));
             (own.unwrap_or(id), name, node)
         });
         Ok(listed.collect())
     }
 
-    /// Waits until all running managers list the same containers and the same reservations, and the engines have just
-    /// these. Returns both in the terms of [`fake_engine::checker`].
+    /// Waits until all running managers report the same containers and reservations, and the engines match them.
+    /// Returns both sides as input for [`fake_engine::checker`].
     pub fn until_agreed(&self) -> Result<(Vec<Placed>, Vec<Contents>)> {
-        wait::until("managers and engines that agree", SETTLED, || {
+        wait::until("managers and engines that agree", SETTLE_TIMEOUT, || {
             let engines = self.lab.hosts().iter().map(contents::of);
             let engines = engines.collect::<Result<Vec<_>>>()?;
             let there: BTreeSet<Listed> = engines
@@ -321,9 +321,9 @@ impl<'lab> Managers<'lab> {
         })
     }
 
-    /// What `flotilla node ls` shows at a manager: the containers and the reserved memory of each node.
+    /// Returns each node's container count and reserved memory, as in `flotilla node ls` at this manager.
     fn reserved(&self, index: usize) -> Result<Vec<(String, usize, u64)>> {
-        let nodes: Vec<Node> = ask(&self.unix(index), admin_api::NODES)?;
+        let nodes: Vec<Node> = call(&self.unix(index), admin_api::NODES)?;
         let shown = nodes.into_iter().map(|node| {
             let name = node.spec.name.unwrap_or_default();
             (name, node.containers, node.reserved.memory_bytes)
@@ -333,15 +333,15 @@ impl<'lab> Managers<'lab> {
         Ok(shown)
     }
 
-    /// Removes all containers at one manager. Fails if anything stays reserved in the eyes of any.
+    /// Removes all containers through one manager. Fails if any manager still reports a reservation.
     pub fn clear(&self, index: usize) -> Result<()> {
-        // The ids as clients see them: the engine's id of a kept container refers to its replacement.
+        // The IDs as clients see them: the engine's ID of a kept container refers to its replacement.
         let listed = self.run(index, "ps -aq --no-trunc")?.ok()?;
         let ids: Vec<&str> = listed.split_whitespace().collect();
         if !ids.is_empty() {
             self.run(index, &format!("rm -f {}", ids.join(" ")))?.ok()?;
         }
-        wait::until_true("nothing to be reserved", SETTLED, || {
+        wait::until_true("nothing to be reserved", SETTLE_TIMEOUT, || {
             for index in self.running() {
                 let reserved = self.reserved(index)?;
                 let is_empty = reserved
@@ -354,7 +354,7 @@ impl<'lab> Managers<'lab> {
     }
 
     /// Cuts the connections between two managers: nothing that `from` sends reaches `to`. Their engines stay reachable.
-    pub fn deafen(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
+    pub fn block_traffic(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
         self.cut(
             to,
             from,
@@ -362,13 +362,14 @@ impl<'lab> Managers<'lab> {
         )
     }
 
-    /// Loses what `from` answers to the requests of `to`. The log goes on: each sends it by a connection of its own.
-    pub fn lose_answers(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
+    /// Drops the responses of `from` to requests of `to`. Log replication continues, since each side sends on its own
+    /// connection.
+    pub fn drop_responses(&self, to: usize, from: usize) -> Result<Cut<'lab>> {
         self.cut(to, from, &[format!("--sport {PORT} --tcp-flags PSH PSH")])
     }
 
     /// Cuts one manager's machine off from the engine of another host.
-    pub fn hide_engine(&self, manager: usize, host: usize) -> Result<Cut<'lab>> {
+    pub fn block_engine(&self, manager: usize, host: usize) -> Result<Cut<'lab>> {
         self.cut(manager, host, &["--sport 2375".to_owned()])
     }
 
@@ -380,11 +381,13 @@ impl<'lab> Managers<'lab> {
     pub fn isolate(&self, index: usize) -> Result<Vec<Cut<'lab>>> {
         let others = (0..self.count()).filter(|&other| other != index);
         let pairs = others.flat_map(|other| [(index, other), (other, index)]);
-        pairs.map(|(to, from)| self.deafen(to, from)).collect()
+        pairs
+            .map(|(to, from)| self.block_traffic(to, from))
+            .collect()
     }
 }
 
-/// A host that loses packets from another one until this is dropped.
+/// A firewall rule that drops packets from another host until this value is dropped.
 #[derive(Debug)]
 pub struct Cut<'lab> {
     host: &'lab Host,
@@ -395,7 +398,7 @@ pub struct Cut<'lab> {
 
 impl<'lab> Cut<'lab> {
     fn new(host: &'lab Host, from: &str, packets: &[String]) -> Result<Self> {
-        // Whatever happens from here on, dropping it removes the rules.
+        // Create the guard first, so that an error below still removes the rules.
         let cut = Self {
             host,
             from: from.to_owned(),
@@ -405,14 +408,14 @@ impl<'lab> Cut<'lab> {
         Ok(cut)
     }
 
-    fn rules(&self, deed: &str) -> Result<()> {
+    fn rules(&self, action: &str) -> Result<()> {
         for packets in &self.packets {
             let mut command = self.host.command("iptables")?;
-            command.args(["-w", deed, "INPUT", "-p", "tcp", "-s", &self.from]);
+            command.args(["-w", action, "INPUT", "-p", "tcp", "-s", &self.from]);
             command.args(packets.split(' ')).args(["-j", "DROP"]);
             let output = command.output().context("cannot start `iptables`")?;
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            ensure!(output.status.success(), "iptables {deed}: {said}");
+            let text = String::from_utf8_lossy(&output.stderr).into_owned();
+            ensure!(output.status.success(), "iptables {action}: {text}");
         }
         Ok(())
     }
@@ -426,29 +429,29 @@ impl Drop for Cut<'_> {
     }
 }
 
-/// The `HOST:PORT` of the manager beside an engine.
+/// Returns the `HOST:PORT` of the manager beside an engine.
 #[must_use]
 pub fn address(host: &Host) -> String {
     format!("{}:{PORT}", host.address())
 }
 
-/// The arguments with which a new manager joins the one at this endpoint.
+/// Returns the arguments with which a new manager joins the one at this endpoint.
 pub fn invitation(endpoint: &str) -> Result<[String; 4]> {
     let path = format!("{}/token", admin_api::MANAGERS);
-    let asked = serde_json::to_vec(&AskToken { rotate: false })?;
-    let reply = http::request(endpoint, "POST", &path, &asked, ANSWER)?;
+    let queried = serde_json::to_vec(&AskToken { rotate: false })?;
+    let reply = http::request(endpoint, "POST", &path, &queried, RESPONSE_TIMEOUT)?;
     let JoinToken { address, token } = serde_json::from_slice(&reply.body)
         .with_context(|| format!("no token: {}", reply.text()))?;
     Ok(["--join", &address, "--token", &token].map(str::to_owned))
 }
 
-pub(crate) fn ask<T: serde::de::DeserializeOwned>(endpoint: &str, path: &str) -> Result<T> {
-    let reply = http::get(endpoint, path, ANSWER)?;
+pub(crate) fn call<T: serde::de::DeserializeOwned>(endpoint: &str, path: &str) -> Result<T> {
+    let reply = http::get(endpoint, path, RESPONSE_TIMEOUT)?;
     ensure!(reply.status == 200, "{path}: {}", reply.text());
     serde_json::from_slice(&reply.body).with_context(|| format!("{path}: {}", reply.text()))
 }
 
-/// Does the same with all at once. Returns the first error.
+/// Runs `work` on all items concurrently. Returns the first error.
 fn each<T: Send>(all: Vec<T>, work: impl Fn(T) -> Result<()> + Sync) -> Result<()> {
     let work = &work;
     thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! A cluster of engines behind one manager, and short ways to run the stock CLI against it.
+//! A cluster of engines behind one manager, with helpers to run the stock CLI against it.
 
 use std::process::Command;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::client::{Docker, Output, Terminal};
 use crate::flotilla::{self, Flotilla};
 use crate::lab::Lab;
-use crate::wire::{self, Answer};
+use crate::wire::{self, RawResponse};
 use crate::{http, wait};
 
-/// Time limit until all engines have joined.
+/// Maximum time until all engines have joined.
 const START: Duration = Duration::from_secs(20);
 
 /// A manager with its engines, and the stock CLI for it.
@@ -30,7 +30,7 @@ impl Pool {
         Self::of(&lab.endpoints(), &[])
     }
 
-    /// Starts a manager for these engines, with further arguments.
+    /// Starts a manager for these engines, with additional arguments.
     pub fn of(engines: &[String], arguments: &[&str]) -> Result<Self> {
         Self::behind(Flotilla::start(engines, arguments)?, engines.len())
     }
@@ -57,28 +57,28 @@ impl Pool {
 
     /// Waits until this many nodes are ready and none is joining.
     pub fn wait_until_ready(&self, nodes: usize) -> Result<()> {
-        let wanted = nodes.to_string();
+        let expected = nodes.to_string();
         let probe = || {
             let version = http::get(&self.manager.unix(), "/version", START)?.json()?;
             let components = version["Components"]
                 .as_array()
                 .cloned()
                 .unwrap_or_default();
-            let ours = components.iter().find(|part| part["Name"] == "Flotilla");
-            let details = &ours.context("no component of ours")?["Details"];
-            Ok(details["ReadyNodes"] == wanted && details["Joining"] == "0")
+            let actual = components.iter().find(|part| part["Name"] == "Flotilla");
+            let details = &actual.context("no component of ours")?["Details"];
+            Ok(details["ReadyNodes"] == expected && details["Joining"] == "0")
         };
         wait::until_true(&format!("{nodes} ready nodes"), START, probe)
             .with_context(|| self.ok("info").unwrap_or_else(|error| error.to_string()))
     }
 
-    /// Number of engines that the manager was given.
+    /// Returns the number of engines that the manager was given.
     #[must_use]
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// The stock CLI, for whatever a simple line cannot express.
+    /// Returns the stock CLI, for whatever a simple line cannot express.
     #[must_use]
     pub fn docker(&self) -> &Docker {
         &self.docker
@@ -112,26 +112,26 @@ impl Pool {
     }
 
     /// Returns the error message of `docker <line>`. Fails if the command succeeds.
-    pub fn refusal(&self, line: &str) -> Result<String> {
-        self.run(line)?.refusal()
+    pub fn error_text(&self, line: &str) -> Result<String> {
+        self.run(line)?.error_text()
     }
 
     /// Fails unless `docker <line>` prints exactly this.
-    pub fn says(&self, line: &str, wanted: &str) -> Result<()> {
-        let said = self.ok(line)?;
+    pub fn assert_output(&self, line: &str, expected: &str) -> Result<()> {
+        let output = self.ok(line)?;
         ensure!(
-            said == wanted,
-            "`docker {line}` said {said:?}, not {wanted:?}"
+            output == expected,
+            "`docker {line}` said {output:?}, not {expected:?}"
         );
         Ok(())
     }
 
     /// Fails unless `docker <line>` fails with a message that contains this text.
-    pub fn refuses(&self, line: &str, wanted: &str) -> Result<()> {
-        let said = self.refusal(line)?;
+    pub fn assert_error(&self, line: &str, expected: &str) -> Result<()> {
+        let output = self.error_text(line)?;
         ensure!(
-            said.contains(wanted),
-            "`docker {line}` said {said:?}, without {wanted:?}"
+            output.contains(expected),
+            "`docker {line}` said {output:?}, without {expected:?}"
         );
         Ok(())
     }
@@ -150,12 +150,16 @@ impl Pool {
     }
 
     /// Waits until `docker <line>` prints exactly this.
-    pub fn comes_to_say(&self, line: &str, wanted: &str, limit: Duration) -> Result<()> {
+    pub fn wait_for_output(&self, line: &str, expected: &str, limit: Duration) -> Result<()> {
         let mut last = String::new();
-        wait::until_true(&format!("`docker {line}` to say {wanted:?}"), limit, || {
-            last = self.ok(line)?;
-            Ok(last == wanted)
-        })
+        wait::until_true(
+            &format!("`docker {line}` to say {expected:?}"),
+            limit,
+            || {
+                last = self.ok(line)?;
+                Ok(last == expected)
+            },
+        )
         .with_context(|| format!("it said {last:?}"))
     }
 
@@ -168,20 +172,20 @@ impl Pool {
 
     /// Runs `docker inspect` for a single container, image, network or volume.
     pub fn inspect(&self, reference: &str) -> Result<Value> {
-        let said = self.ok(&format!("inspect {reference}"))?;
-        let mut all: Vec<Value> = serde_json::from_str(&said)?;
+        let output = self.ok(&format!("inspect {reference}"))?;
+        let mut all: Vec<Value> = serde_json::from_str(&output)?;
         ensure!(all.len() == 1, "{reference} is {} objects", all.len());
         Ok(all.remove(0))
     }
 
-    /// The name of the node that a container is on.
+    /// Returns the name of the node that a container is on.
     pub fn node_of(&self, container: &str) -> Result<String> {
         self.ok(&format!("inspect -f {{{{.Node.Name}}}} {container}"))
     }
 
     /// Sends one request. A non-empty body must be JSON.
-    pub fn ask(&self, method: &str, path: &str, body: &[u8]) -> Result<Answer> {
-        wire::ask(&self.manager.tcp(), method, path, body)
+    pub fn call(&self, method: &str, path: &str, body: &[u8]) -> Result<RawResponse> {
+        wire::call(&self.manager.tcp(), method, path, body)
     }
 }
 
@@ -210,7 +214,7 @@ mod tests {
     use super::words;
 
     #[test]
-    fn a_line_has_words() {
+    fn a_line_is_split_into_words() {
         assert_eq!(
             words("run  -f 'a b' '' c'd'"),
             ["run", "-f", "a b", "", "cd"]

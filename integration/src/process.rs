@@ -1,6 +1,6 @@
 //! Runs other processes with a deadline, and finds them in `/proc`.
 //!
-//! **Invariant**: a signal is sent only after comparing the process's start time, so never to a reused process id.
+//! **Invariant**: a signal is sent only after comparing the process's start time, so never to a reused process ID.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ pub(crate) struct Finished {
 /// Runs a command in its own process group, and kills the whole group after `limit`.
 pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Result<Finished> {
     let name = format!("`{}`", describe(command));
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut child = command
         .stdin(if stdin.is_empty() {
             Stdio::null()
@@ -52,7 +52,7 @@ pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Resul
         {
             break Some(status);
         }
-        if begun.elapsed() >= limit {
+        if started.elapsed() >= limit {
             signal_group(pid, Signal::KILL);
             child
                 .wait()
@@ -62,7 +62,7 @@ pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Resul
         thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(20));
     };
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let (stdout, stderr) = (gather(stdout), gather(stderr));
     if let Some(feeder) = feeder {
         drop(feeder.join());
@@ -86,12 +86,12 @@ pub(crate) fn run(command: &mut Command, stdin: &[u8], limit: Duration) -> Resul
 pub(crate) fn succeed(command: &mut Command, limit: Duration) -> Result<String> {
     let finished = run(command, b"", limit)?;
     if !finished.status.success() {
-        let said = text(&finished.stderr) + &text(&finished.stdout);
+        let output = text(&finished.stderr) + &text(&finished.stdout);
         bail!(
             "`{}` failed ({}): {}",
             describe(command),
             finished.status,
-            said.trim()
+            output.trim()
         );
     }
     Ok(text(&finished.stdout))
@@ -136,7 +136,7 @@ pub(crate) fn signal_group(pid: u32, signal: Signal) {
     }
 }
 
-/// A process, identified by its id and start time.
+/// A process, identified by its ID and start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -144,7 +144,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// The process with this id; `None` if there is none.
+    /// Returns the process with this ID; `None` if there is none.
     pub(crate) fn find(pid: i32) -> Option<Self> {
         stat(pid).filter(|stat| stat.state != 'Z').map(|stat| Self {
             pid,
@@ -192,13 +192,13 @@ impl Process {
             .with_context(|| format!("cannot send {signal:?} to process {}", self.pid))
     }
 
-    /// Its program and arguments, each followed by a zero byte; empty if it has ended.
-    pub(crate) fn line_of_command(self) -> String {
+    /// Returns its program and arguments, each followed by a zero byte; empty if it has ended.
+    pub(crate) fn command_line(self) -> String {
         let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         text(&line)
     }
 
-    /// The kernel's letter for its state, such as `T` for a stopped process.
+    /// Returns the kernel's letter for its state, such as `T` for a stopped process.
     pub(crate) fn state(self) -> Option<char> {
         stat(self.pid)
             .filter(|stat| stat.started == self.started)
@@ -206,7 +206,7 @@ impl Process {
     }
 }
 
-/// The child processes of `parent`, with their names.
+/// Returns the child processes of `parent`, with their names.
 pub(crate) fn children(parent: i32) -> Vec<(Process, String)> {
     all()
         .into_iter()
@@ -223,7 +223,7 @@ pub(crate) fn children(parent: i32) -> Vec<(Process, String)> {
         .collect()
 }
 
-/// Number of children of `parent` that have ended and were not waited for.
+/// Returns the number of children of `parent` that have ended and were not waited for.
 pub(crate) fn zombies(parent: i32) -> usize {
     let all = all();
     let dead = all
@@ -232,7 +232,7 @@ pub(crate) fn zombies(parent: i32) -> usize {
     dead.count()
 }
 
-/// The processes with `path` in their mounts, working directory or arguments.
+/// Returns the processes with `path` in their mounts, working directory or arguments.
 pub(crate) fn mentioning(path: &str) -> Vec<i32> {
     let mentions = |pid: i32, file: &str| {
         fs::read(format!("/proc/{pid}/{file}")).is_ok_and(|bytes| text(&bytes).contains(path))
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_command_is_killed_and_named() {
+    fn a_timed_out_command_is_killed_and_named() {
         let error = run(
             Command::new("sleep").arg("60"),
             b"",

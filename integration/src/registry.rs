@@ -1,6 +1,6 @@
 //! A real registry next to a lab. Every host trusts it, so pulls and pushes work as usual.
 //!
-//! **Invariant**: it ends with its owner, as a lab does.
+//! **Invariant**: it stops with its owner, as a lab does.
 
 use std::fs;
 use std::net::TcpListener;
@@ -28,7 +28,7 @@ const HASH: &str = "$2y$05$abcdefghijklmnopqrstuuOYH8BVNQIUH.BPepBWz.zkNhYx0I29W
 pub struct Registry {
     _server: Companion,
     address: String,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Registry {
@@ -44,10 +44,10 @@ impl Registry {
 
     fn begin(lab: &Lab, private: bool) -> Result<Self> {
         let program = install::registry()?;
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("registry")
-            .tempdir_in(lab.folder());
-        let folder = folder.context("no folder for the registry")?;
+            .tempdir_in(lab.dir());
+        let dir = dir.context("no directory for the registry")?;
         let port = TcpListener::bind((lab.gateway().as_str(), 0))
             .and_then(|listener| listener.local_addr())?
             .port();
@@ -55,40 +55,40 @@ impl Registry {
         let mut config = serde_json::json!({
             "version": 0.1,
             "log": { "level": "warn" },
-            "storage": { "filesystem": { "rootdirectory": folder.path().join("data") }, "delete": { "enabled": true } },
+            "storage": { "filesystem": { "rootdirectory": dir.path().join("data") }, "delete": { "enabled": true } },
             "http": { "addr": address, "secret": "of no use" },
         });
         if private {
-            let users = folder.path().join("users");
+            let users = dir.path().join("users");
             fs::write(&users, format!("{USER}:{HASH}\n")).context("cannot write the users")?;
             config["auth"] = serde_json::json!({ "htpasswd": { "realm": "lab", "path": users } });
         }
-        let settings = folder.path().join("config.json");
+        let settings = dir.path().join("config.json");
         fs::write(&settings, config.to_string()).context("cannot write the registry's settings")?;
         let mut command = Command::new(program);
         command.arg("serve").arg(&settings);
         let registry = Self {
-            _server: Companion::start(&command, &folder.path().join("log"))?,
+            _server: Companion::start(&command, &dir.path().join("log"))?,
             address,
-            folder,
+            dir,
         };
         let endpoint = format!("tcp://{}", registry.address);
-        let answer = if private { 401 } else { 200 };
-        let ready = || Ok(http::get(&endpoint, "/v2/", Duration::from_secs(2))?.status == answer);
+        let response = if private { 401 } else { 200 };
+        let ready = || Ok(http::get(&endpoint, "/v2/", Duration::from_secs(2))?.status == response);
         wait::until_true("an answer of the registry", START, ready)
             .with_context(|| format!("its log ends with\n{}", tail(&registry.log())))?;
         Ok(registry)
     }
 
-    /// Its address, `10.N.0.1:port`. Names of images begin with it: `10.N.0.1:port/name:tag`.
+    /// Returns its address, `10.N.0.1:port`. Names of images begin with it: `10.N.0.1:port/name:tag`.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its log so far.
+    /// Returns its log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 }

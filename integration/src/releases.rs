@@ -12,8 +12,8 @@ use crate::{install, process};
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// The program of a commit: the one in `$FLOTILLA_BIN_<commit>`, or else one that is built from the repository's history and kept in
-/// the lab directory. The build takes many minutes.
+/// Returns the program of a commit: the one in `$FLOTILLA_BIN_<commit>`, or else one that is built from the
+/// repository's history and kept in the lab directory. The build takes many minutes.
 pub fn program(commit: &str) -> Result<PathBuf> {
     let variable = format!("FLOTILLA_BIN_{commit}");
     if let Some(path) = std::env::var_os(&variable) {

@@ -13,20 +13,20 @@ use anyhow::{Context, Result};
 use crate::process;
 
 const SIZE: &str = "size=2m";
-const QUICK: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A mounted file system in memory.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts it on this folder.
-    pub fn at(folder: &Path) -> Result<Self> {
-        fs::create_dir_all(folder).context("no folder for a disk")?;
+    /// Mounts it on this directory.
+    pub fn at(dir: &Path) -> Result<Self> {
+        fs::create_dir_all(dir).context("no directory for a disk")?;
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", SIZE, "flotilla-test"]);
-        process::succeed(mount.arg(folder), QUICK)?;
-        Ok(Self(folder.to_owned()))
+        process::succeed(mount.arg(dir), COMMAND_TIMEOUT)?;
+        Ok(Self(dir.to_owned()))
     }
 
     /// Fills it.
@@ -38,8 +38,8 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Frees what [`Self::fill`] took.
-    pub fn make_room(&self) -> Result<()> {
+    /// Frees the space used by [`Self::fill`].
+    pub fn free_space(&self) -> Result<()> {
         fs::remove_file(self.ballast()).context("the disk was not filled")
     }
 
@@ -52,7 +52,7 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily, because a manager may hold a file for another moment.
         let mut unmount = Command::new("umount");
-        if let Err(error) = process::succeed(unmount.arg("-l").arg(&self.0), QUICK) {
+        if let Err(error) = process::succeed(unmount.arg("-l").arg(&self.0), COMMAND_TIMEOUT) {
             eprintln!("{error:#}");
         }
     }

@@ -1,4 +1,4 @@
-//! HTTP/1.1 as bytes: requests that no client library would send, and unprocessed answers.
+//! HTTP/1.1 as bytes: requests that no client library would send, and unprocessed responses.
 //!
 //! **Invariant**: nothing here waits forever. Each read has a deadline, and missing data is an error.
 
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Default time limit for an answer.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Default timeout for a response.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to `tcp://address:port`.
 #[derive(Debug)]
@@ -19,9 +19,9 @@ pub struct Wire {
     ahead: Vec<u8>,
 }
 
-/// An answer without its framing.
+/// A response without its framing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct RawResponse {
     /// The status code.
     pub status: u16,
     /// The reason phrase of the status line: `OK`, `UPGRADED`.
@@ -32,27 +32,27 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
-    /// The first header of this name (in lower case).
+impl RawResponse {
+    /// Returns the first header of this name (in lower case).
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut found = self.headers.iter().filter(|(key, _)| key == name);
         found.next().map(|(_, value)| value.as_str())
     }
 
-    /// The body as text.
+    /// Returns the body as text.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON.
+    /// Returns the body as JSON.
     pub fn json(&self) -> Result<serde_json::Value> {
         serde_json::from_slice(&self.body)
             .with_context(|| format!("{} and not JSON: {}", self.status, self.text()))
     }
 
-    /// The `message` of an error.
+    /// Returns the `message` of an error.
     pub fn message(&self) -> Result<String> {
         let body = self.json()?;
         let message = body["message"].as_str();
@@ -63,23 +63,23 @@ impl Answer {
 }
 
 /// Sends one request on its own connection. A non-empty body must be JSON.
-pub fn ask(endpoint: &str, method: &str, path: &str, body: &[u8]) -> Result<Answer> {
+pub fn call(endpoint: &str, method: &str, path: &str, body: &[u8]) -> Result<RawResponse> {
     let kind: &[(&str, &str)] = if body.is_empty() {
         &[]
     } else {
         &[("Content-Type", "application/json")]
     };
-    ask_with(endpoint, method, path, kind, body)
+    call_with(endpoint, method, path, kind, body)
 }
 
 /// Sends one request with these headers on its own connection.
-pub fn ask_with(
+pub fn call_with(
     endpoint: &str,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Result<Answer> {
+) -> Result<RawResponse> {
     let mut wire = Wire::open(endpoint)?;
     wire.request(method, path, headers, body)?;
     wire.answer(method == "HEAD")
@@ -99,12 +99,12 @@ impl Wire {
             stream,
             ahead: Vec::new(),
         };
-        wire.patience(PATIENCE)?;
+        wire.timeout(TIMEOUT)?;
         Ok(wire)
     }
 
-    /// Sets the time limit for each read and write from now on.
-    pub fn patience(&mut self, limit: Duration) -> Result<()> {
+    /// Sets the timeout for each read and write from now on.
+    pub fn timeout(&mut self, limit: Duration) -> Result<()> {
         self.stream.set_read_timeout(Some(limit))?;
         self.stream
             .set_write_timeout(Some(limit))
@@ -144,7 +144,7 @@ impl Wire {
     }
 
     /// Reads status line and headers.
-    pub fn head(&mut self) -> Result<Answer> {
+    pub fn head(&mut self) -> Result<RawResponse> {
         let end = self.find(b"\r\n\r\n")?;
         let head: Vec<u8> = self.ahead.drain(..end + 4).collect();
         let head = String::from_utf8_lossy(&head[..end]).into_owned();
@@ -160,7 +160,7 @@ impl Wire {
             .and_then(|word| word.parse().ok())
             .with_context(|| format!("no status in `{status_line}`"))?;
         let headers = lines.filter_map(|line| line.split_once(':'));
-        Ok(Answer {
+        Ok(RawResponse {
             status,
             reason: words.next().unwrap_or_default().to_owned(),
             headers: headers
@@ -170,18 +170,19 @@ impl Wire {
         })
     }
 
-    /// Reads a complete answer. An answer to `HEAD` has no body.
-    pub fn answer(&mut self, to_head: bool) -> Result<Answer> {
-        let mut answer = self.head()?;
-        if to_head || answer.status < 200 || matches!(answer.status, 204 | 304) {
-            return Ok(answer);
+    /// Reads a complete response. A response to `HEAD` has no body.
+    pub fn answer(&mut self, to_head: bool) -> Result<RawResponse> {
+        let mut response = self.head()?;
+        if to_head || response.status < 200 || matches!(response.status, 204 | 304) {
+            return Ok(response);
         }
-        answer.body = self.body(&answer)?;
-        Ok(answer)
+        response.body = self.body(&response)?;
+        Ok(response)
     }
 
-    /// Reads the body after this head. Without a length or chunks, it ends with the connection.
-    pub fn body(&mut self, head: &Answer) -> Result<Vec<u8>> {
+    /// Reads the body that follows these headers. Without a length or chunked encoding, reads until the connection
+    /// closes.
+    pub fn body(&mut self, head: &RawResponse) -> Result<Vec<u8>> {
         if let Some(length) = head.header("content-length") {
             self.exactly(length.parse().context("a length that is no number")?)
         } else if head.header("transfer-encoding") == Some("chunked") {
@@ -192,9 +193,9 @@ impl Wire {
     }
 
     /// Reads until these bytes appear, and returns everything up to and including them.
-    pub fn until(&mut self, wanted: &[u8]) -> Result<Vec<u8>> {
-        let at = self.find(wanted)?;
-        Ok(self.ahead.drain(..at + wanted.len()).collect())
+    pub fn until(&mut self, expected: &[u8]) -> Result<Vec<u8>> {
+        let at = self.find(expected)?;
+        Ok(self.ahead.drain(..at + expected.len()).collect())
     }
 
     /// Reads one frame of a container's multiplexed output, and returns its payload.
@@ -236,16 +237,16 @@ impl Wire {
         }
     }
 
-    fn find(&mut self, wanted: &[u8]) -> Result<usize> {
+    fn find(&mut self, expected: &[u8]) -> Result<usize> {
         loop {
-            let mut windows = self.ahead.windows(wanted.len());
-            if let Some(at) = windows.position(|window| window == wanted) {
+            let mut windows = self.ahead.windows(expected.len());
+            if let Some(at) = windows.position(|window| window == expected) {
                 return Ok(at);
             }
             if !self.more()? {
                 bail!(
                     "the connection ended without {:?} after {:?}",
-                    String::from_utf8_lossy(wanted),
+                    String::from_utf8_lossy(expected),
                     String::from_utf8_lossy(&self.ahead)
                 );
             }
@@ -262,8 +263,8 @@ impl Wire {
             }
         };
         let count = count.with_context(|| {
-            let came = String::from_utf8_lossy(&self.ahead);
-            format!("nothing more came after {came:?}")
+            let received = String::from_utf8_lossy(&self.ahead);
+            format!("nothing more came after {received:?}")
         })?;
         self.ahead.extend_from_slice(&buffer[..count]);
         Ok(count > 0)
@@ -294,19 +295,19 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn an_answer_is_read_whatever_frames_it() {
+    fn responses_are_read_with_any_framing() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let endpoint = format!("tcp://{}", listener.local_addr().expect("an address"));
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("a client");
-            let mut asked = [0; 512];
-            assert!(stream.read(&mut asked).expect("a request") > 0);
-            let answers: [&[u8]; 3] = [
+            let mut request = [0; 512];
+            assert!(stream.read(&mut request).expect("a request") > 0);
+            let responses: [&[u8]; 3] = [
                 b"HTTP/1.1 200 OK\r\nA: b\r\nContent-Length: 2\r\n\r\nhi",
                 b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n1\r\n!\r\n0\r\n\r\n",
                 b"HTTP/1.1 404 Not Found\r\n\r\nall the rest",
             ];
-            for answer in answers {
+            for answer in responses {
                 stream.write_all(answer).expect("a client that listens");
             }
         });
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_apart() {
+    fn a_multiplexed_stream_is_split_into_frames() {
         let bytes = b"\x01\0\0\0\0\0\0\x02hi\x02\0\0\0\0\0\0\x01!";
         let parts = frames(bytes).expect("whole frames");
         assert_eq!(parts, [(1, "hi".to_owned()), (2, "!".to_owned())]);

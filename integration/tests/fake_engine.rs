@@ -24,30 +24,31 @@ fn main() -> ExitCode {
     harness::main(
         Spec::hosts(1),
         vec![
-            case("a_fake_engine_says_who_it_is_as_a_real_one_does", identity),
-            case("a_fake_container_lives_and_ends_as_a_real_one", life),
-            case("fake_stats_have_only_members_of_real_ones", stats),
-            case("a_fake_engine_refuses_as_a_real_one", refusals),
+            case("fake_engine_identity_matches_a_real_engine", identity),
+            case("fake_container_lifecycle_matches_a_real_engine", life),
+            case("fake_stats_have_only_real_fields", stats),
+            case("fake_errors_match_a_real_engine", refusals),
             case(
-                "fake_networks_volumes_ports_and_images_are_as_real_ones",
+                "fake_networks_volumes_ports_and_images_match_a_real_engine",
                 objects,
             ),
         ],
     )
 }
 
-fn both<T>(lab: &Lab, ask: impl Fn(&str) -> Result<T>) -> Result<(T, T)> {
+fn both<T>(lab: &Lab, call: impl Fn(&str) -> Result<T>) -> Result<(T, T)> {
     let fleet = Fleet::start(&Fake::default())?;
     let fake = fleet.endpoints().first().context("no engine")?;
-    let real = ask(&lab.host(0).unix()).context("the real engine")?;
-    Ok((real, ask(fake).context("the fake engine")?))
+    let real = call(&lab.host(0).unix()).context("the real engine")?;
+    Ok((real, call(fake).context("the fake engine")?))
 }
 
 fn get(endpoint: &str, path: &str) -> Result<Reply> {
     http::get(endpoint, &format!("/v1.51{path}"), LIMIT)
 }
 
-/// The paths of all members. Skips labels, which are the user's, and features, which depend on the engine's machine.
+/// Returns the paths of all members. Skips labels, which are the user's, and features, which depend on the engine's
+/// machine.
 fn members(value: &Value) -> BTreeSet<String> {
     fn walk(value: &Value, path: &str, found: &mut BTreeSet<String>) {
         match value {
@@ -102,7 +103,7 @@ fn identity(lab: &Lab) -> Result<()> {
     agree("headers of a ping", &names(&real), &names(&fake))
 }
 
-/// The answers about one container at each stage of its life.
+/// The responses about one container at each stage of its life.
 struct Life {
     statuses: Vec<u16>,
     items: Vec<BTreeSet<String>>,
@@ -111,14 +112,14 @@ struct Life {
 }
 
 fn live(endpoint: &str) -> Result<Life> {
-    let begun = now()?;
+    let started = now()?;
     let mut life = Life {
         statuses: Vec::new(),
         items: Vec::new(),
         inspects: Vec::new(),
         events: BTreeSet::new(),
     };
-    let ask = |method: &str, path: &str, body: &str| {
+    let call = |method: &str, path: &str, body: &str| {
         http::request(
             endpoint,
             method,
@@ -127,9 +128,9 @@ fn live(endpoint: &str) -> Result<Life> {
             LIMIT,
         )
     };
-    let made = ask("POST", "/containers/create?name=held", BODY)?;
-    life.statuses.push(made.status);
-    let id = made.json()?["Id"].as_str().context("no id")?.to_owned();
+    let created = call("POST", "/containers/create?name=held", BODY)?;
+    life.statuses.push(created.status);
+    let id = created.json()?["Id"].as_str().context("no id")?.to_owned();
     let steps = [
         ("", "", ""),
         ("POST", "/containers/held/start", ""),
@@ -149,7 +150,7 @@ fn live(endpoint: &str) -> Result<Life> {
     ];
     for (method, path, body) in steps {
         if !method.is_empty() {
-            life.statuses.push(ask(method, path, body)?.status);
+            life.statuses.push(call(method, path, body)?.status);
         }
         let listed = get(
             endpoint,
@@ -162,13 +163,19 @@ fn live(endpoint: &str) -> Result<Life> {
         life.inspects.push(members(&inspected.json()?));
     }
     life.statuses
-        .push(ask("DELETE", "/containers/held", "")?.status);
-    let told = get(endpoint, &format!("/events?since={begun}&until={}", now()?))?;
-    for line in told.text().lines() {
+        .push(call("DELETE", "/containers/held", "")?.status);
+    let observed = get(
+        endpoint,
+        &format!("/events?since={started}&until={}", now()?),
+    )?;
+    for line in observed.text().lines() {
         let event: Value = serde_json::from_str(line)?;
-        let says = format!("{} {}", event["Type"], event["Action"]);
-        life.events
-            .extend(members(&event).iter().map(|member| says.clone() + member));
+        let summary = format!("{} {}", event["Type"], event["Action"]);
+        life.events.extend(
+            members(&event)
+                .iter()
+                .map(|member| summary.clone() + member),
+        );
     }
     Ok(life)
 }
@@ -194,13 +201,13 @@ fn life(lab: &Lab) -> Result<()> {
 /// Real stats have many more members, which depend on the kernel.
 fn stats(lab: &Lab) -> Result<()> {
     let (real, fake) = both(lab, |endpoint| {
-        told(
+        observed(
             endpoint,
             &format!("POST /containers/create?name=used {BODY}"),
         )?;
-        told(endpoint, "POST /containers/used/start")?;
-        let (_, _, members) = told(endpoint, "GET /containers/used/stats?stream=0")?;
-        told(endpoint, "DELETE /containers/used?force=1")?;
+        observed(endpoint, "POST /containers/used/start")?;
+        let (_, _, members) = observed(endpoint, "GET /containers/used/stats?stream=0")?;
+        observed(endpoint, "DELETE /containers/used?force=1")?;
         Ok(members)
     })?;
     ensure!(fake.contains(".memory_stats.usage"), "no stats: {fake:?}");
@@ -277,17 +284,17 @@ const OBJECTS: &[&str] = &[
     "DELETE /volumes/held",
 ];
 
-/// The result of a request: the status, and the message of a refusal or the members of the answer.
-fn told(endpoint: &str, request: &str) -> Result<(u16, String, BTreeSet<String>)> {
+/// Returns the result of a request: the status, and the message of an error or the members of the response.
+fn observed(endpoint: &str, request: &str) -> Result<(u16, String, BTreeSet<String>)> {
     let mut words = request.splitn(3, ' ');
     let (method, path) = (words.next().unwrap_or_default(), words.next());
     let path = format!("/v1.51{}", path.unwrap_or_default());
     let body = words.next().unwrap_or_default();
     let reply = http::request(endpoint, method, &path, body.as_bytes(), LIMIT)?;
-    let answer = reply.json().unwrap_or_default();
-    let refusal = answer["message"].as_str().unwrap_or_default();
+    let response = reply.json().unwrap_or_default();
+    let error_text = response["message"].as_str().unwrap_or_default();
     let is_id = |word: &&str| word.len() >= 12 && word.bytes().all(|b| b.is_ascii_hexdigit());
-    let plain = refusal.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
+    let plain = error_text.split_inclusive(|c: char| !c.is_ascii_alphanumeric());
     let plain = plain.map(|word| {
         let bare = word.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
         if is_id(&bare) {
@@ -296,8 +303,8 @@ fn told(endpoint: &str, request: &str) -> Result<(u16, String, BTreeSet<String>)
             word.to_owned()
         }
     });
-    // In these objects, ids are keys.
-    let members = members(&answer).into_iter();
+    // In these objects, IDs are keys.
+    let members = members(&response).into_iter();
     let members = members.map(|member| {
         let parts = member
             .split('.')
@@ -308,23 +315,26 @@ fn told(endpoint: &str, request: &str) -> Result<(u16, String, BTreeSet<String>)
 }
 
 fn objects(lab: &Lab) -> Result<()> {
-    let begun = now()?;
+    let started = now()?;
     let (real, fake) = both(lab, |endpoint| {
-        let told = OBJECTS.iter().map(|request| told(endpoint, request));
-        let told = told.collect::<Result<Vec<_>>>()?;
-        let events = get(endpoint, &format!("/events?since={begun}&until={}", now()?))?;
+        let observed = OBJECTS.iter().map(|request| observed(endpoint, request));
+        let observed = observed.collect::<Result<Vec<_>>>()?;
+        let events = get(
+            endpoint,
+            &format!("/events?since={started}&until={}", now()?),
+        )?;
         let events = events.text();
         let events = events.lines().map(serde_json::from_str::<Value>);
         let events = events.collect::<serde_json::Result<Vec<_>>>()?;
-        let said = |event: &Value| {
-            let says = format!("{} {}", event["Type"], event["Action"]);
+        let output = |event: &Value| {
+            let summary = format!("{} {}", event["Type"], event["Action"]);
             let members = members(event).into_iter();
             members
-                .map(move |member| says.clone() + &member)
+                .map(move |member| summary.clone() + &member)
                 .collect::<Vec<_>>()
         };
-        let events: BTreeSet<_> = events.iter().flat_map(said).collect();
-        Ok((told, events))
+        let events: BTreeSet<_> = events.iter().flat_map(output).collect();
+        Ok((observed, events))
     })?;
     let mut wrong = Vec::new();
     for (request, (real, fake)) in OBJECTS.iter().zip(real.0.iter().zip(&fake.0)) {
@@ -344,7 +354,7 @@ fn objects(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The current time in the form of `since` and `until`.
+/// Returns the current time in the form of `since` and `until`.
 fn now() -> Result<String> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH)?;
     Ok(format!("{}.{:09}", since.as_secs(), since.subsec_nanos()))

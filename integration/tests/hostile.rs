@@ -19,13 +19,13 @@ use integration::wait;
 use integration::wire::{self, Wire};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
-const SOON: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PING: &[u8] = b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n";
 /// A limit of open files that a test can reach.
 const FEW_FILES: u64 = 512;
 
 #[test]
-fn ten_thousand_idle_connections_cost_little_and_are_given_back() -> Result<()> {
+fn ten_thousand_idle_connections_are_cheap_and_released() -> Result<()> {
     let mut victim = Victim::start()?;
     let (files, memory) = (victim.files()?, victim.memory()?);
     let mut idle = Vec::new();
@@ -39,34 +39,40 @@ fn ten_thousand_idle_connections_cost_little_and_are_given_back() -> Result<()> 
     victim.works()?;
     pinged(idle.swap_remove(0))?;
     drop(idle);
-    wait::until_true("closed files", SOON, || Ok(victim.files()? < files + 50))
+    wait::until_true("closed files", WAIT_TIMEOUT, || {
+        Ok(victim.files()? < files + 50)
+    })
 }
 
 #[test]
-fn more_clients_than_files_are_told_so_and_the_others_go_on() -> Result<()> {
+fn only_clients_over_the_descriptor_limit_are_rejected() -> Result<()> {
     let mut victim = Victim::start()?;
     victim.limit_files()?;
     let idle = (0..2 * FEW_FILES).map(|_| victim.connect());
     let idle = idle.collect::<Result<Vec<_>>>()?;
-    wait::until_true("a refusal", SOON, || {
-        let answer = wire::ask(&victim.tcp(), "GET", "/_ping", b"")?;
-        Ok(answer.status == 503 && answer.message()?.contains("limit of open files"))
+    wait::until_true("a refusal", WAIT_TIMEOUT, || {
+        let response = wire::call(&victim.tcp(), "GET", "/_ping", b"")?;
+        Ok(response.status == 503 && response.message()?.contains("limit of open files"))
     })?;
     victim.works()?;
     drop(idle);
-    wait::until_true("room", SOON, || Ok(pinged(victim.connect()?).is_ok()))
+    wait::until_true("room", WAIT_TIMEOUT, || {
+        Ok(pinged(victim.connect()?).is_ok())
+    })
 }
 
 #[test]
-fn more_strangers_than_files_keep_nobody_out() -> Result<()> {
+fn unauthenticated_connections_do_not_lock_out_clients() -> Result<()> {
     let mut victim = Victim::start()?;
     victim.limit_files()?;
     let token = victim.token()?;
-    let strangers = (0..2 * FEW_FILES).map(|_| victim.stranger());
-    let strangers = strangers.collect::<Result<Vec<_>>>()?;
-    // Those that the manager has not accepted yet would be newer than the honest one, and push it out.
-    wait::until_true("a manager that has met all strangers", SOON, || {
-        let open = strangers.iter().filter(|stranger| is_open(stranger));
+    let unauthenticated_clients = (0..2 * FEW_FILES).map(|_| victim.unauthenticated_client());
+    let unauthenticated_clients = unauthenticated_clients.collect::<Result<Vec<_>>>()?;
+    // Connections that the manager has not accepted yet would be newer than the legitimate one and would evict it.
+    wait::until_true("a manager that has met all strangers", WAIT_TIMEOUT, || {
+        let open = unauthenticated_clients
+            .iter()
+            .filter(|unauthenticated_client| is_open(unauthenticated_client));
         Ok(open.count() as u64 <= FEW_FILES / 8)
     })?;
     block_on(victim.join(&token))??;
@@ -83,12 +89,14 @@ fn is_open(stream: &TcpStream) -> bool {
 }
 
 #[test]
-fn a_handshake_that_trickles_is_cut_off() -> Result<()> {
+fn a_slow_handshake_times_out() -> Result<()> {
     let mut victim = Victim::start()?;
-    let mut stranger = victim.stranger()?;
-    stranger.set_read_timeout(Some(Duration::from_millis(200)))?;
-    wait::until_true("the end of the connection", SOON, || {
-        let read = stranger.write(&[1]).and_then(|_| stranger.read(&mut [0]));
+    let mut unauthenticated_client = victim.unauthenticated_client()?;
+    unauthenticated_client.set_read_timeout(Some(Duration::from_millis(200)))?;
+    wait::until_true("the end of the connection", WAIT_TIMEOUT, || {
+        let read = unauthenticated_client
+            .write(&[1])
+            .and_then(|_| unauthenticated_client.read(&mut [0]));
         Ok(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock))
     })?;
     victim.has_logged("its handshake did not end")?;
@@ -96,12 +104,12 @@ fn a_handshake_that_trickles_is_cut_off() -> Result<()> {
 }
 
 #[test]
-fn guessers_of_the_token_get_nothing_and_keep_nobody_from_joining() -> Result<()> {
+fn token_guessing_fails_and_does_not_block_joins() -> Result<()> {
     let mut victim = Victim::start()?;
     let token = victim.token()?;
     let guesses = try_join_all((0..200).map(|number| victim.guess(&token, number)));
     let honest = async {
-        // The guessers come first.
+        // Give the guessing clients a head start.
         tokio::time::sleep(Duration::from_millis(500)).await;
         victim.join(&token).await
     };
@@ -112,10 +120,10 @@ fn guessers_of_the_token_get_nothing_and_keep_nobody_from_joining() -> Result<()
 }
 
 #[test]
-fn heads_that_never_end_are_cut_off() -> Result<()> {
+fn unfinished_headers_time_out() -> Result<()> {
     let mut victim = Victim::start()?;
     let memory = victim.memory()?;
-    for (begin, piece) in [
+    for (begin, chunk) in [
         ("GET /", "x"),
         ("POST /", "x"),
         ("GET /_ping HTTP/1.1\r\nX: ", "x"),
@@ -123,8 +131,8 @@ fn heads_that_never_end_are_cut_off() -> Result<()> {
     ] {
         let mut client = victim.connect()?;
         client.write_all(begin.as_bytes())?;
-        let piece = piece.repeat((1 << 20) / piece.len());
-        let cut = (0..8).find_map(|_| client.write_all(piece.as_bytes()).err());
+        let chunk = chunk.repeat((1 << 20) / chunk.len());
+        let cut = (0..8).find_map(|_| client.write_all(chunk.as_bytes()).err());
         let cut = cut.with_context(|| format!("8 MiB were taken after {begin}"))?;
         ensure!(cut.kind() != ErrorKind::WouldBlock, "{begin} hangs");
     }
@@ -133,7 +141,7 @@ fn heads_that_never_end_are_cut_off() -> Result<()> {
 }
 
 #[test]
-fn a_client_that_writes_byte_by_byte_is_answered_and_holds_nobody_up() -> Result<()> {
+fn a_slow_writer_is_served_and_blocks_no_others() -> Result<()> {
     let mut victim = Victim::start()?;
     let request = b"POST /volumes/create HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}";
     let slow = (0..50).map(|_| Wire::open(&victim.tcp()));
@@ -143,8 +151,8 @@ fn a_client_that_writes_byte_by_byte_is_answered_and_holds_nobody_up() -> Result
         victim.client.get("/_ping", 200)?;
     }
     for wire in &mut slow {
-        let answer = wire.answer(false)?;
-        ensure!(answer.status == 201, "{answer:?}");
+        let response = wire.answer(false)?;
+        ensure!(response.status == 201, "{response:?}");
     }
     victim.works()
 }
@@ -162,7 +170,7 @@ fn nothing_piles_up_for_clients_that_do_not_read() -> Result<()> {
         ensure!(wire.head()?.status == 200);
         deaf.push(wire);
     }
-    // Meanwhile each of the others could have got as much.
+    // In the same time, each of the other clients could have received as much.
     let read = victim
         .client
         .drain(&format!("/containers/{id}/logs?stdout=1"))?;
@@ -171,7 +179,7 @@ fn nothing_piles_up_for_clients_that_do_not_read() -> Result<()> {
     victim.works()
 }
 
-/// A manager with two engines and a port for TLS, and a client that came before the attack.
+/// A manager with two engines and a TLS port, and a client that connected before the attack.
 struct Victim {
     client: Client,
     managed: Managed,
@@ -206,20 +214,20 @@ impl Victim {
             tls: format!("127.0.0.1:{port}"),
             _alone,
         };
-        wait::until_true("a manager that works", SOON, || {
+        wait::until_true("a manager that works", WAIT_TIMEOUT, || {
             victim.works().map(|()| true)
         })?;
         Ok(victim)
     }
 
-    /// Fails unless the manager runs a container, and has never panicked or lacked a file.
+    /// Fails unless the manager can run a container and has never panicked or run out of file descriptors.
     fn works(&mut self) -> Result<()> {
         let body = br#"{"Image":"busybox","Cmd":["sleep","600"]}"#;
-        let made = self
+        let created = self
             .client
             .request("POST", "/containers/create", body, 201)?;
-        let made: serde_json::Value = serde_json::from_slice(made)?;
-        let id = made["Id"].as_str().context("no id")?;
+        let created: serde_json::Value = serde_json::from_slice(created)?;
+        let id = created["Id"].as_str().context("no id")?;
         self.client
             .request("POST", &format!("/containers/{id}/start"), b"", 204)?;
         let log = self.managed.manager.log();
@@ -237,13 +245,13 @@ impl Victim {
     fn connect(&self) -> Result<UnixStream> {
         let stream =
             UnixStream::connect(self.managed.manager.unix().trim_start_matches("unix://"))?;
-        stream.set_read_timeout(Some(SOON))?;
-        stream.set_write_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
         Ok(stream)
     }
 
-    /// A connection that has announced a long first message of TLS.
-    fn stranger(&self) -> Result<TcpStream> {
+    /// Opens a connection that announces a long first TLS message.
+    fn unauthenticated_client(&self) -> Result<TcpStream> {
         let mut stream = TcpStream::connect(&self.tls)?;
         stream.write_all(&[22, 3, 1, 0x3f, 0xff])?;
         Ok(stream)
@@ -251,13 +259,13 @@ impl Victim {
 
     fn token(&mut self) -> Result<String> {
         let path = format!("{MANAGERS}/token");
-        let answer = self
+        let response = self
             .client
             .request("POST", &path, br#"{"Rotate":false}"#, 200)?;
-        Ok(serde_json::from_slice::<JoinToken>(answer)?.token)
+        Ok(serde_json::from_slice::<JoinToken>(response)?.token)
     }
 
-    /// Asks for the cluster's key as a new manager does.
+    /// Requests the cluster key as a joining manager does.
     async fn join(&self, token: &str) -> Result<()> {
         let data = tempfile::tempdir()?;
         let invitation = Invitation {
@@ -265,13 +273,13 @@ impl Victim {
             token: token.parse()?,
             force: true,
         };
-        // Any open port will do as its own.
+        // Any open port can serve as the joining manager's address.
         flotilla_peers::prepare(&Folder::lock(data.path())?, &invitation, &self.tls).await?;
         ensure!(data.path().join("seal-key").exists(), "no key");
         Ok(())
     }
 
-    /// Tries the true token with another secret. Fails unless that is refused.
+    /// Tries the real token with a wrong secret. Fails unless it is rejected.
     async fn guess(&self, token: &str, secret: u32) -> Result<()> {
         let (issuer, _) = token.rsplit_once('-').context("no secret")?;
         let refused = self.join(&format!("{issuer}-{secret:032x}")).await;
@@ -282,7 +290,9 @@ impl Victim {
     }
 
     fn has_logged(&self, text: &str) -> Result<()> {
-        wait::until_true(text, SOON, || Ok(self.managed.manager.log().contains(text)))
+        wait::until_true(text, WAIT_TIMEOUT, || {
+            Ok(self.managed.manager.log().contains(text))
+        })
     }
 
     fn has_grown_less(&self, before: u64, most: u64) -> Result<()> {
@@ -313,10 +323,10 @@ impl Victim {
 
 fn pinged(mut stream: UnixStream) -> Result<UnixStream> {
     stream.write_all(PING)?;
-    let mut answer = [0; 1024];
-    let read = stream.read(&mut answer)?;
-    let answer = String::from_utf8_lossy(&answer[..read]);
-    ensure!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let mut response = [0; 1024];
+    let read = stream.read(&mut response)?;
+    let response = String::from_utf8_lossy(&response[..read]);
+    ensure!(response.starts_with("HTTP/1.1 200"), "{response}");
     Ok(stream)
 }
 

@@ -17,7 +17,7 @@ use integration::lab::{self, Host, HostSpec, Lab, Spec, Traffic};
 use integration::registry::Registry;
 use integration::{http, wait};
 
-const SOON: Duration = Duration::from_secs(15);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn main() -> ExitCode {
     let mut spec = Spec::hosts(2).and(HostSpec::default().label("disk=ssd"));
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
                 same_image,
             ),
             case("labels_and_flags_reach_the_engine", labels_and_flags),
-            case("a_host_is_as_large_as_it_is_asked_to_be", sizes),
+            case("a_host_has_the_requested_size", sizes),
             case(
                 "limits_are_kept_and_containers_reach_each_other",
                 limits_and_networks,
@@ -52,22 +52,28 @@ fn main() -> ExitCode {
                 name_server,
             ),
             case("no_route_leads_out_of_the_lab", no_route_out),
-            case("an_image_nobody_has_is_refused_at_once", fast_refusal),
+            case("a_missing_image_fails_immediately", fast_refusal),
             case("an_image_travels_through_a_registry", registry),
             case("input_and_terminals_work", input_and_terminals),
-            case("compose_and_buildx_are_there", plugins),
-            case("a_cut_host_is_silent_and_heals", cut_and_heal),
+            case("compose_and_buildx_are_installed", plugins),
+            case(
+                "a_partitioned_host_is_unreachable_until_healed",
+                cut_and_heal,
+            ),
             case("the_switch_blocks_loses_and_delays_packets", network_faults),
-            case("a_hung_engine_accepts_and_does_not_answer", hang_and_resume),
+            case(
+                "a_hung_engine_accepts_but_does_not_respond",
+                hang_and_resume,
+            ),
             case(
                 "a_killed_engine_refuses_and_its_containers_run_on",
                 kill_engine,
             ),
-            case("an_engine_stops_and_starts_in_good_order", stop_and_start),
+            case("an_engine_stops_and_starts_gracefully", stop_and_start),
             case("a_host_comes_back_after_a_power_loss", power_loss),
             case("an_old_engine_runs_the_same_image", old_engine),
             case("an_ended_lab_leaves_nothing", nothing_left),
-            case("a_killed_owner_takes_its_lab_along", killed_owner),
+            case("a_lab_is_removed_when_its_owner_is_killed", killed_owner),
         ],
     )
 }
@@ -136,8 +142,8 @@ fn published_port(lab: &Lab) -> Result<()> {
     let serve = "echo hello >/tmp/index.html; exec httpd -f -p 80 -h /tmp";
     host.docker(&["run", "-d", "-p=8080:80", "busybox", "sh", "-c", serve])?;
     let endpoint = format!("tcp://{}:8080", host.address());
-    wait::until_true("the page", SOON, || {
-        Ok(http::get(&endpoint, "/index.html", SOON)?.text() == "hello\n")
+    wait::until_true("the page", WAIT_TIMEOUT, || {
+        Ok(http::get(&endpoint, "/index.html", WAIT_TIMEOUT)?.text() == "hello\n")
     })
 }
 
@@ -159,7 +165,7 @@ fn private_files(lab: &Lab) -> Result<()> {
             .success())
     };
     let name = format!("flotilla-lab-{}", std::process::id());
-    for folder in [
+    for dir in [
         "/",
         "/etc",
         "/home",
@@ -171,15 +177,15 @@ fn private_files(lab: &Lab) -> Result<()> {
         "/var/lib",
         "/var/tmp",
     ] {
-        let bind = format!("--volume={folder}:/it");
+        let bind = format!("--volume={dir}:/it");
         run(
             lab.host(0),
             &[&bind, "busybox", "touch", &format!("/it/{name}")],
         )?;
-        let file = Path::new(folder).join(&name);
-        ensure!(sees(lab.host(0), &file)?, "{folder} does not keep files");
-        ensure!(!sees(lab.host(1), &file)?, "{folder} is shared among hosts");
-        ensure!(!file.exists(), "{folder} is this machine's");
+        let file = Path::new(dir).join(&name);
+        ensure!(sees(lab.host(0), &file)?, "{dir} does not keep files");
+        ensure!(!sees(lab.host(1), &file)?, "{dir} is shared among hosts");
+        ensure!(!file.exists(), "{dir} is this machine's");
     }
     let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     ensure!(
@@ -187,7 +193,7 @@ fn private_files(lab: &Lab) -> Result<()> {
         "a host sees the client's files"
     );
     ensure!(
-        !sees(lab.host(0), lab.host(1).folder())?,
+        !sees(lab.host(0), lab.host(1).dir())?,
         "a host sees another one's disk"
     );
     Ok(())
@@ -205,8 +211,8 @@ fn name_server(lab: &Lab) -> Result<()> {
         "-type=a",
         "unknown.example",
     ];
-    let refusal = host.client().run(&unknown)?.refusal()?;
-    ensure!(refusal.contains("NXDOMAIN"), "{refusal}");
+    let error_text = host.client().run(&unknown)?.error_text()?;
+    ensure!(error_text.contains("NXDOMAIN"), "{error_text}");
     let queries = lab.name_server().queries();
     for name in [neighbour.dns_name(), "unknown.example".to_owned()] {
         ensure!(queries.contains(&name), "{name} is not among {queries:?}");
@@ -226,7 +232,7 @@ fn no_route_out(lab: &Lab) -> Result<()> {
 fn fast_refusal(lab: &Lab) -> Result<()> {
     let refused = lab.host(0).client().run(&["pull", "nobody-has-this"])?;
     let took = refused.took;
-    refused.refusal()?;
+    refused.error_text()?;
     ensure!(took < Duration::from_secs(10), "the refusal took {took:?}");
     Ok(())
 }
@@ -261,9 +267,9 @@ fn input_and_terminals(lab: &Lab) -> Result<()> {
     let failed = client.run(&["run", "--rm", "busybox", "sh", "-c", "exit 7"])?;
     ensure!(failed.code == 7, "the exit code is {}", failed.code);
     let mut terminal = client.on_terminal(&["run", "-it", "--rm", "busybox"])?;
-    terminal.expect("/ # ", SOON)?;
+    terminal.expect("/ # ", WAIT_TIMEOUT)?;
     terminal.send("stty size; echo $((6*7)); exit 3\n")?;
-    let shown = terminal.finish(SOON)?;
+    let shown = terminal.finish(WAIT_TIMEOUT)?;
     ensure!(
         shown.code == 3 && shown.stdout.contains("42"),
         "it showed: {}",
@@ -297,12 +303,12 @@ fn cut_and_heal(lab: &Lab) -> Result<()> {
     host.cut()?;
     ensure!(!host.answers(), "a cut host answers");
     ensure!(
-        http::get(&host.unix(), "/_ping", SOON)?.status == 200,
+        http::get(&host.unix(), "/_ping", WAIT_TIMEOUT)?.status == 200,
         "the engine must run on"
     );
     ensure!(lab.host(0).answers(), "the others must not notice");
     host.heal()?;
-    host.wait_until_it_answers()
+    host.wait_until_responsive()
 }
 
 fn network_faults(lab: &Lab) -> Result<()> {
@@ -311,13 +317,13 @@ fn network_faults(lab: &Lab) -> Result<()> {
     ensure!(!host.answers(), "a response crossed the cut");
     ensure!(lab.host(0).answers(), "the cut affects another host");
     cut.end()?;
-    host.wait_until_it_answers()?;
+    host.wait_until_responsive()?;
 
     let each_way = Duration::from_millis(150);
     let latency = lab.delay(&Traffic::of(host.ip()), each_way)?;
-    let begun = Instant::now();
-    TcpStream::connect_timeout(&(host.ip(), 2375).into(), SOON)?;
-    let took = begun.elapsed();
+    let started = Instant::now();
+    TcpStream::connect_timeout(&(host.ip(), 2375).into(), WAIT_TIMEOUT)?;
+    let took = started.elapsed();
     ensure!(took >= 2 * each_way, "the handshake took only {took:?}");
     latency.end()?;
 
@@ -339,7 +345,7 @@ fn network_faults(lab: &Lab) -> Result<()> {
     }
     loss.end()?;
     query(b"last")?;
-    wait::until_true("the last query", SOON, || Ok(received("last") == 1))?;
+    wait::until_true("the last query", WAIT_TIMEOUT, || Ok(received("last") == 1))?;
     let arrived = received("loss");
     ensure!((40..98).contains(&arrived), "{arrived} of 100 arrived");
 
@@ -355,7 +361,7 @@ fn hang_and_resume(lab: &Lab) -> Result<()> {
         .context("a hung engine's host accepts connections")?;
     ensure!(!host.answers(), "a hung engine answers");
     host.resume()?;
-    host.wait_until_it_answers()
+    host.wait_until_responsive()
 }
 
 fn kill_engine(lab: &Lab) -> Result<()> {
@@ -428,7 +434,7 @@ fn power_loss(lab: &Lab) -> Result<()> {
     ensure!(lab.host(1).answers(), "the others must not notice");
     host.power_on()?;
     let running = || host.docker(&["ps", "--format", "{{.Names}}"]);
-    wait::until_true("the container to come back", SOON, || {
+    wait::until_true("the container to come back", WAIT_TIMEOUT, || {
         Ok(running()? == "stays")
     })?;
     ensure!(
@@ -520,17 +526,18 @@ fn killed_owner(_: &Lab) -> Result<()> {
         .spawn()
         .context("`lab` does not start")?;
     let mut lines = BufReader::new(owner.stdout.take().context("no pipe")?).lines();
-    let folder =
-        lines.find_map(|line| Some(line.ok()?.strip_prefix("logs and data: ")?.to_owned()));
+    let dir = lines.find_map(|line| Some(line.ok()?.strip_prefix("logs and data: ")?.to_owned()));
     owner.kill()?;
     owner.wait()?;
-    let folder = folder.context("`lab` shows no folder")?;
-    let begun = Instant::now();
-    let number = folder.rsplit('/').next().context("a number")?;
+    let dir = dir.context("`lab` shows no directory")?;
+    let started = Instant::now();
+    let number = dir.rsplit('/').next().context("a number")?;
     let link = format!("/sys/class/net/flotilla{number}");
-    wait::until_true("the link to go", SOON, || Ok(!Path::new(&link).exists()))?;
-    ensure!(begun.elapsed() < SOON);
+    wait::until_true("the link to go", WAIT_TIMEOUT, || {
+        Ok(!Path::new(&link).exists())
+    })?;
+    ensure!(started.elapsed() < WAIT_TIMEOUT);
     lab::sweep()?;
-    ensure!(!Path::new(&folder).exists(), "the folder is left");
+    ensure!(!Path::new(&dir).exists(), "the folder is left");
     Ok(())
 }

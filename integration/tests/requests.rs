@@ -1,4 +1,4 @@
-//! Counts every request that reaches an engine, to limit the cost of our answers.
+//! Counts the engine requests that each client request causes, to bound its cost.
 
 #![expect(
     clippy::disallowed_methods,
@@ -16,9 +16,9 @@ use integration::pool::Pool;
 use integration::wait;
 use integration::wire::Wire;
 
-const SOON: Duration = Duration::from_secs(20);
-/// Without a request for this long, nothing more is coming. The manager waits at most a tenth of it after an event
-/// before it reads again.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Requests are considered complete after this much idle time. The manager refreshes within a tenth of it after an
+/// event.
 const QUIET: Duration = Duration::from_millis(300);
 
 fn main() -> ExitCode {
@@ -31,25 +31,22 @@ fn main() -> ExitCode {
 fn cases() -> Vec<Case> {
     vec![
         case("create_and_start_cost_four_requests", create_and_start),
-        case("a_volume_that_is_there_costs_nothing_more", volume_there),
-        case("lists_and_look_ups_cost_nothing", lists),
-        case("what_one_engine_knows_is_asked_of_it_once", one_each),
+        case("an_existing_volume_needs_no_extra_requests", volume_there),
+        case("lists_and_lookups_cost_nothing", lists),
+        case("a_forwarded_read_costs_one_request", one_each),
         case("a_change_costs_itself_and_one_read", changes),
-        case("a_refused_name_costs_one_look", refused_name),
-        case(
-            "a_container_made_elsewhere_costs_its_reads_only",
-            behind_our_back,
-        ),
+        case("a_name_conflict_costs_one_read", refused_name),
+        case("an_out_of_band_create_costs_only_reads", out_of_band),
         case("metrics_cost_paced_stats_and_nothing_else", metrics),
         case("an_open_page_costs_the_stats_of_what_it_shows", open_pages),
-        case("an_idle_pool_is_silent_but_for_probes", idle),
+        case("an_idle_cluster_sends_only_probes", idle),
         case("the_cli_runs_a_container_in_few_requests", cli_run),
         case("a_change_of_an_image_costs_itself_and_one_read", images),
         case("containerds_store_lists_its_images_once", listed_once),
     ]
 }
 
-/// A cluster of the lab's engine with a recording proxy between them. The requests of the start are over.
+/// Starts a cluster with a recording proxy in front of the engine, and discards the startup requests.
 fn counted(lab: &Lab) -> Result<(Pool, Counter)> {
     counted_on(lab.host(0))
 }
@@ -61,11 +58,11 @@ fn counted_on(host: &Host) -> Result<(Pool, Counter)> {
     Ok((pool, counter))
 }
 
-/// All requests until no more arrive.
+/// Returns all requests until no more arrive.
 fn settled(counter: &Counter) -> Result<Vec<String>> {
     let mut all = Vec::new();
     let mut last = std::time::Instant::now();
-    wait::until("the engine to be left alone", SOON, || {
+    wait::until("the engine to be left alone", WAIT_TIMEOUT, || {
         let new = counter.take();
         if !new.is_empty() {
             last = std::time::Instant::now();
@@ -75,7 +72,7 @@ fn settled(counter: &Counter) -> Result<Vec<String>> {
     })
 }
 
-/// Replaces the ids in requests.
+/// Replaces the IDs in requests.
 fn named(requests: &[String]) -> Vec<String> {
     let plain = |request: &String| {
         let is_id = |part: &&str| {
@@ -91,14 +88,14 @@ fn named(requests: &[String]) -> Vec<String> {
 }
 
 /// Fails unless exactly these requests reached the engine, in any order.
-fn cost(counter: &Counter, wanted: &[&str]) -> Result<()> {
+fn cost(counter: &Counter, expected: &[&str]) -> Result<()> {
     let mut found = named(&settled(counter)?);
     found.sort();
-    let mut wanted = wanted.to_vec();
-    wanted.sort_unstable();
+    let mut expected = expected.to_vec();
+    expected.sort_unstable();
     ensure!(
-        found == wanted,
-        "the engine was asked {found:?}, not {wanted:?}"
+        found == expected,
+        "the engine was asked {found:?}, not {expected:?}"
     );
     Ok(())
 }
@@ -113,9 +110,9 @@ fn create_and_start(lab: &Lab) -> Result<()> {
 /// Creates and starts two containers of this body, at four requests each.
 fn costs_four(pool: &Pool, counter: &Counter, body: &[u8]) -> Result<()> {
     for name in ["one", "two"] {
-        let made = pool.ask("POST", &format!("/containers/create?name={name}"), body)?;
-        ensure!(made.status == 201, "{made:?}");
-        let started = pool.ask("POST", &format!("/containers/{name}/start"), b"")?;
+        let created = pool.call("POST", &format!("/containers/create?name={name}"), body)?;
+        ensure!(created.status == 201, "{created:?}");
+        let started = pool.call("POST", &format!("/containers/{name}/start"), b"")?;
         ensure!(started.status == 204, "{started:?}");
         cost(
             counter,
@@ -152,14 +149,14 @@ fn lists(lab: &Lab) -> Result<()> {
         "/containers/nosuch/json",
         "/containers/json?all=1&filters=%7B%22since%22%3A%5B%22it%22%5D%7D",
     ] {
-        pool.ask("GET", path, b"")?;
+        pool.call("GET", path, b"")?;
     }
     for path in [
         "/containers/nosuch/start",
         "/containers/nosuch/stop",
         "/containers/nosuch/wait",
     ] {
-        pool.ask("POST", path, b"")?;
+        pool.call("POST", path, b"")?;
     }
     cost(&counter, &[])
 }
@@ -177,16 +174,19 @@ fn one_each(lab: &Lab) -> Result<()> {
         ("HEAD", "archive?path=/etc"),
         ("GET", "archive?path=/etc/passwd"),
     ] {
-        let answer = pool.ask(method, &format!("/containers/it/{path}"), b"")?;
-        ensure!(answer.status == 200, "{path}: {answer:?}");
+        let response = pool.call(method, &format!("/containers/it/{path}"), b"")?;
+        ensure!(response.status == 200, "{path}: {response:?}");
         let path = path.split('?').next().unwrap_or_default();
         cost(&counter, &[&format!("{method} /containers/ID/{path}")])?;
     }
-    let made = pool.ask("POST", "/containers/it/exec", br#"{"Cmd":["true"]}"#)?;
-    let id = made.json()?["Id"].as_str().unwrap_or_default().to_owned();
+    let created = pool.call("POST", "/containers/it/exec", br#"{"Cmd":["true"]}"#)?;
+    let id = created.json()?["Id"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     cost(&counter, &["POST /containers/ID/exec"])?;
-    pool.ask("POST", &format!("/exec/{id}/start"), br#"{"Detach":true}"#)?;
-    pool.ask("GET", &format!("/exec/{id}/json"), b"")?;
+    pool.call("POST", &format!("/exec/{id}/start"), br#"{"Detach":true}"#)?;
+    pool.call("GET", &format!("/exec/{id}/json"), b"")?;
     cost(&counter, &["POST /exec/ID/start", "GET /exec/ID/json"])
 }
 
@@ -200,17 +200,17 @@ fn changes(lab: &Lab) -> Result<()> {
         } else {
             "new"
         };
-        let answer = pool.ask("POST", &format!("/containers/{name}/{path}"), b"")?;
-        ensure!(answer.status == 204, "{path}: {answer:?}");
+        let response = pool.call("POST", &format!("/containers/{name}/{path}"), b"")?;
+        ensure!(response.status == 204, "{path}: {response:?}");
         let path = path.split('?').next().unwrap_or_default();
         let change = format!("POST /containers/ID/{path}");
         cost(&counter, &[&change, "GET /containers/json"])?;
     }
     // The container already runs, so there is nothing to read.
-    let again = pool.ask("POST", "/containers/new/start", b"")?;
+    let again = pool.call("POST", "/containers/new/start", b"")?;
     ensure!(again.status == 304, "{again:?}");
     cost(&counter, &["POST /containers/ID/start"])?;
-    let removed = pool.ask("DELETE", "/containers/new?force=1", b"")?;
+    let removed = pool.call("DELETE", "/containers/new?force=1", b"")?;
     ensure!(removed.status == 204, "{removed:?}");
     cost(&counter, &["DELETE /containers/ID"])
 }
@@ -219,20 +219,20 @@ fn refused_name(lab: &Lab) -> Result<()> {
     let (pool, counter) = counted(lab)?;
     pool.ok("run -d --name=it busybox sleep 600")?;
     settled(&counter)?;
-    let refused = pool.ask("POST", "/containers/create?name=it", BODY)?;
+    let refused = pool.call("POST", "/containers/create?name=it", BODY)?;
     ensure!(refused.status == 409, "{refused:?}");
     cost(&counter, &["GET /containers/ID/json"])?;
     let body = br#"{"Image":"busybox","HostConfig":{"Memory":999000000000}}"#;
-    let refused = pool.ask("POST", "/containers/create", body)?;
+    let refused = pool.call("POST", "/containers/create", body)?;
     ensure!(refused.status == 409, "{refused:?}");
     cost(&counter, &[])
 }
 
-fn behind_our_back(lab: &Lab) -> Result<()> {
+fn out_of_band(lab: &Lab) -> Result<()> {
     let (pool, counter) = counted(lab)?;
     lab.host(0)
         .docker(&["create", "--name=theirs", "busybox", "sleep", "600"])?;
-    pool.comes_to_say("ps -a --format {{.Names}}", "theirs", SOON)?;
+    pool.wait_for_output("ps -a --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
     // The list item, and one inspect for the fields that items lack.
     cost(
         &counter,
@@ -253,23 +253,23 @@ fn idle(lab: &Lab) -> Result<()> {
 
 fn cli_run(lab: &Lab) -> Result<()> {
     let (pool, counter) = counted(lab)?;
-    pool.says("run --rm busybox echo hi", "hi")?;
+    pool.assert_output("run --rm busybox echo hi", "hi")?;
     let seen = named(&settled(&counter)?);
-    let count = |wanted: &str| seen.iter().filter(|request| *request == wanted).count();
-    for wanted in [
+    let count = |expected: &str| seen.iter().filter(|request| *request == expected).count();
+    for expected in [
         "POST /containers/create",
         "POST /containers/ID/attach",
         "POST /containers/ID/wait",
         "POST /containers/ID/start",
     ] {
         ensure!(
-            count(wanted) == 1,
-            "{wanted} reached the engine {} times: {seen:?}",
-            count(wanted)
+            count(expected) == 1,
+            "{expected} reached the engine {} times: {seen:?}",
+            count(expected)
         );
     }
     // One read after the create and one after the start. The end of the container and its network cost at most one
-    // each. A slow engine is asked once more for the network, because it reported the disconnect too early.
+    // each. A slow engine is queried once more for the network, because it reported the disconnect too early.
     ensure!(
         (2..=5).contains(&count("GET /containers/json")) && seen.len() <= 9,
         "the engine was asked {seen:?}"
@@ -287,8 +287,8 @@ fn images(lab: &Lab) -> Result<()> {
             ("DELETE", "/images/some:2", 200),
             ("DELETE", "/images/some:1", 200),
         ] {
-            let answer = pool.ask(method, path, b"")?;
-            ensure!(answer.status == status, "{path}: {answer:?}");
+            let response = pool.call(method, path, b"")?;
+            ensure!(response.status == status, "{path}: {response:?}");
             let path = path.split('?').next().unwrap_or_default();
             cost(&counter, &[&format!("{method} {path}"), read])?;
         }
@@ -302,24 +302,24 @@ fn listed_once(lab: &Lab) -> Result<()> {
     let counter = Counter::before(&host.tcp())?;
     let pool = Pool::of(&[lab.host(0).tcp(), counter.endpoint()], &[])?;
     settled(&counter)?;
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let file = "FROM busybox\nRUN echo built >/it\nCMD [\"cat\", \"/it\"]\n";
-    std::fs::write(folder.path().join("Dockerfile"), file)?;
-    let folder = folder.path().display().to_string();
+    std::fs::write(dir.path().join("Dockerfile"), file)?;
+    let dir = dir.path().display().to_string();
     let here = format!("-e constraint:node=={}", host.name());
     let mut all = Vec::new();
     for kit in ["0", "1"] {
         let mut command = pool.docker().command()?;
         command.env("DOCKER_BUILDKIT", kit);
-        command.args(["build", "--no-cache", "-t", "it:1", &folder]);
+        command.args(["build", "--no-cache", "-t", "it:1", &dir]);
         all.extend(settled(&counter)?);
         pool.docker().finish(&mut command, b"")?.ok()?;
         // Each new image is read. Other requests may follow once the client has no open connection, because buildx
         // connects repeatedly.
         let seen = named(&settled(&counter)?);
-        let is_of_images = |asked: &&String| {
+        let is_of_images = |sent: &&String| {
             let paths = ["GET /images/", "GET /info", "GET /events"];
-            paths.iter().any(|path| asked.starts_with(path))
+            paths.iter().any(|path| sent.starts_with(path))
         };
         let of_images = seen.iter().filter(is_of_images).count();
         ensure!(of_images <= 11, "a build asked {seen:?}");
@@ -327,7 +327,7 @@ fn listed_once(lab: &Lab) -> Result<()> {
         // Without a format, CLI 29 requests manifests, which only the engines have.
         pool.ok("images --format table")?;
         cost(&counter, &[])?;
-        pool.says(&format!("run --rm {here} it:1"), "built")?;
+        pool.assert_output(&format!("run --rm {here} it:1"), "built")?;
         pool.ok("tag it:1 it:2")?;
         pool.ok("tag it:1 it:3")?;
         pool.ok("rmi it:2")?;
@@ -341,17 +341,17 @@ fn listed_once(lab: &Lab) -> Result<()> {
         let listed = pool.ok(&format!("{list} --filter node={}", host.name()))?;
         let words = integration::pool::words(list);
         let words: Vec<_> = words.iter().map(String::as_str).collect();
-        let wanted = host.docker(&words)?;
-        // The other engine has another id for busybox.
-        let made = |list: &str| -> Vec<String> {
+        let expected = host.docker(&words)?;
+        // The other engine has another ID for busybox.
+        let created = |list: &str| -> Vec<String> {
             let lines = list.lines().filter(|line| !line.contains("busybox"));
             let mut lines: Vec<_> = lines.map(str::to_owned).collect();
             lines.sort();
             lines
         };
         ensure!(
-            made(&listed) == made(&wanted),
-            "{listed}\nthe engine: {wanted}"
+            created(&listed) == created(&expected),
+            "{listed}\nthe engine: {expected}"
         );
         Ok(())
     };
@@ -360,15 +360,15 @@ fn listed_once(lab: &Lab) -> Result<()> {
     pool.ok("image prune -f")?;
     missed_nothing()?;
     let seen = all.into_iter().chain(settled(&counter)?);
-    let lists = seen.filter(|asked| asked == "GET /images/json").count();
+    let lists = seen.filter(|sent| sent == "GET /images/json").count();
     ensure!(lists == 0, "its images were listed {lists} times");
     Ok(())
 }
 
 const STATS: &str = "GET /containers/ID/stats";
 
-/// The value of a series in the answer to a scrape.
-fn figure(metrics: &str, series: &str) -> Option<f64> {
+/// Returns the value of a series in the response to a scrape.
+fn metric(metrics: &str, series: &str) -> Option<f64> {
     let value = |line: &str| {
         line.strip_prefix("flotilla_")?
             .strip_prefix(series)?
@@ -383,9 +383,9 @@ fn metrics(lab: &Lab) -> Result<()> {
     let (pool, counter) = counted(lab)?;
     pool.ok("run -d -m 64m --cpus 0.05 busybox sh -c 'while :; do :; done'")?;
     pool.ok("create busybox true")?;
-    pool.refusal("create -m 900t busybox true")?;
+    pool.error_text("create -m 900t busybox true")?;
     settled(&counter)?;
-    let text = pool.ask("GET", "/metrics?usage=0", b"")?.text();
+    let text = pool.call("GET", "/metrics?usage=0", b"")?.text();
     cost(&counter, &[])?;
     for (series, value) in [
         ("leader", 1),
@@ -398,7 +398,7 @@ fn metrics(lab: &Lab) -> Result<()> {
         ),
     ] {
         ensure!(
-            figure(&text, series) == Some(value.into()),
+            metric(&text, series) == Some(value.into()),
             "{series} is not {value}: {text}"
         );
     }
@@ -407,25 +407,26 @@ fn metrics(lab: &Lab) -> Result<()> {
     for name in words.filter(|word| word.starts_with("flotilla_") && !word.contains("service")) {
         ensure!(text.contains(name), "the Grafana dashboard asks for {name}");
     }
-    let began = std::time::Instant::now();
-    wait::until_true("the busy container to be measured", SOON * 3, || {
-        let text = pool.ask("GET", "/metrics", b"")?.text();
-        let cores = figure(&text, r#"node_cpu_cores{node="host1",kind="used"}"#);
-        Ok(cores.is_some_and(|cores| cores > 0.0 && cores < 1.5))
-    })?;
-    let asked = named(&counter.take());
-    let is_paced = asked.len() as u64 <= 2 + began.elapsed().as_secs() / 5;
-    ensure!(
-        is_paced && asked.iter().all(|one| one == STATS),
-        "{asked:?}"
-    );
+    let started = std::time::Instant::now();
+    wait::until_true(
+        "the busy container to be measured",
+        WAIT_TIMEOUT * 3,
+        || {
+            let text = pool.call("GET", "/metrics", b"")?.text();
+            let cores = metric(&text, r#"node_cpu_cores{node="host1",kind="used"}"#);
+            Ok(cores.is_some_and(|cores| cores > 0.0 && cores < 1.5))
+        },
+    )?;
+    let sent = named(&counter.take());
+    let is_paced = sent.len() as u64 <= 2 + started.elapsed().as_secs() / 5;
+    ensure!(is_paced && sent.iter().all(|one| one == STATS), "{sent:?}");
     Ok(())
 }
 
-/// Opens a page's stream of changes, and waits until it says these words.
+/// Opens a page's update stream and waits until it contains this text.
 fn watch(pool: &Pool, page: &str, words: &str) -> Result<Wire> {
     let mut wire = Wire::open(&pool.manager.tcp())?;
-    wire.patience(SOON * 3)?;
+    wire.timeout(WAIT_TIMEOUT * 3)?;
     let request =
         format!("GET /flotilla/dashboard/live?page={page} HTTP/1.1\r\nHost: docker\r\n\r\n");
     wire.send(request.as_bytes())?;
@@ -452,18 +453,18 @@ fn open_pages(lab: &Lab) -> Result<()> {
         open.push(watch(&pool, page, r#""notice":"""#)?);
     }
     cost(&shown, &[])?;
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     open.push(watch(&pool, &format!("container&name={one}"), "It uses")?);
-    let mut asked = shown.take();
-    ensure!(asked.iter().all(|asked| asked.contains(&one)), "{asked:?}");
+    let mut sent = shown.take();
+    ensure!(sent.iter().all(|sent| sent.contains(&one)), "{sent:?}");
     for _ in 0..20 {
         open.push(watch(&pool, "&q=host1", " used, ")?);
     }
-    asked.extend(shown.take());
-    let is_paced = asked.len() as u64 <= 2 * (2 + began.elapsed().as_secs() / 5);
+    sent.extend(shown.take());
+    let is_paced = sent.len() as u64 <= 2 * (2 + started.elapsed().as_secs() / 5);
     ensure!(
-        is_paced && named(&asked).iter().all(|one| one == STATS),
-        "{asked:?}"
+        is_paced && named(&sent).iter().all(|one| one == STATS),
+        "{sent:?}"
     );
     cost(&hidden, &[])
 }

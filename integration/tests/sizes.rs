@@ -1,4 +1,4 @@
-//! A cluster of engines with different sizes, labels and GPUs: placement, and the messages of refusals.
+//! A cluster of engines with different sizes, labels and GPUs: placement, and the messages of errors.
 //!
 //! | host | CPUs | memory | labels | GPUs |
 //! | --- | --- | --- | --- | --- |
@@ -16,7 +16,7 @@ use integration::lab::{HostSpec, Lab, Spec};
 use integration::pool::Pool;
 use integration::wait;
 
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let gpus = |names: &[&str]| {
@@ -47,32 +47,32 @@ fn cases() -> Vec<Case> {
     vec![
         case("spread_fills_by_share_and_not_by_number", spread),
         case("binpack_fills_the_smallest_node_first", binpack),
-        case("a_refusal_has_the_numbers_of_each_node", refusals),
+        case(
+            "a_placement_error_shows_the_capacity_of_each_node",
+            refusals,
+        ),
         case("labels_of_unequal_engines_narrow_the_choice", constraints),
         case(
             "a_decision_over_unequal_nodes_is_explained_and_planned",
             explained,
         ),
-        case("what_is_kept_for_the_system_differs_by_node", reserved),
-        case("gpus_are_promised_once", gpus),
+        case("system_reserves_differ_by_node", reserved),
+        case("gpus_are_reserved_exclusively", gpus),
         case("many_creates_at_once_get_no_gpu_twice", gpus_at_once),
-        case(
-            "a_stopped_container_gives_its_gpus_back",
-            gpus_of_the_stopped,
-        ),
-        case("gpus_of_strangers_count", gpus_of_strangers),
-        case("a_label_says_what_a_node_has", stated),
-        case("gpus_that_nobody_states_are_left_to_the_engines", unstated),
+        case("a_stopped_container_releases_its_gpus", gpus_of_the_stopped),
+        case("gpus_of_unmanaged_containers_count", unmanaged_gpus),
+        case("a_label_declares_node_resources", stated),
+        case("undeclared_gpus_are_left_to_the_engines", unstated),
         case("containers_are_found_again_with_their_gpus", adopted),
         case(
-            "containers_on_host_networks_part_by_what_they_expose",
+            "host_network_containers_spread_by_exposed_ports",
             host_networks,
         ),
         case("a_create_for_a_host_network_publishes_nothing", unpublished),
     ]
 }
 
-/// Number of containers on each node.
+/// Returns the number of containers on each node.
 fn by_node(pool: &Pool) -> Result<BTreeMap<String, usize>> {
     let nodes = pool.ok("ps -a --format '{{.Label \"com.flotilla.node\"}}'")?;
     let mut counts = BTreeMap::new();
@@ -92,8 +92,8 @@ fn are_on(pool: &Pool, expected: &[(&str, usize)]) -> Result<()> {
     Ok(())
 }
 
-fn contains(text: &str, wanted: &str) -> Result<()> {
-    ensure!(text.contains(wanted), "{wanted:?} is not in {text:?}");
+fn contains(text: &str, expected: &str) -> Result<()> {
+    ensure!(text.contains(expected), "{expected:?} is not in {text:?}");
     Ok(())
 }
 
@@ -106,7 +106,7 @@ fn spread(lab: &Lab) -> Result<()> {
         ))?;
     }
     are_on(&pool, &[("host1", 2), ("host2", 4), ("host3", 8)])?;
-    let node = pool.ask("GET", "/flotilla/v1/nodes/host2", b"")?.json()?;
+    let node = pool.call("GET", "/flotilla/v1/nodes/host2", b"")?.json()?;
     ensure!(node["Reserved"]["MemoryBytes"] == 512 << 20, "{node}");
     ensure!(
         node["Description"]["Resources"]["MemoryBytes"] == 2_u64 << 30,
@@ -136,7 +136,7 @@ fn refusals(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=m1 -m 1g -e constraint:node==host1 busybox sleep 600")?;
     pool.ok("run -d --name=m3 -m 512m -e constraint:node==host3 busybox sleep 600")?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -m 5g busybox true",
         "no node fits: host1 lacks memory (need 5GiB, 0B free of 1GiB); host2 lacks memory (need 5GiB, 2GiB free of 2GiB); \
          host3 lacks memory (need 5GiB, 3.5GiB free of 4GiB)",
@@ -150,7 +150,7 @@ fn refusals(lab: &Lab) -> Result<()> {
         pool.ok(&format!(
             "run -d --name=c3 --cpus {cpus} -e constraint:node==host3 busybox sleep 600"
         ))?;
-        pool.refuses(
+        pool.assert_error(
             "run -d --cpus 1 busybox true",
             &format!(
                 "no node fits: host1 lacks CPU (need 1 CPU, 0 free of 1); \
@@ -184,12 +184,12 @@ fn constraints(lab: &Lab) -> Result<()> {
     goes_to("-l 'com.flotilla.constraint=disk==ssd; zone==b'", "host3")?;
     // A soft constraint is ignored if no node satisfies it, a hard one is not.
     goes_to("-m 3g -e constraint:zone==~a", "host3")?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -m 3g -e constraint:zone==a busybox true",
         "no node fits: host1 lacks memory (need 3GiB, 1GiB free of 1GiB); host2 lacks memory (need 3GiB, 2GiB free of 2GiB); \
          host3 excluded by constraint zone==a (zone is b)",
     )?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -e constraint:disk==nvme busybox true",
         "no node fits: host1, host2, host3 excluded by constraint disk==nvme (disk is ssd, hdd, ssd)",
     )
@@ -198,78 +198,78 @@ fn constraints(lab: &Lab) -> Result<()> {
 fn explained(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=web --restart=always -m 1g busybox sleep 600")?;
-    let said = pool.flotilla("explain web")?.ok()?;
-    contains(&said, "web goes to host3")?;
-    contains(&said, "host3: 75.0% left after placing")?;
-    contains(&said, "host2: 50.0% left after placing")?;
-    contains(&said, "host1: 0.0% left after placing")?;
-    let said = pool.flotilla("plan --count 9 --memory 1g")?.ok()?;
-    contains(&said, "6 of 9 would fit: host1 1, host2 2, host3 3")?;
-    let said = pool
+    let output = pool.flotilla("explain web")?.ok()?;
+    contains(&output, "web goes to host3")?;
+    contains(&output, "host3: 75.0% left after placing")?;
+    contains(&output, "host2: 50.0% left after placing")?;
+    contains(&output, "host1: 0.0% left after placing")?;
+    let output = pool.flotilla("plan --count 9 --memory 1g")?.ok()?;
+    contains(&output, "6 of 9 would fit: host1 1, host2 2, host3 3")?;
+    let output = pool
         .flotilla("plan --count 3 --memory 1g --strategy binpack")?
         .ok()?;
-    contains(&said, "3 of 3 would fit: host1 1, host3 2")?;
+    contains(&output, "3 of 3 would fit: host1 1, host3 2")?;
     pool.ok("run -d --name=large --restart=always -m 3g busybox sleep 600")?;
-    let said = pool.flotilla("plan --lose host3")?.ok()?;
+    let output = pool.flotilla("plan --lose host3")?.ok()?;
     contains(
-        &said,
+        &output,
         "Without host3, 1 of its 2 containers could run elsewhere",
     )?;
     // The cluster's strategy chooses the node.
-    contains(&said, "web on host2")?;
+    contains(&output, "web on host2")?;
     contains(
-        &said,
+        &output,
         "large: no node fits: host1 lacks memory (need 3GiB, 1GiB free of 1GiB); host2 lacks memory",
     )
 }
 
 fn reserved(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--reserve-memory", "768m"])?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -m 300m -e constraint:zone==a -e constraint:disk==ssd busybox true",
         "host1 lacks memory (need 300MiB, 256MiB free of 256MiB)",
     )?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -m 4g busybox true",
         "host1 lacks memory (need 4GiB, 256MiB free of 256MiB); host2 lacks memory (need 4GiB, 1.2GiB free of 1.2GiB); \
          host3 lacks memory (need 4GiB, 3.2GiB free of 3.2GiB)",
     )
 }
 
-/// An engine without GPUs creates a container that asks for some, but cannot start it. So `create` is enough to show
+/// An engine without GPUs creates a container that requests some, but cannot start it. So `create` is enough to show
 /// the reservations.
 fn gpus(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let table = pool.flotilla("node ls")?.ok()?;
     contains(&table, "gpu 0 / 2")?;
     contains(&table, "gpu 0 / 3")?;
-    let info = pool.ask("GET", "/info", b"")?.json()?;
+    let info = pool.call("GET", "/info", b"")?.json()?;
     ensure!(
         info["GenericResources"][0]["DiscreteResourceSpec"]["Value"] == 5,
         "{info}"
     );
     pool.ok("create --name=g1 --gpus 2 -e constraint:node==host2 busybox true")?;
-    pool.refuses(
+    pool.assert_error(
         "create --gpus 3 busybox true",
         "no node fits: host1 lacks gpu (need 3, 2 free of 2); host2 lacks gpu (need 3, 1 free of 3); host3 has no gpu",
     )?;
     // Only one node has all of its GPUs free.
     pool.ok("create --name=g2 --gpus all busybox true")?;
     ensure!(pool.node_of("g2")? == "host1");
-    let said = pool.flotilla("explain g2")?.ok()?;
-    contains(&said, "It claims all gpu")?;
-    contains(&said, "host2 lacks gpu (need all, 1 free of 3)")?;
-    contains(&said, "host3 has no gpu")?;
+    let output = pool.flotilla("explain g2")?.ok()?;
+    contains(&output, "It claims all gpu")?;
+    contains(&output, "host2 lacks gpu (need all, 1 free of 3)")?;
+    contains(&output, "host3 has no gpu")?;
     let planned = pool.flotilla("plan --count 3 --gpus 1")?.ok()?;
     contains(&planned, "1 of 3 would fit: host2 1")?;
     contains(&planned, "host1 lacks gpu (need 1, 0 free of 2)")?;
     pool.ok("create --name=g3 --gpus '\"device=0\"' busybox true")?;
     ensure!(pool.node_of("g3")? == "host2");
-    pool.refuses(
+    pool.assert_error(
         "create -l com.flotilla.resource.gpu=1 busybox true",
         "no node fits: host1 lacks gpu (need 1, 0 free of 2); host2 lacks gpu (need 1, 0 free of 3); host3 has no gpu",
     )?;
-    pool.refuses(
+    pool.assert_error(
         "create -l com.flotilla.resource.gpu=some busybox true",
         "label com.flotilla.resource.gpu: \"some\" is no amount: give a number, or all",
     )?;
@@ -306,20 +306,20 @@ fn gpus_of_the_stopped(lab: &Lab) -> Result<()> {
         )
     };
     pool.ok(&line("a1", 2))?;
-    let refused = pool.refusal(&line("b1", 2))?;
+    let refused = pool.error_text(&line("b1", 2))?;
     contains(&refused, "host2 lacks gpu (need 2, 1 free of 3)")?;
     pool.ok("update --cpus 0.5 a1")?;
     pool.ok("stop -t 0 a1")?;
     pool.ok(&line("b1", 2))?;
-    pool.refuses("start a1", "node host2 lacks gpu (need 2, 1 free of 3)")?;
+    pool.assert_error("start a1", "node host2 lacks gpu (need 2, 1 free of 3)")?;
     pool.ok("rm -f b1")?;
     pool.ok("start a1")?;
-    let refused = pool.refusal(&line("b1", 2))?;
+    let refused = pool.error_text(&line("b1", 2))?;
     contains(&refused, "host2 lacks gpu (need 2, 1 free of 3)")
 }
 
 /// With a CDI description, an engine gives devices to containers, even if they are not real.
-fn gpus_of_strangers(lab: &Lab) -> Result<()> {
+fn unmanaged_gpus(lab: &Lab) -> Result<()> {
     let devices = r#"{"cdiVersion":"0.5.0","kind":"lab.example/gpu","devices":[
         {"name":"0","containerEdits":{"env":["HAS_GPU=0"]}},{"name":"1","containerEdits":{"env":["HAS_GPU=1"]}}]}"#;
     let host = lab.host(0);
@@ -327,10 +327,10 @@ fn gpus_of_strangers(lab: &Lab) -> Result<()> {
     let status = host.command("sh")?.args(["-c", &script]).status()?;
     ensure!(status.success(), "no description of devices: {status}");
     let pool = Pool::over(lab)?;
-    let said = pool.ok(
+    let output = pool.ok(
         "run --rm --device lab.example/gpu=1 -e constraint:node==host1 busybox sh -c 'echo $HAS_GPU'",
     )?;
-    ensure!(said == "1", "it says {said:?}");
+    ensure!(output == "1", "it says {output:?}");
     host.docker(&[
         "run",
         "-d",
@@ -342,15 +342,15 @@ fn gpus_of_strangers(lab: &Lab) -> Result<()> {
         "600",
     ])?;
     let table = || pool.flotilla("node ls")?.ok();
-    wait::until_true("the stranger is counted", SOON, || {
+    wait::until_true("the stranger is counted", WAIT_TIMEOUT, || {
         Ok(table()?.contains("gpu 2 / 2"))
     })?;
-    pool.refuses(
+    pool.assert_error(
         "create --gpus 1 -e constraint:node==host1 busybox true",
         "host1 lacks gpu (need 1, 0 free of 2)",
     )?;
     host.docker(&["stop", "-t", "0", "stranger"])?;
-    wait::until_true("the stranger has ended", SOON, || {
+    wait::until_true("the stranger has ended", WAIT_TIMEOUT, || {
         Ok(table()?.contains("gpu 0 / 2"))
     })?;
     pool.ok("create --gpus all -e constraint:node==host1 busybox true")
@@ -365,7 +365,7 @@ fn stated(lab: &Lab) -> Result<()> {
         ))
     };
     contains(
-        &label("host3", "gpu=all")?.refusal()?,
+        &label("host3", "gpu=all")?.error_text()?,
         "label com.flotilla.resource.gpu says how many of them a node has, and \"all\" is no number",
     )?;
     label("host3", "gpu=8")?.ok()?;
@@ -375,11 +375,11 @@ fn stated(lab: &Lab) -> Result<()> {
     ensure!(pool.node_of("g1")? == "host3");
     pool.ok("create --name=f1 -l com.flotilla.resource.fpga=1 busybox true")?;
     ensure!(pool.node_of("f1")? == "host2");
-    pool.refuses(
+    pool.assert_error(
         "create -l com.flotilla.resource.fpga=1 busybox true",
         "no node fits: host1, host3 have no fpga; host2 lacks fpga (need 1, 0 free of 1)",
     )?;
-    pool.refuses(
+    pool.assert_error(
         "create --gpus 4 busybox true",
         "no node fits: host1 has no gpu; host2 lacks gpu (need 4, 3 free of 3); host3 lacks gpu (need 4, 0 free of 8)",
     )?;
@@ -393,7 +393,7 @@ fn stated(lab: &Lab) -> Result<()> {
     label("host1", "tpu=3")?.ok()?;
     pool.ok("stop -t 0 t1")?;
     pool.ok("start t1")?;
-    pool.refuses(
+    pool.assert_error(
         "create -l com.flotilla.resource.tpu=1 -e constraint:node==host1 busybox true",
         "host1 lacks tpu (need 1, 0 free of 3)",
     )
@@ -404,7 +404,7 @@ fn unstated(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&third, &[])?;
     // The container is created. At its start the engine reports that it has no driver for GPUs.
     pool.ok("create --name=g1 --gpus all busybox true")?;
-    pool.refuses("start g1", "could not select device driver")?;
+    pool.assert_error("start g1", "could not select device driver")?;
     pool.flotilla("node update host3 --label-add com.flotilla.resource.gpu=1")?
         .ok()?;
     pool.ok("create --name=g2 --gpus 1 busybox true").map(drop)
@@ -417,12 +417,12 @@ fn adopted(lab: &Lab) -> Result<()> {
         "run -d --name=h1 --network host --expose 7070 -e constraint:node==host2 busybox sleep 600",
     )?;
     let claimed = |pool: &Pool| {
-        let refused = pool.refusal("create --gpus 3 busybox true")?;
+        let refused = pool.error_text("create --gpus 3 busybox true")?;
         contains(&refused, "host2 lacks gpu (need 3, 0 free of 3)")?;
         pool.ok("create --name=p1 -p 7070:80 busybox true")?;
-        let said = pool.flotilla("explain p1")?.ok()?;
+        let output = pool.flotilla("explain p1")?.ok()?;
         pool.ok("rm p1")?;
-        contains(&said, "host2 has port 7070/tcp taken (by h1)")
+        contains(&output, "host2 has port 7070/tcp taken (by h1)")
     };
     claimed(&pool)?;
     pool.manager.kill()?;
@@ -434,7 +434,7 @@ fn adopted(lab: &Lab) -> Result<()> {
     pool.flotilla(&format!("node add {} --name host2", lab.host(1).tcp()))?
         .ok()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("both are found again", SOON, || {
+    wait::until_true("both are found again", WAIT_TIMEOUT, || {
         Ok(pool.run("inspect g1 h1")?.code == 0 && claimed(&pool).is_ok())
     })
 }
@@ -466,8 +466,8 @@ fn host_networks(lab: &Lab) -> Result<()> {
     run("u1", "-p 7070:80/udp")?;
     pool.ok("rm -f p1")?;
     pool.ok("start h2")?;
-    let said = pool.flotilla("explain p1")?.ok()?;
-    contains(&said, "have port 7070/tcp taken (by h")?;
+    let output = pool.flotilla("explain p1")?.ok()?;
+    contains(&output, "have port 7070/tcp taken (by h")?;
     pool.ok("rm -f h1 h2 h3 u1")?;
     // Unmanaged containers count too, and so do the ports that an image exposes.
     let (first, second) = (lab.host(0), lab.host(1));
@@ -493,7 +493,11 @@ fn host_networks(lab: &Lab) -> Result<()> {
         pool.run("rm -f i1")?;
         Ok(node? == "host3")
     };
-    wait::until_true("strangers are known by what they expose", SOON, goes)?;
+    wait::until_true(
+        "strangers are known by what they expose",
+        WAIT_TIMEOUT,
+        goes,
+    )?;
     pool.ok("run -d --name=i1 --network host exposing:1 sleep 600")?;
     let node = pool.node_of("i1")?;
     for host in lab.hosts() {

@@ -1,4 +1,4 @@
-//! A cluster whose engines have different kinds of image stores, which give the same image different ids.
+//! A cluster whose engines have different kinds of image stores, which give the same image different IDs.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use integration::pool::Pool;
 use integration::registry::Registry;
 use integration::{images, wait};
 
-const SOON: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let containerd = HostSpec::default().containerd();
@@ -25,8 +25,11 @@ fn cases() -> Vec<Case> {
             pulled,
         ),
         case("a_loaded_image_is_listed_once", loaded),
-        case("info_says_that_the_stores_differ", warned),
-        case("a_digest_is_told_when_its_registry_is_not_reached", offline),
+        case("info_reports_mixed_image_stores", warned),
+        case(
+            "a_digest_is_returned_when_its_registry_is_unreachable",
+            offline,
+        ),
         case("sizes_are_reported_while_containers_are_removed", sizes),
     ]
 }
@@ -40,7 +43,7 @@ fn sizes(lab: &Lab) -> Result<()> {
         let remove = |id: &String| host.docker(&["rm", id]).map(drop);
         let removals = scope.spawn(move || ids.iter().try_for_each(remove));
         while !removals.is_finished() {
-            let usage = pool.ask("GET", "/system/df?type=container", b"")?;
+            let usage = pool.call("GET", "/system/df?type=container", b"")?;
             ensure!(usage.status == 200, "{}", usage.text());
         }
         removals.join().map_err(|_| anyhow!("a thread panicked"))?
@@ -53,14 +56,14 @@ fn id_on(host: &Host, name: &str) -> Result<String> {
 
 fn one_id(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    for (turn, from) in [(0, 0), (1, 1)] {
+    for (round, from) in [(0, 0), (1, 1)] {
         let (source, other) = (lab.host(from), lab.host(1 - from));
-        let name = format!("large:{turn}");
-        images::make(source, &name, 1 << 20)?;
+        let name = format!("large:{round}");
+        images::create(source, &name, 1 << 20)?;
         let id = id_on(source, &name)?;
         let shown = format!("image inspect -f {{{{.Id}}}} {name}");
-        pool.comes_to_say(&format!("images -q --no-trunc {name}"), &id, SOON)?;
-        pool.says(&shown, &id)?;
+        pool.wait_for_output(&format!("images -q --no-trunc {name}"), &id, WAIT_TIMEOUT)?;
+        pool.assert_output(&shown, &id)?;
         for host in [other, source] {
             pool.ok(&format!(
                 "create --name=on-{} -e constraint:node=={} {name} true",
@@ -70,14 +73,14 @@ fn one_id(lab: &Lab) -> Result<()> {
         }
         let twin = id_on(other, &name)?;
         ensure!(!twin.is_empty() && twin != id, "{twin:?} and {id:?}");
-        // The image is listed once, under its former id.
-        pool.says(&shown, &id)?;
-        pool.says(&format!("images -q --no-trunc {name}"), &id)?;
+        // The image is listed once, under its former ID.
+        pool.assert_output(&shown, &id)?;
+        pool.assert_output(&format!("images -q --no-trunc {name}"), &id)?;
         for host in [source, other] {
             pool.ok(&format!("rm on-{}", host.name()))?;
         }
         pool.ok(&format!("rmi {name}"))?;
-        pool.says(&format!("images -q {name}"), "")?;
+        pool.assert_output(&format!("images -q {name}"), "")?;
         ensure!(id_on(other, &name)?.is_empty(), "{} has it", other.name());
     }
     Ok(())
@@ -90,24 +93,24 @@ fn pulled(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
     let pool = Pool::over(lab)?;
     // Each engine has loaded busybox by itself, so nothing shows that it is the same image.
-    pool.says(DANGLING, "")?;
+    pool.assert_output(DANGLING, "")?;
     let name = format!("{}/some/it", registry.address());
     let listed = format!("images --format {{{{.Tag}}}} {name}");
     let publish = |bytes| -> Result<()> {
-        images::make(lab.host(0), &format!("{name}:1"), bytes)?;
+        images::create(lab.host(0), &format!("{name}:1"), bytes)?;
         lab.host(0).docker(&["push", &format!("{name}:1")])?;
         lab.host(0).docker(&["rmi", &format!("{name}:1")]).map(drop)
     };
     publish(1 << 20)?;
     pool.ok(&format!("pull {name}:1"))?;
-    pool.says(&listed, "1")?;
-    pool.says(DANGLING, "")?;
+    pool.assert_output(&listed, "1")?;
+    pool.assert_output(DANGLING, "")?;
     publish(2 << 20)?;
     pool.ok(&format!("pull {name}:1"))?;
     let old = pool.ok(DANGLING)?;
     ensure!(old.lines().count() == 1, "{old}");
     pool.ok("image prune -f")?;
-    pool.says(DANGLING, "")?;
+    pool.assert_output(DANGLING, "")?;
     pool.ok(&format!("rmi {name}:1"))?;
     for host in lab.hosts() {
         let left = host.docker(&["images", "-aq", "--filter", &format!("reference={name}")])?;
@@ -118,16 +121,20 @@ fn pulled(lab: &Lab) -> Result<()> {
         host.docker(&["pull", &format!("{name}:1")])?;
     }
     let nodes = format!("image inspect -f {{{{.Id}}}} {name}:1");
-    wait::until_true("the image to be seen", SOON, || {
+    wait::until_true("the image to be seen", WAIT_TIMEOUT, || {
         Ok(pool.run(&nodes)?.code == 0)
     })?;
-    pool.comes_to_say(&listed, "1", SOON)?;
-    pool.says(DANGLING, "")?;
+    pool.wait_for_output(&listed, "1", WAIT_TIMEOUT)?;
+    pool.assert_output(DANGLING, "")?;
     // In containerd's store a digest counts as a name, which protects an image from a prune.
     let containerd = lab.host(1);
     containerd.docker(&["rmi", &format!("{name}:1")])?;
     let node = containerd.name();
-    pool.comes_to_say(&format!("images -q --filter node={node} {name}"), "", SOON)?;
+    pool.wait_for_output(
+        &format!("images -q --filter node={node} {name}"),
+        "",
+        WAIT_TIMEOUT,
+    )?;
     pool.ok(&format!(
         "create --name=it -e constraint:node=={node} {name}:1 true"
     ))?;
@@ -146,8 +153,8 @@ fn pulled(lab: &Lab) -> Result<()> {
 
 fn loaded(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar");
     std::fs::write(&file, images::archive("file", &images::noise(1 << 10)))?;
     let file = file.display().to_string();
     let own = lab.host(0);
@@ -155,8 +162,8 @@ fn loaded(lab: &Lab) -> Result<()> {
     own.docker(&["save", "-o", &file, "it:1"])?;
     own.docker(&["rmi", "it:1"])?;
     pool.ok(&format!("load -i {file}"))?;
-    pool.says("images --format {{.Tag}} it", "1")?;
-    pool.says(DANGLING, "")?;
+    pool.assert_output("images --format {{.Tag}} it", "1")?;
+    pool.assert_output(DANGLING, "")?;
     // With containerd's store, an engine prunes images that are only mounted.
     let node = lab.host(1).name();
     pool.ok(&format!(
@@ -172,11 +179,11 @@ fn loaded(lab: &Lab) -> Result<()> {
 
 fn warned(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let said = pool.run("info")?;
-    let wanted = "keep images in containerd's store";
+    let output = pool.run("info")?;
+    let expected = "keep images in containerd's store";
     ensure!(
-        said.stdout.contains(wanted) || said.stderr.contains(wanted),
-        "{said:?}"
+        output.stdout.contains(expected) || output.stderr.contains(expected),
+        "{output:?}"
     );
     Ok(())
 }
@@ -188,24 +195,24 @@ fn offline(lab: &Lab) -> Result<()> {
     let name = |tag: &str| format!("{}/some/it:{tag}", registry.address());
     let (pulled, of_own, nowhere) = (name("pulled"), name("own"), name("nowhere"));
     for (host, name, bytes) in [(containerd, &pulled, 1 << 20), (own, &of_own, 2 << 20)] {
-        images::make(host, name, bytes)?;
+        images::create(host, name, bytes)?;
         host.docker(&["push", name])?;
         host.docker(&["rmi", name])?;
     }
-    // The image has a different id on each of the two engines.
+    // The image has a different ID on each of the two engines.
     pool.ok(&format!("pull {pulled}"))?;
     own.docker(&["pull", &of_own])?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         &format!("images -q {of_own}"),
         &own.docker(&["images", "-q", &of_own])?,
-        SOON,
+        WAIT_TIMEOUT,
     )?;
-    let ask = |name: &str| pool.ask("GET", &format!("/distribution/{name}/json"), b"");
-    let online = ask(&pulled)?;
+    let call = |name: &str| pool.call("GET", &format!("/distribution/{name}/json"), b"");
+    let online = call(&pulled)?;
     ensure!(online.status == 200, "{online:?}");
-    ensure!(ask(&of_own)?.status == 200 && ask(&nowhere)?.status == 404);
+    ensure!(call(&of_own)?.status == 200 && call(&nowhere)?.status == 404);
     drop(registry);
-    let (online, offline) = (online.json()?, ask(&pulled)?.json()?);
+    let (online, offline) = (online.json()?, call(&pulled)?.json()?);
     ensure!(
         online["Descriptor"].is_object() && offline["Descriptor"] == online["Descriptor"],
         "{offline}, the registry: {online}"
@@ -215,21 +222,21 @@ fn offline(lab: &Lab) -> Result<()> {
     ensure!(offline["Platforms"] == platforms, "{offline}");
     // Docker's own store keeps only the digest of a manifest.
     for name in [&of_own, &nowhere] {
-        let answer = ask(name)?;
+        let response = call(name)?;
         ensure!(
-            answer.status == 500 && answer.text().contains("connection refused"),
-            "{answer:?}"
+            response.status == 500 && response.text().contains("connection refused"),
+            "{response:?}"
         );
     }
     // The tag refers to another image here than in the registry.
     containerd.docker(&["rmi", "-f", &pulled])?;
-    images::make(containerd, "other:1", 3 << 20)?;
+    images::create(containerd, "other:1", 3 << 20)?;
     containerd.docker(&["tag", "other:1", &pulled])?;
-    wait::until_true("the tag to be seen", SOON, || {
+    wait::until_true("the tag to be seen", WAIT_TIMEOUT, || {
         Ok(!pool.ok("images -q other:1")?.is_empty())
     })?;
-    let answer = ask(&pulled)?;
-    ensure!(answer.status == 500, "{answer:?}");
+    let response = call(&pulled)?;
+    ensure!(response.status == 500, "{response:?}");
     for host in [own, containerd] {
         host.docker(&["rmi", "-f", &pulled])?;
     }

@@ -21,13 +21,13 @@ const SIZE: Size = Size {
     each: 100,
 };
 const MANAGERS: usize = 3;
-/// The time until all that is remembered is also forgotten at the same pace.
+/// The time until the retained history reaches a steady size.
 const FILLING_MINUTES: u64 = 11;
-/// The containers that are replaced in a minute, and those that live at the same time.
-const A_MINUTE: u64 = 600;
+/// Number of containers replaced per minute, and of those that exist at any time.
+const PER_MINUTE: u64 = 600;
 const ALIVE: u64 = 200;
 const TASKS: usize = 50;
-/// Number of minutes whose median stands for the beginning, and for the end. Memory rises and falls within them.
+/// Length in minutes of the first and last windows, whose medians are compared because memory use fluctuates.
 const COMPARED: usize = 15;
 
 pub(crate) fn churn(table: &mut Table) -> Result<()> {
@@ -49,16 +49,16 @@ pub(crate) fn churn(table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-/// Returns the number of clients that failed. One of them must not cost an hour of figures.
+/// Returns the number of failed clients, so that one failure does not discard an hour of measurements.
 fn one_minute(cluster: &mut Cluster, minute: u64) -> Result<u32> {
     let mut failed = 0;
-    let begun = Instant::now();
+    let started = Instant::now();
     lose_a_node(cluster, minute as usize % SIZE.engines)?;
     services::roll(&mut cluster.client()?, TASKS)?;
-    for step in 0..A_MINUTE {
-        let due = Duration::from_millis(step * 60_000 / A_MINUTE);
-        sleep(due.saturating_sub(begun.elapsed()));
-        if let Err(error) = replace_one(cluster, minute * A_MINUTE + step) {
+    for step in 0..PER_MINUTE {
+        let due = Duration::from_millis(step * 60_000 / PER_MINUTE);
+        sleep(due.saturating_sub(started.elapsed()));
+        if let Err(error) = replace_one(cluster, minute * PER_MINUTE + step) {
             eprintln!("{error:#}{}", cluster.log());
             failed += 1;
         }
@@ -66,7 +66,7 @@ fn one_minute(cluster: &mut Cluster, minute: u64) -> Result<u32> {
     Ok(failed)
 }
 
-/// An engine is gone for long enough that its containers move.
+/// Takes an engine down until its containers are rescheduled.
 fn lose_a_node(cluster: &mut Cluster, index: usize) -> Result<()> {
     cluster.fleet.set(index, Condition::Gone);
     sleep(Duration::from_secs(4));
@@ -75,7 +75,7 @@ fn lose_a_node(cluster: &mut Cluster, index: usize) -> Result<()> {
     cluster.until_all(State::Ready)
 }
 
-/// A new client runs a container, removes the oldest one, and leaves in the midst of a stream. Managers take turns.
+/// A new client runs a container, removes the oldest one, and disconnects mid-stream. Managers are used round-robin.
 fn replace_one(cluster: &Cluster, number: u64) -> Result<()> {
     let mut client = Client::connect(&cluster.managers[number as usize % MANAGERS].unix())?;
     let id = make(&mut client, &format!("churn-{number}"), None)?;

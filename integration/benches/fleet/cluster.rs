@@ -1,6 +1,6 @@
-//! Managers over simulated engines, and beside them one raw engine with as many containers as all of those.
+//! Managers for simulated engines, and a baseline engine with the same total number of containers.
 //!
-//! **Invariant**: managers have the default node timeout, so that a node that is wrongly lost under load shows.
+//! **Invariant**: managers use the default node timeout, so that false node losses under load are detected.
 
 use std::fmt;
 use std::net::TcpListener;
@@ -16,11 +16,11 @@ use integration::flotilla::Flotilla;
 use integration::{managers, wait};
 use serde_json::Value;
 
-/// Time limit for everything that is waited for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
-/// The grace time for engines that are gone while their hosts answer.
+/// Timeout for every wait.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
+/// The grace period for an engine that is down while its host is reachable.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
-/// The pause between two questions whose answers grow with the fleet. More of them would slow down what is measured.
+/// The poll interval for responses that grow with the fleet. Faster polling would distort the measurement.
 const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) const MEGA: f64 = 1e6;
 
@@ -47,7 +47,7 @@ impl FromStr for Size {
     }
 }
 
-/// Seconds until a manager lists all containers, and until it knows what they use.
+/// Seconds until a manager lists all containers, and until it has synced their resource usage.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Start {
     pub(crate) listed: f64,
@@ -55,18 +55,18 @@ pub(crate) struct Start {
 }
 
 pub(crate) struct Cluster {
-    /// They end before their engines.
+    /// Declared first so that they are dropped before their engines.
     pub(crate) managers: Vec<Flotilla>,
-    /// Their addresses for each other.
+    /// The managers' peer addresses.
     addresses: Vec<String>,
     pub(crate) fleet: Fleet,
     pub(crate) raw: Fleet,
     pub(crate) size: Size,
     /// The time at which the first manager was started.
     pub(crate) since: Instant,
-    /// The first start of the manager that came last.
+    /// The initial startup times of the last manager to join.
     pub(crate) started: Start,
-    /// The number of times that a manager had reason to find a node down.
+    /// The number of times that a manager was expected to mark a node as down.
     pub(crate) true_losses: usize,
 }
 
@@ -93,7 +93,7 @@ impl Cluster {
     fn add_manager(&mut self) -> Result<()> {
         let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
         let address = format!("127.0.0.1:{port}");
-        // Managers speak TLS with each other, which a loopback address does not.
+        // Managers need TLS between them, which a loopback listener does not serve.
         let own = format!("--log=warn --listen=tcp://0.0.0.0:{port} --advertise={address}");
         let (engines, more) = match self.managers.first() {
             None => (self.fleet.members(), self.settings()),
@@ -104,60 +104,60 @@ impl Cluster {
         };
         let arguments: Vec<_> = own.split(' ').chain(more.split(' ')).collect();
         let mut manager = Flotilla::prepared(&engines, &arguments)?;
-        manager.allow(PATIENCE);
+        manager.allow(TIMEOUT);
         self.managers.push(manager);
         self.addresses.push(address);
         Ok(())
     }
 
-    /// Networks that cross hosts take no loopback address. Nothing is sent to these, which are reserved for benchmarks.
+    /// Overlay networks reject loopback addresses. These are from the benchmarking range and receive no traffic.
     fn settings(&self) -> String {
         let address = |n| format!(" --address=n{n}=198.18.{}.{}", n / 250, n % 250 + 1);
         let addresses: String = (0..self.size.engines).map(address).collect();
         format!("--engine-grace={GRACE:?}{addresses}")
     }
 
-    /// Starts a manager that does not run, and waits until it knows all.
+    /// Starts a stopped manager and waits until it is synced.
     pub(crate) fn start_manager(&mut self, index: usize) -> Result<Start> {
         let all = self.containers();
-        let (inspects, begun) = (self.fleet.inspects(), Instant::now());
+        let (inspects, started) = (self.fleet.inspects(), Instant::now());
         self.managers[index].start_again()?;
         let mut client = Client::connect(&self.managers[index].unix())?;
-        seldom("all containers to be listed", || {
+        poll_slowly("all containers to be listed", || {
             Ok(client.json::<Value>("/info")?["Containers"] == all)
         })?;
-        let listed = begun.elapsed().as_secs_f64();
-        self.until_counted(inspects + all as u64)?;
-        let counted = begun.elapsed().as_secs_f64();
+        let listed = started.elapsed().as_secs_f64();
+        self.wait_until_synced(inspects + all as u64)?;
+        let counted = started.elapsed().as_secs_f64();
         Ok(Start { listed, counted })
     }
 
-    /// The number of containers on all engines now.
+    /// Returns the number of containers on all engines now.
     pub(crate) fn containers(&self) -> usize {
         let engines = self.fleet.engines().iter();
         engines.map(|engine| engine.ids().len()).sum()
     }
 
-    /// Waits until engines have answered so many inspects, and all nodes are ready. Only the leader answers questions about
-    /// nodes, so the progress of other managers shows only at the engines.
-    pub(crate) fn until_counted(&self, inspects: u64) -> Result<()> {
-        seldom("all inspects", || Ok(self.fleet.inspects() >= inspects))?;
+    /// Waits until the engines have served this many inspects and all nodes are ready. Only the leader reports node
+    /// state, so a follower's progress is visible only at the engines.
+    pub(crate) fn wait_until_synced(&self, inspects: u64) -> Result<()> {
+        poll_slowly("all inspects", || Ok(self.fleet.inspects() >= inspects))?;
         self.until_all(State::Ready)
     }
 
     /// Waits until the leader sees all nodes in this state.
     pub(crate) fn until_all(&self, state: State) -> Result<()> {
         let mut client = self.client()?;
-        seldom(&format!("all nodes to be {state:?}"), || {
+        poll_slowly(&format!("all nodes to be {state:?}"), || {
             let nodes: Vec<Node> = client.json(admin_api::NODES)?;
             let so = nodes.iter().filter(|node| node.status.state == state);
             Ok(so.count() == self.size.engines)
         })
     }
 
-    /// Waits until all managers vote and have all decisions.
+    /// Waits until all managers are voters and have caught up with the log.
     pub(crate) fn until_voting(&self) -> Result<()> {
-        wait::until_true("all managers to vote", PATIENCE, || {
+        wait::until_true("all managers to vote", TIMEOUT, || {
             let seen: Vec<Manager> = self.client()?.json(admin_api::MANAGERS)?;
             let votes =
                 |one: &&Manager| one.role != ManagerRole::Learner && one.behind.unwrap_or(0) == 0;
@@ -165,9 +165,9 @@ impl Cluster {
         })
     }
 
-    /// The index of the manager that leads.
+    /// Returns the leader's index.
     pub(crate) fn leader(&self) -> Result<usize> {
-        wait::until("a leader", PATIENCE, || {
+        wait::until("a leader", TIMEOUT, || {
             let seen: Vec<Manager> =
                 Client::connect(&self.managers[0].unix())?.json(admin_api::MANAGERS)?;
             let leader = seen.into_iter().find(|one| one.role == ManagerRole::Leader);
@@ -179,7 +179,7 @@ impl Cluster {
         })
     }
 
-    /// The leader's port. The raw engine has one too, so both are asked by TCP.
+    /// Returns the leader's TCP endpoint, to match the transport of the baseline engine.
     pub(crate) fn endpoint(&self) -> Result<String> {
         Ok(self.managers[self.leader()?].tcp())
     }
@@ -188,7 +188,7 @@ impl Cluster {
         &self.raw.endpoints()[0]
     }
 
-    /// A new connection to the leader.
+    /// Returns a new connection to the leader.
     pub(crate) fn client(&self) -> Result<Client> {
         Client::connect(&self.endpoint()?)
     }
@@ -199,25 +199,25 @@ impl Cluster {
         self.raw.set_create_and_start(durations);
     }
 
-    /// The resources that each manager uses.
+    /// Returns the resources that each manager uses.
     pub(crate) fn usages(&self) -> Result<Vec<Usage>> {
         let pids = self.managers.iter().map(Flotilla::pid);
         pids.map(|pid| Usage::of(pid.context("a manager does not run")?))
             .collect()
     }
 
-    /// The resources that the leader uses.
+    /// Returns the resources that the leader uses.
     pub(crate) fn usage(&self) -> Result<Usage> {
         Ok(self.usages()?[self.leader()?])
     }
 
-    /// The resident memory of the largest manager.
+    /// Returns the resident memory of the largest manager.
     pub(crate) fn megabytes(&self) -> Result<f64> {
         let resident = self.usages()?.into_iter().map(|one| one.resident_bytes);
         Ok(resident.max().unwrap_or_default() as f64 / MEGA)
     }
 
-    /// Shows how often a manager has found a node down that was well.
+    /// Reports how often a healthy node was marked as down.
     pub(crate) fn show_false_losses(&self, table: &mut Table) {
         let logs = self.managers.iter().map(Flotilla::log);
         let found: usize = logs.map(|log| log.matches("node is down").count()).sum();
@@ -225,7 +225,7 @@ impl Cluster {
         table.at_most("nodes wrongly found down", "", "", wrongly as f64, 0.0);
     }
 
-    /// The last lines that the managers have logged.
+    /// Returns the last lines that the managers have logged.
     pub(crate) fn log(&self) -> String {
         let tail = |log: String| log.lines().rev().take(8).collect::<Vec<_>>().join("\n");
         let tails = self.managers.iter().map(Flotilla::log).map(tail);
@@ -247,19 +247,19 @@ fn engines(engines: usize, each: usize) -> Result<Fleet> {
     })
 }
 
-/// Waits for a condition that is costly to check. An error ends the wait.
-pub(crate) fn seldom(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
+/// Polls an expensive condition at a low rate. An error aborts the wait.
+pub(crate) fn poll_slowly(what: &str, mut is_met: impl FnMut() -> Result<bool>) -> Result<()> {
+    let started = Instant::now();
     while !is_met()? {
-        ensure!(begun.elapsed() < PATIENCE, "waited in vain for {what}");
-        sleep(PAUSE.max(begun.elapsed() / 20));
+        ensure!(started.elapsed() < TIMEOUT, "waited in vain for {what}");
+        sleep(PAUSE.max(started.elapsed() / 20));
     }
     Ok(())
 }
 
-/// The seconds that `work` takes.
+/// Returns the seconds that `work` takes.
 pub(crate) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     work()?;
-    Ok(begun.elapsed().as_secs_f64())
+    Ok(started.elapsed().as_secs_f64())
 }

@@ -7,7 +7,7 @@ use integration::bench::{Client, Table, at_once, make};
 use integration::harness;
 
 use crate::cluster::{Cluster, seconds};
-use crate::numbers::in_turns;
+use crate::numbers::interleaved_medians;
 
 const CLIENTS: usize = 16;
 const ROUNDS: usize = 3;
@@ -15,17 +15,17 @@ const ROUNDS: usize = 3;
 const FEW: usize = 320;
 const MANY: u64 = 10_000;
 /// Duration of a create and a start. Faster than any engine that really runs containers.
-pub(crate) const ENGINE_TAKES: (Duration, Duration) =
+pub(crate) const ENGINE_LATENCY: (Duration, Duration) =
     (Duration::from_millis(5), Duration::from_millis(20));
 
 pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
-    cluster.set_create_and_start(ENGINE_TAKES);
+    cluster.set_create_and_start(ENGINE_LATENCY);
     let endpoints = [cluster.raw_endpoint(), &cluster.endpoint()?];
-    let mut asked = Vec::new();
-    let [raw, here] = in_turns(ROUNDS, |side| {
+    let mut requests = Vec::new();
+    let [raw, here] = interleaved_medians(ROUNDS, |side| {
         let before = cluster.fleet.by_route();
         let took = seconds(|| create_all(endpoints[side], FEW))?;
-        asked.extend((side == 1).then(|| cluster.fleet.by_route().since(&before).work()));
+        requests.extend((side == 1).then(|| cluster.fleet.by_route().since(&before).work()));
         remove_all(endpoints[side], FEW)?;
         Ok(FEW as f64 / took)
     })?;
@@ -38,8 +38,8 @@ pub(crate) fn rate(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         here / raw,
         0.333,
     );
-    // The regular reading of all lists falls into some rounds.
-    let each = asked.into_iter().min().unwrap_or_default() as f64 / FEW as f64;
+    // Some rounds include the periodic resync.
+    let each = requests.into_iter().min().unwrap_or_default() as f64 / FEW as f64;
     table.at_most("engine requests for each", "2", "", each, 4.05);
     Ok(())
 }
@@ -99,7 +99,7 @@ pub(crate) fn remove(client: &mut Client, name: &str) -> Result<()> {
     client.request("DELETE", &path, b"", 204).map(drop)
 }
 
-/// Does `work` for each number below `count`, shared among clients that work at the same time.
+/// Runs `work` for each number below `count`, distributed over concurrent clients.
 pub(crate) fn shared(
     endpoint: &str,
     clients: usize,

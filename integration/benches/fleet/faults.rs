@@ -12,7 +12,7 @@ use integration::fake_engine::Condition;
 use integration::{harness, wait};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, GRACE, PATIENCE, seconds, seldom};
+use crate::cluster::{Cluster, GRACE, TIMEOUT, poll_slowly, seconds};
 use crate::creates::{remove, shared};
 
 /// Number of containers that move when a node is lost.
@@ -45,7 +45,7 @@ pub(crate) fn losses(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Seconds from a fault until it is noticed, and until the node's containers run elsewhere.
+/// Returns the seconds from a fault until it is detected, and until the node's containers run elsewhere.
 fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
     let (endpoint, mut client) = (cluster.endpoint()?, cluster.client()?);
     let name = cluster
@@ -60,15 +60,15 @@ fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
     let mut node = || client.json::<Node>(&format!("{}/{name}", admin_api::NODES));
     // Right after a probe is the worst moment.
     let seen = node()?.last_seen;
-    wait::until_true("a probe", PATIENCE, || Ok(node()?.last_seen != seen))?;
-    let begun = Instant::now();
+    wait::until_true("a probe", TIMEOUT, || Ok(node()?.last_seen != seen))?;
+    let started = Instant::now();
     cluster.fleet.set(LOST, fault);
-    wait::until_true("the loss", PATIENCE, || {
+    wait::until_true("the loss", TIMEOUT, || {
         Ok(node()?.status.state == State::Down)
     })?;
-    let noticed = begun.elapsed().as_secs_f64();
+    let noticed = started.elapsed().as_secs_f64();
     (0..MOVED).try_for_each(|number| until_elsewhere(&mut client, number, name))?;
-    let moved = begun.elapsed().as_secs_f64();
+    let moved = started.elapsed().as_secs_f64();
     cluster.true_losses += cluster.managers.len();
     cluster.fleet.set(LOST, Condition::Well);
     cluster.until_all(State::Ready)?;
@@ -79,7 +79,7 @@ fn lose(cluster: &mut Cluster, fault: Condition) -> Result<[f64; 2]> {
 }
 
 fn until_elsewhere(client: &mut Client, number: usize, lost: &str) -> Result<()> {
-    wait::until_true("a container to run elsewhere", PATIENCE, || {
+    wait::until_true("a container to run elsewhere", TIMEOUT, || {
         let it: Value = client.json(&format!("/containers/moved-{number}/json"))?;
         Ok(it["State"]["Running"] == true && it["Node"]["Name"] != lost)
     })
@@ -109,7 +109,8 @@ pub(crate) fn leader(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Seconds until a survivor has created and started a container, and the number of new sessions with engines.
+/// Returns the seconds until a survivor has created and started a container, and the number of new sessions with
+/// engines.
 fn kill_leader(cluster: &mut Cluster) -> Result<(f64, u64)> {
     let leader = cluster.leader()?;
     let survivor = &cluster.managers[(leader + 1) % cluster.managers.len()];
@@ -130,16 +131,16 @@ fn kill_leader(cluster: &mut Cluster) -> Result<(f64, u64)> {
     Ok((took, sessions))
 }
 
-/// All engines go away and come back in the same moment, as after a fault of the managers' network.
+/// All engines disconnect and reconnect simultaneously, as after a network fault at the managers.
 pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let set_all = |to| (0..cluster.size.engines).for_each(|index| cluster.fleet.set(index, to));
     set_all(Condition::Gone);
     cluster.until_all(State::Down)?;
     let all = cluster.containers() * cluster.managers.len();
     let (inspects, mut most) = (cluster.fleet.inspects() + all as u64, 0.0_f64);
-    let (took, slowest) = while_asked(cluster.client()?, || {
+    let (took, slowest) = under_read_load(cluster.client()?, || {
         set_all(Condition::Well);
-        seconds(|| until_read_again(cluster, inspects, &mut most))
+        seconds(|| wait_for_resync(cluster, inspects, &mut most))
     })?;
     table.at_most("all engines come back: all counted (s)", "", "", took, 40.0);
     table.at_most("  most memory meanwhile (MB)", "", "", most, 350.0);
@@ -148,17 +149,17 @@ pub(crate) fn storm(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Waits until engines have answered so many inspects. Notes the most memory that a manager had.
-fn until_read_again(cluster: &Cluster, inspects: u64, most: &mut f64) -> Result<()> {
-    seldom("all inspects", || {
+/// Waits until the engines have served this many inspects, and records the peak memory of any manager.
+fn wait_for_resync(cluster: &Cluster, inspects: u64, most: &mut f64) -> Result<()> {
+    poll_slowly("all inspects", || {
         *most = most.max(cluster.megabytes()?);
         Ok(cluster.fleet.inspects() >= inspects)
     })?;
     cluster.until_all(State::Ready)
 }
 
-/// Does `work` while a client asks for short lists. Returns its result, and the seconds of the slowest list.
-pub(crate) fn while_asked<T>(
+/// Runs `work` while a client requests short lists. Returns its result and the slowest list's duration in seconds.
+pub(crate) fn under_read_load<T>(
     mut client: Client,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<(T, f64)> {

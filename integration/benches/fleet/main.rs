@@ -1,4 +1,4 @@
-//! Managers over up to a thousand simulated engines: the numbers to hold, heavy loads, and churn. See `docs/performance.md`.
+//! Managers over up to a thousand simulated engines: performance bounds, heavy loads, and churn. See `docs/benchmarks.md`.
 //!
 //! Arguments name the parts to run. Without any, all but `churn` run.
 //!
@@ -87,7 +87,7 @@ fn run(table: &mut Table, size: Size, parts: &[&(&str, bool, Part)]) -> Result<(
     Ok(())
 }
 
-/// The values of an environment variable, separated by commas.
+/// Returns the values of an environment variable, separated by commas.
 fn list<T: std::str::FromStr>(variable: &str, default: &str) -> Result<Vec<T>> {
     let text = std::env::var(variable).unwrap_or_else(|_| default.to_owned());
     let values = text.split(',').map(|one| one.parse().ok());

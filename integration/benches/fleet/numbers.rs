@@ -1,4 +1,4 @@
-//! A cluster at rest: its start, its memory and CPU, and look-ups.
+//! An idle cluster: startup, memory, CPU and lookups.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::cluster::{Cluster, MEGA, Start, seconds};
 
 /// Time until connections that only the start needed are closed.
 const SETTLE: Duration = Duration::from_secs(12);
-/// Time after its start from which a manager reads all lists again and again. That is part of being idle.
-const READS_AGAIN: Duration = Duration::from_secs(62);
+/// Time from startup until periodic resyncs begin, which are part of the idle load.
+const RESYNC_START: Duration = Duration::from_secs(62);
 /// Time over which the CPU is measured.
 const IDLE: Duration = Duration::from_secs(10);
 const LOOKUPS: usize = 500;
@@ -54,7 +54,7 @@ fn show_start(table: &mut Table, what: &str, start: Start) {
 
 pub(crate) fn idle(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     sleep(
-        READS_AGAIN
+        RESYNC_START
             .saturating_sub(cluster.since.elapsed())
             .max(SETTLE),
     );
@@ -83,10 +83,10 @@ pub(crate) fn memory(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Builds the path of a request from a container's id.
-type Ask = fn(&str) -> String;
+/// Builds the path of a request from a container's ID.
+type PathBuilder = fn(&str) -> String;
 
-const ASKS: [(&str, u16, Ask); 4] = [
+const LOOKUP_REQUESTS: [(&str, u16, PathBuilder); 4] = [
     ("inspect", 200, |id| format!("/containers/{id}/json")),
     ("inspect of what nobody has", 404, |id| {
         format!("/containers/no-{id}/json")
@@ -102,11 +102,11 @@ const ASKS: [(&str, u16, Ask); 4] = [
 pub(crate) fn lookups(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let mut clients = [Client::connect(cluster.raw_endpoint())?, cluster.client()?];
     let ids = [some_ids(&cluster.raw), some_ids(&cluster.fleet)];
-    for (what, status, ask) in ASKS {
+    for (what, status, call) in LOOKUP_REQUESTS {
         let mut paths = ids
             .each_ref()
-            .map(|ids| ids.iter().cycle().map(|id| ask(id)));
-        let [raw, here] = in_turns(LOOKUPS, |side| {
+            .map(|ids| ids.iter().cycle().map(|id| call(id)));
+        let [raw, here] = interleaved_medians(LOOKUPS, |side| {
             let path = paths[side].next().context("no container")?;
             seconds(|| clients[side].get(&path, status))
         })?;
@@ -118,7 +118,7 @@ pub(crate) fn lookups(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
             2.0,
         );
     }
-    let [raw, here] = in_turns(3, |side| {
+    let [raw, here] = interleaved_medians(3, |side| {
         seconds(|| clients[side].drain("/containers/json?all=1"))
     })?;
     table.at_most(
@@ -131,7 +131,7 @@ pub(crate) fn lookups(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Ten containers of each of the first ten engines. After the first look at an engine, its connection is open.
+/// Returns ten containers from each of the first ten engines. An engine's connection stays open after the first lookup.
 fn some_ids(fleet: &Fleet) -> Vec<String> {
     let engines = fleet.engines().iter().take(10);
     engines
@@ -139,8 +139,8 @@ fn some_ids(fleet: &Fleet) -> Vec<String> {
         .collect()
 }
 
-/// The medians of a measurement at the raw engine (side 0) and at the cluster (side 1).
-pub(crate) fn in_turns(
+/// Returns the medians of a measurement at the raw engine (side 0) and at the cluster (side 1).
+pub(crate) fn interleaved_medians(
     rounds: usize,
     measure: impl FnMut(usize) -> Result<f64>,
 ) -> Result<[f64; 2]> {

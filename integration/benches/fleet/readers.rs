@@ -5,8 +5,8 @@ use integration::bench::{Client, Table, time};
 use integration::client::Docker;
 use integration::fake_engine::Fleet;
 
-use crate::cluster::{Cluster, PATIENCE, seconds};
-use crate::numbers::in_turns;
+use crate::cluster::{Cluster, TIMEOUT, seconds};
+use crate::numbers::interleaved_medians;
 
 const CONNECTIONS: usize = 4096;
 /// The containers that `docker stats` shows, and the samples of each that are waited for.
@@ -18,7 +18,7 @@ pub(crate) fn connections(table: &mut Table, cluster: &mut Cluster) -> Result<()
     let endpoints = [cluster.raw_endpoint(), &cluster.endpoint()?];
     let ids = [&cluster.raw, &cluster.fleet].map(|fleet| spread_ids(fleet, WATCHED));
     let (before, mut most) = (cluster.megabytes()?, 0.0_f64);
-    let [raw, here] = in_turns(1, |side| {
+    let [raw, here] = interleaved_medians(1, |side| {
         let mut clients = connected(endpoints[side], CONNECTIONS)?;
         let took = seconds(|| inspect_at_once(&mut clients, &ids[side]))?;
         most = most.max(cluster.megabytes()?);
@@ -39,7 +39,7 @@ pub(crate) fn connections(table: &mut Table, cluster: &mut Cluster) -> Result<()
 /// Opens connections. Each has been accepted before the next one is opened, so that none waits in a full backlog.
 fn connected(endpoint: &str, count: usize) -> Result<Vec<Client>> {
     let one = |_| {
-        let mut client = Client::one_of_many(endpoint)?;
+        let mut client = Client::connect_lightweight(endpoint)?;
         client.get("/_ping", 200)?;
         Ok(client)
     };
@@ -55,14 +55,14 @@ fn inspect_at_once(clients: &mut [Client], ids: &[String]) -> Result<()> {
     for (client, path) in clients.iter_mut().zip(paths()) {
         client.begin("GET", &path, b"")?;
     }
-    let mut asked = clients.iter_mut().zip(paths());
-    asked.try_for_each(|(client, path)| client.finish("GET", &path, 200).map(drop))
+    let mut requests = clients.iter_mut().zip(paths());
+    requests.try_for_each(|(client, path)| client.finish("GET", &path, 200).map(drop))
 }
 
 pub(crate) fn stats(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let endpoints = [cluster.raw_endpoint(), &cluster.endpoint()?];
     let ids = [&cluster.raw, &cluster.fleet].map(|fleet| spread_ids(fleet, WATCHED));
-    let [raw, here] = in_turns(1, |side| stock_stats(endpoints[side], &ids[side]))?;
+    let [raw, here] = interleaved_medians(1, |side| stock_stats(endpoints[side], &ids[side]))?;
     let what = format!("docker stats --no-stream of {} (ratio)", ids[1].len());
     table.at_most(&what, &time(raw), &time(here), here / raw, 2.0);
     let share = follow_stats(cluster, &ids[1])?;
@@ -75,11 +75,11 @@ pub(crate) fn stats(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Seconds until the stock CLI has shown these containers once.
+/// Returns the seconds until the stock CLI has shown these containers once.
 fn stock_stats(endpoint: &str, ids: &[String]) -> Result<f64> {
     let words = ["stats", "--no-stream", "--format", "{{.PIDs}}"].into_iter();
     let words: Vec<_> = words.chain(ids.iter().map(String::as_str)).collect();
-    let output = Docker::new(endpoint)?.patience(PATIENCE).run(&words)?;
+    let output = Docker::new(endpoint)?.timeout(TIMEOUT).run(&words)?;
     let took = output.took.as_secs_f64();
     let shown = output.ok()?.lines().filter(|line| *line == "1").count();
     ensure!(
@@ -89,10 +89,11 @@ fn stock_stats(endpoint: &str, ids: &[String]) -> Result<f64> {
     Ok(took)
 }
 
-/// The leader's share of a core while it passes on a stream for each container.
+/// Returns the leader's CPU use, in cores, while it proxies one stream per container.
 fn follow_stats(cluster: &Cluster, ids: &[String]) -> Result<f64> {
     let endpoint = cluster.endpoint()?;
-    let follow = |id| Client::one_of_many(&endpoint)?.follow(&format!("/containers/{id}/stats"));
+    let follow =
+        |id| Client::connect_lightweight(&endpoint)?.follow(&format!("/containers/{id}/stats"));
     let mut streams = ids.iter().map(follow).collect::<Result<Vec<_>>>()?;
     let mut sample = || streams.iter_mut().try_for_each(|one| one.line().map(drop));
     sample()?;

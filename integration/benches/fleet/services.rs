@@ -1,4 +1,4 @@
-//! A rolling update of a large service, a service that is too large, and a network that crosses many hosts.
+//! A rolling update of a large service, an oversized service, and an overlay network with many hosts.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use integration::fake_engine::Engine;
 use integration::wait;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, PATIENCE, seconds, seldom};
-use crate::creates::{ENGINE_TAKES, remove, shared};
-use crate::faults::while_asked;
+use crate::cluster::{Cluster, TIMEOUT, poll_slowly, seconds};
+use crate::creates::{ENGINE_LATENCY, remove, shared};
+use crate::faults::under_read_load;
 
 const TASKS: usize = 1000;
 /// Number of tasks that are replaced at once.
@@ -23,7 +23,7 @@ const PEERS: usize = 100;
 
 pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let mut client = cluster.client()?;
-    cluster.set_create_and_start(ENGINE_TAKES);
+    cluster.set_create_and_start(ENGINE_LATENCY);
     let started = seconds(|| create(&mut client, TASKS))?;
     table.row(
         &format!("a service of {TASKS} tasks runs (s)"),
@@ -31,7 +31,7 @@ pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
         "",
         &format!("{started:.2}"),
     );
-    let raw = by_hand(cluster.raw_endpoint())?;
+    let raw = manual(cluster.raw_endpoint())?;
     let before = cluster.usage()?.cpu_seconds;
     let here = seconds(|| roll(&mut client, TASKS))?;
     let cpu = (cluster.usage()?.cpu_seconds - before) / TASKS as f64;
@@ -52,31 +52,31 @@ pub(crate) fn update(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Somebody asks for the largest service that is taken, and regrets it. Other clients must be served meanwhile.
+/// A user requests the largest allowed service, then cancels it. Other clients must be served meanwhile.
 pub(crate) fn huge(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let mut client = cluster.client()?;
     let before = cluster.containers();
     let spec = spec(HUGE, 0).replace("web", "huge");
-    let ((made, slowest_run), slowest_list) = while_asked(cluster.client()?, || {
+    let ((created, slowest_run), slowest_list) = under_read_load(cluster.client()?, || {
         ask_for(&mut client, &spec)?;
-        let begun = Instant::now();
-        let growing = slowest_run(&mut client, || begun.elapsed() > REGRETTED_AFTER)?;
-        let made = cluster.containers() - before;
+        let started = Instant::now();
+        let growing = slowest_run(&mut client, || started.elapsed() > REGRETTED_AFTER)?;
+        let created = cluster.containers() - before;
         client.request("DELETE", "/services/huge", b"", 200)?;
         let going = slowest_run(&mut client, || cluster.containers() == before)?;
-        Ok((made, growing.max(going)))
+        Ok((created, growing.max(going)))
     })?;
     let what = format!("a service of {HUGE}: made in {REGRETTED_AFTER:?}");
-    table.row(&what, "", "", &made.to_string());
+    table.row(&what, "", "", &created.to_string());
     table.at_most("  slowest list meanwhile (s)", "", "", slowest_list, 5.0);
     table.at_most("  slowest create + start (s)", "", "", slowest_run, 5.0);
     Ok(())
 }
 
-/// Runs one container after the other until it is enough. Returns the seconds of the slowest.
+/// Runs containers sequentially until `is_enough` returns true. Returns the slowest run in seconds.
 fn slowest_run(client: &mut Client, is_enough: impl Fn() -> bool) -> Result<f64> {
     let mut slowest = 0.0_f64;
-    seldom("the service", || {
+    poll_slowly("the service", || {
         slowest = slowest.max(seconds(|| make(client, "beside", None))?);
         remove(client, "beside")?;
         Ok(is_enough())
@@ -84,8 +84,8 @@ fn slowest_run(client: &mut Client, is_enough: impl Fn() -> bool) -> Result<f64>
     Ok(slowest)
 }
 
-/// Seconds that one engine needs to replace as many containers.
-fn by_hand(endpoint: &str) -> Result<f64> {
+/// Returns the seconds that one engine needs to replace as many containers.
+fn manual(endpoint: &str) -> Result<f64> {
     let name = |number| format!("task-{number}");
     shared(endpoint, 100, TASKS, |client, number| {
         make(client, &name(number), None).map(drop)
@@ -120,19 +120,19 @@ fn ask_for(client: &mut Client, spec: &str) -> Result<()> {
 /// Creates the service and waits until all its tasks run.
 pub(crate) fn create(client: &mut Client, tasks: usize) -> Result<()> {
     ask_for(client, &spec(tasks, 0))?;
-    seldom("all tasks to run", || {
+    poll_slowly("all tasks to run", || {
         let all: Value = client.json("/services?status=true")?;
         Ok(all[0]["ServiceStatus"]["RunningTasks"] == tasks)
     })
 }
 
-/// Has all tasks of the service replaced, and waits for that.
+/// Replaces all tasks of the service and waits for the update to finish.
 pub(crate) fn roll(client: &mut Client, tasks: usize) -> Result<()> {
     let before: Value = client.json("/services/web")?;
     let version = before["Version"]["Index"].as_u64().context("no version")?;
     let path = format!("/services/web/update?version={version}");
     client.request("POST", &path, spec(tasks, version).as_bytes(), 200)?;
-    wait::until_true("the end of the update", PATIENCE, || {
+    wait::until_true("the end of the update", TIMEOUT, || {
         let status = &client.json::<Value>("/services/web")?["UpdateStatus"];
         Ok(status["State"] == "completed" && *status != before["UpdateStatus"])
     })
@@ -144,7 +144,7 @@ pub(crate) fn network(table: &mut Table, cluster: &mut Cluster) -> Result<()> {
     let network = br#"{"Name":"wide","Driver":"overlay"}"#;
     client.request("POST", "/networks/create", network, 201)?;
     let all_know = |name: &str| {
-        wait::until_true("switches that know", PATIENCE, || {
+        wait::until_true("switches that know", TIMEOUT, || {
             Ok(peers.iter().all(|one| knows(one, name)))
         })
     };
@@ -178,12 +178,12 @@ fn join(client: &mut Client, name: &str, engine: &Engine) -> Result<()> {
     client.request("POST", &path, b"", 204).map(drop)
 }
 
-/// Returns true if the engine's switch has been told this name.
+/// Returns true if the engine's switch is configured with this name.
 fn knows(engine: &Engine, name: &str) -> bool {
     let switch = engine
         .containers()
         .into_iter()
         .find_map(|one| one.configuration);
-    let mut members = switch.into_iter().flat_map(|told| told.members);
+    let mut members = switch.into_iter().flat_map(|config| config.members);
     members.any(|member| member.names.iter().any(|one| one == name))
 }

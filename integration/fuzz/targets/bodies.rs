@@ -39,7 +39,7 @@ pub(crate) fn check(input: &[u8]) {
     }
 }
 
-/// What is passed on to an engine must still be JSON.
+/// The body forwarded to an engine must still be valid JSON.
 fn check_container(bytes: &[u8]) {
     let Ok(mut body) = Body::parse(bytes) else {
         return;

@@ -1,4 +1,4 @@
-//! The commands of the log. Every manager applies each of them, so one that panics would stop the whole cluster for good.
+//! Raft log commands. Every manager applies each one, so a panic would stop the whole cluster permanently.
 
 #![cfg_attr(not(test), no_main)]
 
@@ -8,14 +8,14 @@ use raft_store::Machine;
 #[cfg(not(test))]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
 
-/// The input has a command in each line. A manager must be able to start again from the state that they leave.
+/// The input has one command per line. A manager must be able to restart from the resulting state.
 pub(crate) fn check(input: &[u8]) {
     let mut cluster = Cluster::new();
     let lines = input.split(|byte| *byte == b'\n');
     let envelopes = lines.filter_map(|line| Envelope::decode(line).ok());
     // A command of a newer version stops a manager on purpose.
     for envelope in envelopes.filter(|it| it.body.feature_level() <= FEATURE_LEVEL) {
-        // As the leader writes it.
+        // Apply the leader's encoding of the command.
         Machine::apply(&mut cluster, 1, &envelope.encode());
     }
     let (snapshot, mut restored) = (Cluster::snapshot(&cluster), Cluster::new());

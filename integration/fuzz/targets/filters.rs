@@ -1,4 +1,4 @@
-//! Filters of lists and events, and the other small languages in which clients choose something.
+//! List and event filters, and the other selector syntaxes that clients send.
 
 #![cfg_attr(not(test), no_main)]
 

@@ -1,4 +1,4 @@
-//! The frames that managers send each other, up to raft itself, which panics by design on what no member would send.
+//! Frames between managers, up to raft itself, which deliberately panics on messages that no member would send.
 
 #![cfg_attr(not(test), no_main)]
 
@@ -10,7 +10,7 @@ use raft_store::{Compaction, Core, FRAME_BYTES, Input, MemberId, Message, Stored
 #[cfg(not(test))]
 libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
 
-/// The input is what arrives on one connection.
+/// The input is the byte stream of one connection.
 pub(crate) fn check(mut input: &[u8]) {
     let mut core = None;
     while let Some(Ok(Some(message))) = Message::read(&mut input, FRAME_BYTES).now_or_never() {

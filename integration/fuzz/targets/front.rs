@@ -12,12 +12,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| check(input));
 
 /// Number of inputs that share one manager. Starting it costs as much as dozens of inputs.
 const INPUTS: usize = 100;
-/// Stands for the true length of the body, which a fuzzer would never get right.
+/// A placeholder for the actual body length, which a fuzzer would never get right.
 const ANY_LENGTH: &str = "Content-Length: *\r\n\r\n";
 
 static RUNNING: Mutex<Option<(Exposed, Runtime, usize)>> = Mutex::new(None);
 
-/// No task panics, and the manager answers the next client.
+/// No task panics, and the manager serves the next client.
 pub(crate) fn check(input: &[u8]) {
     let mut running = RUNNING.lock().expect("no input has failed before");
     running.take_if(|(.., inputs)| *inputs == INPUTS);

@@ -19,7 +19,7 @@ const NETWORK: &str = r#"{"format":1,"revision":1,"network":"shop","block":"10.0
 static NAMES: LazyLock<Names> =
     LazyLock::new(|| Names::new(&serde_json::from_str(NETWORK).expect("a configuration")));
 
-/// A reply fits into a packet, has the query's id, and is not replied to again.
+/// A reply fits into a packet, has the query's ID, and is not replied to again.
 pub(crate) fn check(packet: &[u8]) {
     let client = Ipv4Addr::new(10, 0, 0, 2);
     let decide = |packet| dns::decide(&NAMES, packet, client, Transport::Udp, &mut 1);

@@ -36,7 +36,7 @@ fn method_of(letter: u8) -> Method {
     }
 }
 
-/// An engine that gets the query from us must read what the client has sent.
+/// A forwarded query must parse to the same values that the client sent.
 fn check_query(raw: &str) {
     let query = Query::parse_lossy(raw);
     let passed_on = Query::parse(&query.encode()).expect("our own query");

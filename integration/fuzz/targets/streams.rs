@@ -26,7 +26,7 @@ pub(crate) fn check(input: &[u8]) {
     }
 }
 
-/// The bytes of all frames up to the first bad one. They must not depend on the size of the parts.
+/// Returns the bytes of all frames up to the first bad one. They must not depend on the size of the parts.
 fn output(bytes: &[u8], size: usize) -> Vec<(Stream, u8)> {
     let (mut decoder, mut output) = (Decoder::default(), Vec::with_capacity(bytes.len()));
     for mut part in bytes.chunks(size) {
@@ -68,7 +68,7 @@ fn check_log_line(line: &[u8]) {
     assert!(!output(&written, usize::MAX).is_empty());
 }
 
-/// Two nodes send the lines in turns.
+/// Two nodes send the lines alternately.
 fn check_progress(bytes: &[u8], size: usize) {
     let mut merger = Merger::pull(["alpha", "beta"].map(str::to_owned), 2);
     let (mut lines, mut node) = (Lines::default(), 0);

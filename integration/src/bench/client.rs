@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-/// Time limit for an answer.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Size of one read in bytes.
 const BUFFER: usize = 256 << 10;
 
@@ -42,8 +42,8 @@ impl Client {
         Self::with_buffer(endpoint, BUFFER)
     }
 
-    /// Connects as one of thousands of clients, with a small buffer.
-    pub fn one_of_many(endpoint: &str) -> Result<Self> {
+    /// Connects with a small buffer, for benchmarks with thousands of clients.
+    pub fn connect_lightweight(endpoint: &str) -> Result<Self> {
         Self::with_buffer(endpoint, 4 << 10)
     }
 
@@ -51,7 +51,7 @@ impl Client {
         let stream: Box<dyn Duplex> = if let Some(path) = endpoint.strip_prefix("unix://") {
             let stream = UnixStream::connect(path)
                 .with_context(|| format!("cannot connect to {endpoint}"))?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             Box::new(stream)
         } else {
             let address = endpoint
@@ -60,7 +60,7 @@ impl Client {
             let stream = TcpStream::connect(address)
                 .with_context(|| format!("cannot connect to {endpoint}"))?;
             stream.set_nodelay(true)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             Box::new(stream)
         };
         Ok(Self {
@@ -70,17 +70,17 @@ impl Client {
         })
     }
 
-    /// Sends `GET path` and reads the whole answer. Fails on any status other than `expected`.
+    /// Sends `GET path` and reads the whole response. Fails on any status other than `expected`.
     pub fn get(&mut self, path: &str, expected: u16) -> Result<&[u8]> {
         self.request("GET", path, b"", expected)
     }
 
-    /// Sends `GET path` and decodes the answer.
+    /// Sends `GET path` and decodes the response.
     pub fn json<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<T> {
         serde_json::from_slice(self.get(path, 200)?).with_context(|| format!("GET {path}"))
     }
 
-    /// Sends a request with a JSON body (none if empty) and reads the whole answer.
+    /// Sends a request with a JSON body (none if empty) and reads the whole response.
     pub fn request(
         &mut self,
         method: &str,
@@ -92,7 +92,7 @@ impl Client {
         self.finish(method, path, expected)
     }
 
-    /// Sends a request without waiting for its answer.
+    /// Sends a request without waiting for its response.
     pub fn begin(&mut self, method: &str, path: &str, body: &[u8]) -> Result<()> {
         let kind = if body.is_empty() {
             String::new()
@@ -108,7 +108,7 @@ impl Client {
         self.send(&message)
     }
 
-    /// Reads the whole answer to the request that was begun.
+    /// Reads the full response to the request sent by [`Self::begin`].
     pub fn finish(&mut self, method: &str, path: &str, expected: u16) -> Result<&[u8]> {
         let (status, length) = self.head(method)?;
         let mut body = std::mem::take(&mut self.body);
@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Hijacks the connection with `POST path` and counts the bytes until its end.
-    pub fn take_over(mut self, path: &str) -> Result<u64> {
+    pub fn hijack(mut self, path: &str) -> Result<u64> {
         let request = format!(
             "POST {path} HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
         );
@@ -158,10 +158,10 @@ impl Client {
         );
         self.send(head.as_bytes())?;
         let mut message = Vec::new();
-        while let Some(piece) = next() {
+        while let Some(chunk) = next() {
             message.clear();
-            message.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());
-            message.extend_from_slice(piece);
+            message.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
+            message.extend_from_slice(chunk);
             message.extend_from_slice(b"\r\n");
             self.send(&message)?;
         }
@@ -253,7 +253,7 @@ impl Client {
         }
     }
 
-    /// The size of the next chunk; `None` after the last one.
+    /// Returns the size of the next chunk; `None` after the last one.
     fn chunk_size(&mut self) -> Result<Option<u64>> {
         let line = self.read_line()?;
         let size = u64::from_str_radix(std::str::from_utf8(line)?, 16).context("no chunk size")?;
@@ -287,7 +287,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The next line, without its line feed.
+    /// Returns the next line, without its line feed.
     pub fn line(&mut self) -> Result<Vec<u8>> {
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {

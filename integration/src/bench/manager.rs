@@ -10,8 +10,8 @@ use crate::fake_engine::{Fleet, Spec};
 use crate::flotilla::Flotilla;
 use crate::wait;
 
-/// Time limit until the manager has read all containers.
-const READY: Duration = Duration::from_secs(300);
+/// Maximum time until the manager has read all containers.
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The unit of CPU times in `/proc`. Linux fixes it for user space.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -29,7 +29,7 @@ pub struct Usage {
 /// Fake engines with a manager.
 #[derive(Debug)]
 pub struct Managed {
-    /// The manager; it ends before its engines.
+    /// Declared first so that it is dropped before its engines.
     pub manager: Flotilla,
     /// The engines.
     pub fleet: Fleet,
@@ -41,19 +41,19 @@ impl Managed {
         Self::with(spec, &[])
     }
 
-    /// Like [`Self::start`], with further arguments for the manager.
+    /// Like [`Self::start`], with additional arguments for the manager.
     pub fn with(spec: &Spec, arguments: &[&str]) -> Result<Self> {
         let fleet = Fleet::start(spec)?;
         let engines = fleet.members();
-        // On a busy machine engines must not seem lost.
+        // A long node timeout keeps a busy machine from marking engines as down.
         let calm = ["--log", "warn", "--node-timeout", "60s"];
         let mut manager = Flotilla::prepared(&engines, &[&calm, arguments].concat())?;
-        manager.allow(READY);
+        manager.allow(READY_TIMEOUT);
         manager.start_again()?;
         let managed = Self { manager, fleet };
         let all = (spec.engines * spec.containers) as u64;
         let mut client = managed.client()?;
-        wait::until_true("a manager that knows its containers", READY, || {
+        wait::until_true("a manager that knows its containers", READY_TIMEOUT, || {
             let info: serde_json::Value = serde_json::from_slice(client.get("/info", 200)?)?;
             let listed = info["Containers"].as_u64() == Some(all);
             Ok(listed && managed.fleet.inspects() >= all)
@@ -65,25 +65,25 @@ impl Managed {
         Ok(managed)
     }
 
-    /// A new connection to the manager.
+    /// Returns a new connection to the manager.
     pub fn client(&self) -> Result<Client> {
         Client::connect(&self.manager.unix())
     }
 
-    /// A new connection to the first engine.
+    /// Returns a new connection to the first engine.
     pub fn direct(&self) -> Result<Client> {
         let endpoint = self.fleet.endpoints().first().context("no engine")?;
         Client::connect(endpoint)
     }
 
-    /// The resources that the manager uses now.
+    /// Returns the resources that the manager uses now.
     pub fn usage(&self) -> Result<Usage> {
         Usage::of(self.manager.pid().context("the manager does not run")?)
     }
 }
 
 impl Usage {
-    /// The resources that this process uses now.
+    /// Returns the resources that this process uses now.
     pub fn of(pid: u32) -> Result<Self> {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;

@@ -1,6 +1,6 @@
-//! `cargo demo`: three throw-away engines, a manager over them, and a short tour with the stock Docker CLI.
+//! `cargo demo`: three temporary engines, a manager, and a short tour with the stock Docker CLI.
 //!
-//! `cargo demo --managers 3` has several managers, and kills the one that leads.
+//! `cargo demo --managers 3` starts several managers and kills the leader.
 
 #![expect(
     clippy::print_stdout,
@@ -25,18 +25,17 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
-    /// End after the tour instead of staying up.
+    /// Exit after the tour instead of staying up.
     #[arg(long)]
     once: bool,
 
-    /// The number of managers. With more than one, the tour is about the loss of the one that leads
+    /// Number of managers. With more than one, the tour shows a leader failover
     #[arg(long, default_value = "1", value_parser = ["1", "3", "5"])]
     managers: String,
 }
 
-/// Time limit until a lost host is noticed and its work runs elsewhere. Normally it takes five seconds; a busy machine needs
-/// more.
-const NOTICED: Duration = Duration::from_secs(60);
+/// Timeout for detecting a lost host and rescheduling its containers, which takes five seconds on an idle machine.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     // The alias adds a `--`, and many users type another one.
@@ -76,43 +75,43 @@ fn run(arguments: &Arguments) -> Result<()> {
             host.version()?
         );
     }
-    let until_told = || {
+    let wait_for_signal = || {
         if !arguments.once {
-            runtime.block_on(until_told(interrupt, terminate));
+            runtime.block_on(wait_for_signal(interrupt, terminate));
             println!("\nEnding the demo.");
         }
     };
     let toured = match managers {
-        1 => with_one_manager(&lab, until_told, arguments.once),
-        _ => with_several_managers(&lab, managers, until_told, arguments.once),
+        1 => with_one_manager(&lab, wait_for_signal, arguments.once),
+        _ => with_several_managers(&lab, managers, wait_for_signal, arguments.once),
     };
     lab.end()?;
     toured
 }
 
-fn with_one_manager(lab: &Lab, until_told: impl FnOnce(), once: bool) -> Result<()> {
+fn with_one_manager(lab: &Lab, wait_for_signal: impl FnOnce(), once: bool) -> Result<()> {
     println!("Starting a manager that pools them …");
     let mut flotilla = Pool::over(lab)?.manager;
     tour(lab, &flotilla)?;
     if !once {
         stay(&flotilla.tcp())?;
     }
-    until_told();
+    wait_for_signal();
     flotilla.stop()
 }
 
 fn with_several_managers(
     lab: &Lab,
     count: usize,
-    until_told: impl FnOnce(),
+    wait_for_signal: impl FnOnce(),
     once: bool,
 ) -> Result<()> {
     println!("Starting {count} managers that pool them, one on each host …");
     let mut managers = Managers::start(lab, count)?;
     heading("Any manager answers, and one leads");
     let leader = managers.leader()?;
-    let asked = (leader + 1) % count;
-    manager_table(&managers, asked)?;
+    let target = (leader + 1) % count;
+    manager_table(&managers, target)?;
     heading("The one that leads is killed in the midst of work at another one");
     let runs = 8;
     for number in 1..=runs {
@@ -123,26 +122,26 @@ fn with_several_managers(
         let text = format!("container {number} of {runs}");
         let words = ["run", "--rm", "busybox", "echo", &text];
         println!("$ docker {}", typed(&words));
-        let output = managers.docker(asked).run(&words)?;
+        let output = managers.docker(target).run(&words)?;
         let took = output.took.as_secs_f64();
         println!("{}  ({took:.1} s)", output.ok()?);
     }
     managers.leader()?;
-    manager_table(&managers, asked)?;
+    manager_table(&managers, target)?;
     println!("(it is started again)");
     managers.revive(leader)?;
     managers.until_settled()?;
     manager_table(&managers, leader)?;
     if !once {
-        stay(&managers.unix(asked))?;
+        stay(&managers.unix(target))?;
     }
-    until_told();
+    wait_for_signal();
     managers.stop_all()
 }
 
-fn manager_table(managers: &Managers<'_>, asked: usize) -> Result<()> {
+fn manager_table(managers: &Managers<'_>, target: usize) -> Result<()> {
     println!("$ flotilla manager ls");
-    println!("{}", managers.flotilla(asked, "manager ls")?.ok()?);
+    println!("{}", managers.flotilla(target, "manager ls")?.ok()?);
     Ok(())
 }
 
@@ -207,7 +206,7 @@ fn tour(lab: &Lab, flotilla: &Flotilla) -> Result<()> {
 
 fn host_dies(lab: &Lab, docker: &Docker, table: &str) -> Result<()> {
     heading("A host dies, and its web server answers again at the same address");
-    // Another program on this machine may have any fixed port.
+    // Any fixed port might already be in use on this machine.
     let port = TcpListener::bind("[::]:0")?.local_addr()?.port();
     let published = format!("{port}:80");
     let serve = "hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp";
@@ -230,11 +229,11 @@ fn host_dies(lab: &Lab, docker: &Docker, table: &str) -> Result<()> {
             serve,
         ],
     )?;
-    let answers = || {
-        let page = http::get(&format!("tcp://127.0.0.1:{port}"), "/", NOTICED);
+    let responses = || {
+        let page = http::get(&format!("tcp://127.0.0.1:{port}"), "/", DETECTION_TIMEOUT);
         Ok(page.is_ok_and(|page| page.text().trim() == "web"))
     };
-    wait::until_true("the web server", NOTICED, answers)?;
+    wait::until_true("the web server", DETECTION_TIMEOUT, responses)?;
     let node = docker
         .run(&["inspect", "-f", "{{.Node.Name}}", "web"])?
         .ok()?;
@@ -242,17 +241,17 @@ fn host_dies(lab: &Lab, docker: &Docker, table: &str) -> Result<()> {
     let lost = lost.with_context(|| format!("no host {node}"))?;
     println!("$ curl localhost:{port}\nweb\n({node} loses its power)");
     lost.power_off()?;
-    wait::until_true("the web server elsewhere", NOTICED, || {
+    wait::until_true("the web server elsewhere", DETECTION_TIMEOUT, || {
         let there = docker
             .run(&["ps", "--filter", "name=web", "--format", table])?
             .ok()?;
-        Ok(there.contains("Up ") && !there.contains(&node) && answers()?)
+        Ok(there.contains("Up ") && !there.contains(&node) && responses()?)
     })?;
     println!("$ curl localhost:{port}\nweb");
     shown(docker, &["ps", "-a", "--format", table])?;
     println!("({node} is switched on again)");
     lost.power_on()?;
-    wait::until_true("the host in the list again", NOTICED, || {
+    wait::until_true("the host in the list again", DETECTION_TIMEOUT, || {
         Ok(!docker.run(&["ps", "-a"])?.ok()?.contains("Host Down"))
     })?;
     shown(docker, &["ps", "-a", "--format", table]).map(drop)
@@ -285,15 +284,15 @@ fn node_table(docker: &Docker) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command that must be refused, and prints the refusal.
+/// Runs a command that must be refused, and prints the error.
 fn refused(docker: &Docker, arguments: &[&str]) -> Result<()> {
     println!("$ docker {}", typed(arguments));
-    let refusal = docker.run(arguments)?.refusal()?;
-    println!("{}", refusal.lines().next().unwrap_or_default());
+    let error_text = docker.run(arguments)?.error_text()?;
+    println!("{}", error_text.lines().next().unwrap_or_default());
     Ok(())
 }
 
-/// The arguments as a user would type them.
+/// Returns the arguments as a user would type them.
 fn typed(arguments: &[&str]) -> String {
     let quoted = |argument: &&str| match argument.contains([' ', '{', '\t']) {
         true => format!("'{}'", argument.replace('\t', "\\t")),
@@ -315,7 +314,7 @@ fn stay(endpoint: &str) -> Result<()> {
     Ok(())
 }
 
-async fn until_told(mut interrupt: Signal, mut terminate: Signal) {
+async fn wait_for_signal(mut interrupt: Signal, mut terminate: Signal) {
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}

@@ -23,24 +23,24 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Task {
-    /// Start hosts, show their endpoints, and end them at Ctrl-C.
+    /// Start hosts, print their endpoints, and stop them on Ctrl-C.
     Up {
         /// Number of hosts with the current engine.
         #[arg(long, default_value_t = 3)]
         hosts: usize,
-        /// Number of further hosts with the old engine (20.10).
+        /// Number of additional hosts with the old engine (20.10).
         #[arg(long, default_value_t = 0)]
         old: usize,
-        /// Number of further hosts with the current engine and containerd's image store.
+        /// Number of additional hosts with the current engine and containerd's image store.
         #[arg(long, default_value_t = 0)]
         containerd: usize,
-        /// Number of further hosts with the current engine and TLS.
+        /// Number of additional hosts with the current engine and TLS.
         #[arg(long, default_value_t = 0)]
         tls: usize,
-        /// Number of further hosts with the current engine and sshd.
+        /// Number of additional hosts with the current engine and sshd.
         #[arg(long, default_value_t = 0)]
         ssh: usize,
-        /// Keep logs and data in the lab folder, under `kept`.
+        /// Keep logs and data in the lab directory, under `kept`.
         #[arg(long)]
         keep: bool,
     },
@@ -148,7 +148,7 @@ fn up(spec: &Spec) -> Result<()> {
         }
     }
     println!("\nname server: {}", lab.name_server().address());
-    println!("logs and data: {}", lab.folder().display());
+    println!("logs and data: {}", lab.dir().display());
     if let Some(host) = lab.hosts().first() {
         let programs = install::clients()?.program("docker")?;
         println!(

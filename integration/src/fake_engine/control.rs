@@ -18,15 +18,15 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::Condition;
-use super::serve::{Behind, Shared};
+use super::serve::{ServedEngine, Shared};
 
 struct Control {
-    engines: Vec<Arc<Behind>>,
+    engines: Vec<Arc<ServedEngine>>,
     shared: Arc<Shared>,
 }
 
 /// Listens on loopback for as long as the runtime lives. Returns the URL.
-pub(super) async fn open(engines: Vec<Arc<Behind>>, shared: Arc<Shared>) -> Result<String> {
+pub(super) async fn open(engines: Vec<Arc<ServedEngine>>, shared: Arc<Shared>) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}", listener.local_addr()?);
     let control = Arc::new(Control { engines, shared });
@@ -45,7 +45,7 @@ impl Control {
             async { Ok::<_, Infallible>(reply) }
         });
         let serving = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-        // A broken connection is noticed at the other end.
+        // A broken connection is detected at the other end.
         drop(serving.await);
     }
 
@@ -69,8 +69,8 @@ impl Control {
 
     fn set(&self, name: &str, condition: Condition) -> Response<Said> {
         let mut reply = error(404, &format!("no such engine: {name}"));
-        let is_meant = |one: &&Arc<Behind>| name == "all" || one.engine.name() == name;
-        for one in self.engines.iter().filter(is_meant) {
+        let is_target = |one: &&Arc<ServedEngine>| name == "all" || one.engine.name() == name;
+        for one in self.engines.iter().filter(is_target) {
             one.condition.send_replace(condition);
             reply = Response::new(Said::Whole(Bytes::new()));
         }
@@ -88,7 +88,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(30);
 
     #[test]
-    fn an_engine_fails_and_recovers_as_it_is_told() {
+    fn the_control_port_injects_and_clears_faults() {
         let spec = Spec {
             transport: Transport::Tcp,
             ..Spec::sized(2, 0)

@@ -23,7 +23,7 @@ const CHUNK: usize = 32 << 10;
 /// The header of a frame of a multiplexed stream.
 const HEADER: usize = 8;
 
-/// A chunk of a stream: a complete frame of standard output.
+/// Returns a chunk of a stream: a complete frame of standard output.
 pub(super) fn chunk() -> Bytes {
     let mut chunk = BytesMut::with_capacity(CHUNK);
     chunk.put_slice(&[1, 0, 0, 0]);
@@ -50,7 +50,7 @@ impl Meter {
         }
     }
 
-    /// The time for the next chunk; `None` after the last one.
+    /// Returns when the next chunk is due, or `None` after the last one.
     pub(super) fn next(&mut self) -> Option<Instant> {
         if self.sent >= self.pace.bytes {
             return None;

@@ -1,4 +1,4 @@
-//! A pull by a fake engine: some lines of progress, and a count of the pulls at the same time.
+//! A fake image pull, which emits progress lines and counts concurrent pulls.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,18 +13,18 @@ use hyper::body::{Body, Frame};
 use tokio::time::{Sleep, sleep};
 
 /// Time per line, long enough that simultaneous pulls overlap.
-const A_LINE: Duration = Duration::from_millis(100);
+const LINE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pulls of all engines.
 #[derive(Debug, Default)]
 pub(super) struct Pulls {
-    under_way: AtomicU64,
+    in_progress: AtomicU64,
     most: AtomicU64,
     all: AtomicU64,
 }
 
 impl Pulls {
-    /// Total number of pulls, and the maximum at the same time.
+    /// Returns the total number of pulls and their peak concurrency.
     pub(super) fn counts(&self) -> (u64, u64) {
         let (all, most) = (&self.all, &self.most);
         (all.load(Ordering::Relaxed), most.load(Ordering::Relaxed))
@@ -37,7 +37,7 @@ struct Mark(Arc<Pulls>);
 
 impl Mark {
     fn new(pulls: &Arc<Pulls>) -> Self {
-        let now = pulls.under_way.fetch_add(1, Ordering::Relaxed) + 1;
+        let now = pulls.in_progress.fetch_add(1, Ordering::Relaxed) + 1;
         pulls.most.fetch_max(now, Ordering::Relaxed);
         pulls.all.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(pulls))
@@ -46,11 +46,11 @@ impl Mark {
 
 impl Drop for Mark {
     fn drop(&mut self) {
-        self.0.under_way.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_progress.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// The answer to a pull of an image with one empty layer.
+/// The response to a pull of an image with one empty layer.
 #[derive(Debug)]
 pub(super) struct Pull {
     lines: VecDeque<&'static str>,
@@ -68,7 +68,7 @@ impl Pull {
         ];
         Self {
             lines: lines.into(),
-            due: Box::pin(sleep(A_LINE)),
+            due: Box::pin(sleep(LINE_INTERVAL)),
             mark: Some(Mark::new(pulls)),
         }
     }
@@ -85,7 +85,7 @@ impl Body for Pull {
         ready!(self.due.as_mut().poll(cx));
         let line = self.lines.pop_front();
         if line.is_some() {
-            self.due = Box::pin(sleep(A_LINE));
+            self.due = Box::pin(sleep(LINE_INTERVAL));
         } else {
             // Count it as ended before the client can know.
             self.mark = None;

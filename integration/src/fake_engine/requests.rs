@@ -32,13 +32,13 @@ impl Counters {
 pub struct Requests(BTreeMap<Operation, u64>);
 
 impl Requests {
-    /// The number for one route.
+    /// Returns the number for one route.
     #[must_use]
     pub fn of(&self, operation: Operation) -> u64 {
         self.0.get(&operation).copied().unwrap_or_default()
     }
 
-    /// The number of all requests but pings and event streams.
+    /// Returns the number of all requests but pings and event streams.
     #[must_use]
     pub fn work(&self) -> u64 {
         let watching = [Operation::Ping, Operation::PingHead, Operation::Events];
@@ -46,7 +46,7 @@ impl Requests {
         work.map(|(_, count)| count).sum()
     }
 
-    /// The requests that came after `before` was read.
+    /// Returns the requests received since the snapshot `before`.
     #[must_use]
     pub fn since(mut self, before: &Self) -> Self {
         for (operation, count) in &mut self.0 {
@@ -55,10 +55,10 @@ impl Requests {
         self
     }
 
-    /// The routes that were asked for, by names such as `container.inspect`.
+    /// Returns the non-zero counts by route name, such as `container.inspect`.
     #[must_use]
     pub fn by_name(&self) -> BTreeMap<&'static str, u64> {
-        let asked = self.0.iter().filter(|(_, count)| **count > 0);
-        asked.map(|(one, count)| (one.name(), *count)).collect()
+        let requests = self.0.iter().filter(|(_, count)| **count > 0);
+        requests.map(|(one, count)| (one.name(), *count)).collect()
     }
 }

@@ -56,13 +56,13 @@ impl Shared {
 
 /// An engine with the state that its connections use.
 #[derive(Debug)]
-pub(super) struct Behind {
+pub(super) struct ServedEngine {
     pub(super) engine: Arc<Engine>,
     pub(super) condition: watch::Sender<Condition>,
     shared: Arc<Shared>,
 }
 
-impl Behind {
+impl ServedEngine {
     pub(super) fn new(engine: Arc<Engine>, shared: Arc<Shared>) -> Arc<Self> {
         Arc::new(Self {
             engine,
@@ -92,7 +92,7 @@ impl Behind {
             }
             ["containers", id, "attach"] if post && self.engine.is_switch(id) => {
                 let (engine, id) = (Arc::clone(&self.engine), (*id).to_owned());
-                attach(request, |stream| be_switch(stream, engine, id))
+                attach(request, |stream| emulate_switch(stream, engine, id))
             }
             ["containers", id, "attach"] if post => {
                 let pace = self.shared.stream;
@@ -100,16 +100,16 @@ impl Behind {
                 self.of_container(id).unwrap_or_else(stream)
             }
             ["containers", id, "archive"] if request.method() == Method::PUT => {
-                let refusal = self.of_container(id);
+                let error_text = self.of_container(id);
                 discard(request).await;
-                refusal.unwrap_or_else(|| empty(200))
+                error_text.unwrap_or_else(|| empty(200))
             }
-            _ => self.ask(path, request).await,
+            _ => self.call(path, request).await,
         }
     }
 
-    async fn ask(&self, path: &str, request: Request<Incoming>) -> Reply {
-        let asked = Asked {
+    async fn call(&self, path: &str, request: Request<Incoming>) -> Reply {
+        let parsed = Asked {
             method: request.method().clone(),
             path: path.to_owned(),
             query: request.uri().query().unwrap_or_default().to_owned(),
@@ -124,10 +124,10 @@ impl Behind {
         } else if path.ends_with("/start") {
             pause(start).await;
         }
-        self.engine.answer(&asked).map(BodyExt::boxed_unsync)
+        self.engine.answer(&parsed).map(BodyExt::boxed_unsync)
     }
 
-    /// The error answer if there is no such container.
+    /// Returns the error response if there is no such container.
     fn of_container(&self, id: &str) -> Option<Reply> {
         let (status, message) = self.engine.exists(id).err()?;
         Some(error(status, &message).map(BodyExt::boxed_unsync))
@@ -160,8 +160,12 @@ async fn send_paced(mut stream: TokioIo<Upgraded>, pace: Pace) -> io::Result<()>
     stream.shutdown().await
 }
 
-/// Answers each line as the switch of a network does.
-async fn be_switch(stream: TokioIo<Upgraded>, engine: Arc<Engine>, id: String) -> io::Result<()> {
+/// Responds to each line as an overlay switch does.
+async fn emulate_switch(
+    stream: TokioIo<Upgraded>,
+    engine: Arc<Engine>,
+    id: String,
+) -> io::Result<()> {
     let (input, mut output) = tokio::io::split(stream);
     let mut lines = BufReader::new(input).lines();
     while let Some(line) = lines.next_line().await? {

@@ -1,6 +1,6 @@
-//! The socket of a fake engine, and the ways in which it fails.
+//! The socket of a fake engine and its failure modes.
 //!
-//! **Invariant**: an engine comes back at the address that it had, and without the connections that it had.
+//! **Invariant**: a recovered engine keeps its address but none of its connections.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 
-use super::serve::Behind;
+use super::serve::ServedEngine;
 
 /// The address of the first engine.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
@@ -23,7 +23,7 @@ const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The kind of socket on which fake engines listen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// Unix sockets in the fleet's own folder.
+    /// Unix sockets in the fleet's own directory.
     Unix,
     /// A loopback address for each engine.
     Tcp,
@@ -32,15 +32,15 @@ pub enum Transport {
 /// The state of an engine's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// It answers.
+    /// The engine responds normally.
     Well,
-    /// Its connections stay open, and nothing comes on them.
+    /// Connections stay open but receive no data.
     Silent,
     /// Its connections are closed, and new ones are refused.
     Gone,
 }
 
-/// The place where an engine listens.
+/// An engine's listen address.
 pub(super) enum Address {
     Unix(PathBuf),
     Tcp(SocketAddr),
@@ -52,10 +52,10 @@ pub(super) enum Listener {
 }
 
 impl Address {
-    pub(super) fn new(transport: Transport, folder: &Path, number: usize) -> Self {
+    pub(super) fn new(transport: Transport, dir: &Path, number: usize) -> Self {
         let ip = Ipv4Addr::from_bits(FIRST.to_bits() + number as u32);
         match transport {
-            Transport::Unix => Self::Unix(folder.join(format!("{number}.sock"))),
+            Transport::Unix => Self::Unix(dir.join(format!("{number}.sock"))),
             Transport::Tcp => Self::Tcp((ip, 0).into()),
         }
     }
@@ -64,7 +64,7 @@ impl Address {
     pub(super) async fn bind(&mut self) -> io::Result<Listener> {
         match self {
             Self::Unix(path) => {
-                // There is none at first.
+                // The socket file does not exist on the first bind.
                 drop(std::fs::remove_file(&*path));
                 UnixListener::bind(path).map(Listener::Unix)
             }
@@ -99,8 +99,8 @@ impl Listener {
     }
 }
 
-/// Serves an engine whenever it is not gone.
-pub(super) async fn serve(mut listener: Listener, mut address: Address, engine: Arc<Behind>) {
+/// Serves an engine except while its condition is [`Condition::Gone`].
+pub(super) async fn serve(mut listener: Listener, mut address: Address, engine: Arc<ServedEngine>) {
     loop {
         tokio::select! {
             () = accept_all(listener, &engine) => {}
@@ -114,8 +114,8 @@ pub(super) async fn serve(mut listener: Listener, mut address: Address, engine: 
     }
 }
 
-/// Accepts connections forever. They end with it.
-async fn accept_all(listener: Listener, engine: &Arc<Behind>) {
+/// Accepts connections forever. Dropping the future closes them.
+async fn accept_all(listener: Listener, engine: &Arc<ServedEngine>) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -127,20 +127,20 @@ async fn accept_all(listener: Listener, engine: &Arc<Behind>) {
     }
 }
 
-async fn connection(stream: Connection, engine: Arc<Behind>) {
+async fn connection(stream: Connection, engine: Arc<ServedEngine>) {
     let service = service_fn(|request| async { Ok::<_, Infallible>(engine.answer(request).await) });
     let serving = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
     let mut serving = serving.with_upgrades();
     tokio::select! {
         biased;
         () = until(&engine, |now| now == Condition::Silent) => {}
-        // A broken connection is noticed at the other end.
+        // A broken connection is detected at the other end.
         _ = &mut serving => return,
     }
     until(&engine, |now| now != Condition::Silent).await;
 }
 
-async fn until(engine: &Behind, is_met: fn(Condition) -> bool) {
+async fn until(engine: &ServedEngine, is_met: fn(Condition) -> bool) {
     // The engine has the sender, so the wait cannot fail.
     let _ = engine
         .condition

@@ -1,4 +1,4 @@
-//! The answer of a fake engine to `GET /containers/{id}/stats`: a container that uses a hundredth of a CPU and 8 MiB.
+//! The response of a fake engine to `GET /containers/{id}/stats`: a container that uses a hundredth of a CPU and 8 MiB.
 
 use std::convert::Infallible;
 use std::pin::Pin;

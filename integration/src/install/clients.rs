@@ -10,7 +10,9 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 
-use super::{Engine, EngineVersion, PATIENT, Unavailable, client, engine, is_required, say};
+use super::{
+    Engine, EngineVersion, INSTALL_TIMEOUT, Unavailable, client, engine, is_required, print_line,
+};
 use crate::process;
 
 /// A set of client versions: its directory below the lab directory, and its packages.
@@ -24,9 +26,10 @@ const PREVIOUS: Generation = ("clients-28", |root| {
 });
 const BUILDX: &str = "docker-buildx";
 
-/// The current clients, or the previous ones if `FLOTILLA_CLIENTS=previous`. Installs them if needed.
+/// Returns the current clients, or the previous ones if `FLOTILLA_CLIENTS=previous`. Installs them if needed.
 ///
-/// If they cannot be installed, this falls back to the clients that come with the engine, unless `FLOTILLA_LAB=required`.
+/// If they cannot be installed, this falls back to the clients that come with the engine, unless
+/// `FLOTILLA_LAB=required`.
 pub fn clients() -> Result<Engine, Unavailable> {
     static CLIENTS: OnceLock<Result<Engine, Unavailable>> = OnceLock::new();
     CLIENTS.get_or_init(find).clone()
@@ -48,7 +51,7 @@ fn find() -> Result<Engine, Unavailable> {
         Err(reason) if is_required() => Err(reason),
         Err(reason) => {
             let root = fallback.root().display();
-            say(&format!("{reason}; using the clients below {root} instead"));
+            print_line(&format!("{reason}; using the clients below {root} instead"));
             Ok(fallback)
         }
     }
@@ -56,7 +59,7 @@ fn find() -> Result<Engine, Unavailable> {
 
 /// Installs the packages and buildx, and lays them out as Debian does.
 fn install(root: &Path, packages: &[&str]) -> Result<()> {
-    say(&format!(
+    print_line(&format!(
         "installing {} with micromamba",
         packages.join(", ")
     ));
@@ -71,7 +74,7 @@ fn install(root: &Path, packages: &[&str]) -> Result<()> {
         .arg(&environment)
         .args(packages)
         .arg(format!("{BUILDX}>=0.34"));
-    process::succeed(&mut create, PATIENT)?;
+    process::succeed(&mut create, INSTALL_TIMEOUT)?;
     fs::create_dir_all(&plugins)?;
     let compose = environment.join("bin/docker-compose");
     symlink(compose, plugins.join("docker-compose"))?;

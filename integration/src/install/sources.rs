@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: nothing here knows the address of an archive; the machine's configuration supplies it.
 
-/// A source for `suite` in deb822 format, copied from the machine's source files in either format. Only a source for
-/// `codename`, the machine's release, is copied.
+/// Returns a source for `suite` in deb822 format, copied from the machine's source files in either format. Only a
+/// source for `codename`, the machine's release, is copied.
 pub(super) fn derive(files: &[String], codename: &str, suite: &str) -> Option<String> {
     files
         .iter()
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paragraph_keeps_its_place_and_key() {
+    fn a_deb822_source_keeps_its_uri_and_key() {
         check(
             "# by the installer\nTypes: deb deb-src\nURIs: http://mirror.test/debian\nSuites: bookworm bookworm-updates\n\
              Components: main contrib\nSigned-By:\n -----BEGIN\n .\n -----END\n",
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn other_archives_are_no_model() {
+    fn other_archives_are_not_copied() {
         check(
             "deb http://mirror.test/debian-security bookworm-security main",
             None,

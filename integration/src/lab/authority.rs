@@ -16,7 +16,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Creates an authority. All have the same name, as happens when several people follow the same instructions.
+    /// Creates a CA. All CAs have the same name, as happens when several people follow the same instructions.
     pub fn new() -> Result<Self> {
         let mut params = CertificateParams::default();
         params
@@ -30,21 +30,21 @@ impl Authority {
     }
 
     /// Writes the files of an engine with these names and addresses: `ca.pem`, `cert.pem`, `key.pem`.
-    pub fn write_server(&self, folder: &Path, names: &[&str]) -> Result<()> {
+    pub fn write_server(&self, dir: &Path, names: &[&str]) -> Result<()> {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
         let params = CertificateParams::new(names)?;
-        self.write(folder, params, ExtendedKeyUsagePurpose::ServerAuth)
+        self.write(dir, params, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
     /// Writes the files of a client, named as in `DOCKER_CERT_PATH`: `ca.pem`, `cert.pem`, `key.pem`.
-    pub fn write_client(&self, folder: &Path) -> Result<()> {
+    pub fn write_client(&self, dir: &Path) -> Result<()> {
         let params = CertificateParams::default();
-        self.write(folder, params, ExtendedKeyUsagePurpose::ClientAuth)
+        self.write(dir, params, ExtendedKeyUsagePurpose::ClientAuth)
     }
 
     fn write(
         &self,
-        folder: &Path,
+        dir: &Path,
         mut params: CertificateParams,
         usage: ExtendedKeyUsagePurpose,
     ) -> Result<()> {
@@ -53,14 +53,13 @@ impl Authority {
         params.extended_key_usages = vec![usage];
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
-        fs::create_dir_all(folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         for (name, content) in [
             ("ca.pem", self.issuer.pem()),
             ("cert.pem", certificate.pem()),
             ("key.pem", key.serialize_pem()),
         ] {
-            let path = folder.join(name);
+            let path = dir.join(name);
             fs::write(&path, content)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }

@@ -1,6 +1,6 @@
 //! The number of a lab and its owner. Two labs never share a network, and the lab of a dead owner is removed.
 //!
-//! **Invariant**: a lab's folder names its owner from the moment it exists.
+//! **Invariant**: a lab's directory names its owner from the moment it exists.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,13 +17,13 @@ use crate::process::{self, Process};
 /// The possible second bytes of a lab's network. Engines do not assign these by themselves, and test cases use other
 /// subnets.
 const NUMBERS: std::ops::Range<u8> = 64..128;
-pub(super) const QUICK: Duration = Duration::from_secs(20);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The exclusive right to one number, and the folder that records it.
+/// The exclusive right to one number, and the directory that records it.
 #[derive(Debug)]
 pub(super) struct Claim {
     pub(super) number: u8,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 impl Claim {
@@ -39,12 +39,12 @@ impl Claim {
             let number = NUMBERS.start + (first + step) % span;
             let claim = Self {
                 number,
-                folder: labs().join(number.to_string()),
+                dir: labs().join(number.to_string()),
             };
-            if taken.contains(&format!(" 10.{number}.")) || claim.folder.exists() {
+            if taken.contains(&format!(" 10.{number}.")) || claim.dir.exists() {
                 continue;
             }
-            // A link or group with this name belongs to a lab in another lab folder. Its link may be in another
+            // A link or group with this name belongs to a lab in another lab directory. Its link may be in another
             // network.
             let link = Path::new("/sys/class/net").join(claim.link());
             if link.exists() || !trees(&claim.group()).is_empty() {
@@ -55,19 +55,19 @@ impl Claim {
                 .with_context(|| format!("cannot create {}", partial.display()))?;
             fs::write(partial.join("owner"), owner.line())
                 .context("cannot write the owner of the lab")?;
-            fs::rename(&partial, &claim.folder)
-                .context("cannot put the lab's folder in its place")?;
+            fs::rename(&partial, &claim.dir)
+                .context("cannot put the lab's directory in its place")?;
             return Ok(claim);
         }
         bail!("all {span} labs of this machine are in use; end some, or run `lab clean`")
     }
 
-    /// The name of the machine's link to the lab.
+    /// Returns the name of the machine's link to the lab.
     pub(super) fn link(&self) -> String {
         link(self.number)
     }
 
-    /// The control group of all the lab's containers.
+    /// Returns the cgroup of all the lab's containers.
     pub(super) fn group(&self) -> String {
         group(self.number)
     }
@@ -79,7 +79,7 @@ impl Claim {
 
     /// Records a process, so that it can be killed if the owner dies.
     pub(super) fn remember(&self, process: Process) -> Result<()> {
-        let path = self.folder.join("processes");
+        let path = self.dir.join("processes");
         let mut file = fs::File::options().create(true).append(true).open(&path)?;
         file.write_all(process.line().as_bytes())
             .with_context(|| format!("cannot write {}", path.display()))
@@ -92,7 +92,7 @@ impl Claim {
                 .join("kept")
                 .join(format!("{}-{}", self.number, std::process::id()))
         });
-        remove(self.number, &self.folder, kept.as_deref())
+        remove(self.number, &self.dir, kept.as_deref())
     }
 }
 
@@ -108,12 +108,17 @@ fn group(number: u8) -> String {
     format!("flotilla-lab-{number}")
 }
 
-/// The machine's addresses and routes, which show the networks in use.
+/// Returns the machine's addresses and routes, which show the networks in use.
 fn networks() -> Result<String> {
-    let ask = |what| process::succeed(Command::new("ip").args(["-4", "-o", what, "show"]), QUICK);
-    let routes = ask("route")?;
+    let call = |what| {
+        process::succeed(
+            Command::new("ip").args(["-4", "-o", what, "show"]),
+            COMMAND_TIMEOUT,
+        )
+    };
+    let routes = call("route")?;
     let routes: String = routes.lines().map(|line| format!(" {line}\n")).collect();
-    Ok(ask("address")? + &routes)
+    Ok(call("address")? + &routes)
 }
 
 /// Removes the labs of dead owners. Returns their number.
@@ -123,19 +128,17 @@ pub fn sweep() -> Result<usize> {
 }
 
 fn sweep_locked() -> Result<usize> {
-    let folder = labs();
-    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let dir = labs();
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut swept = 0;
-    for entry in
-        fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))?
-    {
+    for entry in fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let path = entry?.path();
         let number = path
             .file_name()
             .and_then(|name| name.to_str())
             .and_then(|name| name.parse().ok());
         let Some(number) = number else {
-            // The owner died while it created the folder; nothing runs yet.
+            // The owner died while it created the directory; nothing runs yet.
             fs::remove_dir_all(&path)
                 .with_context(|| format!("cannot remove {}", path.display()))?;
             continue;
@@ -161,28 +164,27 @@ fn sweep_locked() -> Result<usize> {
     Ok(swept)
 }
 
-fn remove(number: u8, folder: &Path, kept: Option<&Path>) -> Result<()> {
+fn remove(number: u8, dir: &Path, kept: Option<&Path>) -> Result<()> {
     if Path::new("/sys/class/net").join(link(number)).exists() {
         // The kernel also removes it, together with the lab's network.
         drop(process::succeed(
             Command::new("ip").args(["link", "delete", &link(number)]),
-            QUICK,
+            COMMAND_TIMEOUT,
         ));
     }
     thaw(&group(number));
     remove_groups(&group(number))?;
     if let Some(kept) = kept {
         fs::create_dir_all(kept.parent().unwrap_or(kept))
-            .context("cannot create the folder for kept labs")?;
-        return fs::rename(folder, kept).with_context(|| format!("cannot keep {}", kept.display()));
+            .context("cannot create the directory for kept labs")?;
+        return fs::rename(dir, kept).with_context(|| format!("cannot keep {}", kept.display()));
     }
     // The last mounts disappear a moment after the last process.
-    retry(|| fs::remove_dir_all(folder))
-        .with_context(|| format!("cannot remove {}", folder.display()))
+    retry(|| fs::remove_dir_all(dir)).with_context(|| format!("cannot remove {}", dir.display()))
 }
 
-/// Resumes paused containers so that they can be killed. With control groups version 1, a frozen process cannot be
-/// killed, and it keeps its namespaces and its group alive.
+/// Resumes paused containers so that they can be killed. With cgroup v1, a frozen process cannot be killed, and it
+/// keeps its namespaces and its group alive.
 fn thaw(name: &str) {
     for tree in trees(name) {
         thaw_group(&tree);
@@ -203,7 +205,7 @@ fn thaw_group(group: &Path) {
     }
 }
 
-/// The control groups with this name: version 1 has one tree per controller, version 2 a single one.
+/// Returns the cgroups with this name: version 1 has one tree per controller, version 2 a single one.
 fn trees(name: &str) -> Vec<PathBuf> {
     let base = Path::new("/sys/fs/cgroup");
     let controllers = fs::read_dir(base).into_iter().flatten().flatten();
@@ -216,7 +218,7 @@ fn trees(name: &str) -> Vec<PathBuf> {
     trees
 }
 
-/// Removes control groups, which outlive their processes.
+/// Removes cgroups, which outlive their processes.
 fn remove_groups(name: &str) -> Result<()> {
     for tree in trees(name) {
         retry(|| remove_group(&tree))

@@ -1,6 +1,7 @@
-//! Latency on kernels without netem: the firewall holds packets in a netfilter queue, and a thread releases each one later.
+//! Latency on kernels without netem: the firewall holds packets in a netfilter queue, and a thread releases each one
+//! later.
 //!
-//! The packets stay in the kernel. Only their ids cross the netlink socket (see `linux/netfilter/nfnetlink_queue.h`).
+//! The packets stay in the kernel. Only their IDs cross the netlink socket (see `linux/netfilter/nfnetlink_queue.h`).
 //!
 //! **Invariant**: packets are released in the order in which they arrived.
 
@@ -114,7 +115,7 @@ impl Queue {
         }
     }
 
-    /// The id of the next packet; `None` if none arrives in time.
+    /// Returns the ID of the next packet; `None` if none arrives in time.
     fn next_packet(&self, timeout: Duration) -> Result<Option<[u8; 4]>> {
         set_socket_timeout(&self.socket, Timeout::Recv, Some(timeout))?;
         let mut message = [0; 512];
@@ -135,7 +136,7 @@ impl Queue {
         message.extend(u32::try_from(length)?.to_ne_bytes());
         message.extend(kind.to_ne_bytes());
         message.extend((NLM_F_REQUEST | flags).to_ne_bytes());
-        // Sequence number, port id, address family and version.
+        // Sequence number, port ID, address family and version.
         message.extend([0; 10]);
         message.extend(self.number.to_be_bytes());
         message.extend(u16::try_from(4 + value.len())?.to_ne_bytes());

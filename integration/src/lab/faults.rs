@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::claim::QUICK;
+use super::claim::COMMAND_TIMEOUT;
 use super::delay::DelayQueue;
 use super::{Lab, network};
 use crate::process::{self, Process};
@@ -36,7 +36,7 @@ impl Traffic {
         to: None,
     };
 
-    /// The packets from each of `sources` to each of `destinations`.
+    /// Returns the packets from each of `sources` to each of `destinations`.
     #[must_use]
     pub fn one_way(sources: &[Ipv4Addr], destinations: &[Ipv4Addr]) -> Vec<Self> {
         let from = |&source: &Ipv4Addr| {
@@ -48,20 +48,20 @@ impl Traffic {
         sources.iter().flat_map(from).collect()
     }
 
-    /// The packets between two groups, in both directions.
+    /// Returns the packets between two groups, in both directions.
     #[must_use]
     pub fn between(one: &[Ipv4Addr], other: &[Ipv4Addr]) -> Vec<Self> {
         [Self::one_way(one, other), Self::one_way(other, one)].concat()
     }
 
-    /// The packets that one machine sends or receives.
+    /// Returns the packets that one machine sends or receives.
     #[must_use]
     pub fn of(address: Ipv4Addr) -> Vec<Self> {
         let ends = [(Some(address), None), (None, Some(address))];
         ends.map(|(from, to)| Self { from, to }).to_vec()
     }
 
-    /// The options of `iptables` that match these packets.
+    /// Returns the options of `iptables` that match these packets.
     fn options(self) -> String {
         let source = self.from.map(|address| format!("-s {address} "));
         let destination = self.to.map(|address| format!("-d {address} "));
@@ -134,7 +134,7 @@ impl NetworkFault {
     /// Ends the fault. Fails if it has not affected any packet, because the test has then shown nothing.
     pub fn end(self) -> Result<()> {
         let mut list = firewall(self.switch, "iptables");
-        let listed = process::succeed(list.args(["-nvx", "-L", &self.chain]), QUICK)?;
+        let listed = process::succeed(list.args(["-nvx", "-L", &self.chain]), COMMAND_TIMEOUT)?;
         let packets = |rule: &str| rule.split_whitespace().next()?.parse::<u64>().ok();
         let affected: u64 = listed.lines().filter_map(packets).sum();
         ensure!(affected > 0, "the fault affected no packet:\n{listed}");
@@ -157,7 +157,7 @@ impl Drop for NetworkFault {
 fn apply(switch: Process, rules: &[String]) -> Result<()> {
     let script = format!("*filter\n{}\nCOMMIT\n", rules.join("\n"));
     let mut restore = firewall(switch, "iptables-restore");
-    let finished = process::run(restore.arg("--noflush"), script.as_bytes(), QUICK)?;
+    let finished = process::run(restore.arg("--noflush"), script.as_bytes(), COMMAND_TIMEOUT)?;
     ensure!(
         finished.status.success(),
         "cannot change the switch's firewall: {}\n{script}",

@@ -1,10 +1,10 @@
 //! A host: its namespaces, its engine, and the faults that tests can cause.
 //!
-//! A host depends on one process, the first of its process namespace. All others, including containers, are its
-//! descendants, and its mounts and network exist only as long as it does. So one signal simulates a loss of power,
-//! and leaves nothing behind.
+//! A host depends on one process, the first of its PID namespace. All others, including containers, are its
+//! descendants, and its mounts and network exist only as long as it does. So one signal simulates a loss of power, and
+//! leaves nothing behind.
 //!
-//! **Invariant**: whatever survives a loss of power is in the host's folder, as it would be on a disk.
+//! **Invariant**: whatever survives a loss of power is in the host's directory, as it would be on a disk.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -19,16 +19,16 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 
 use super::authority::Authority;
-use super::claim::{Claim, QUICK};
+use super::claim::{COMMAND_TIMEOUT, Claim};
 use super::{BRIDGE, DOMAIN, HostSpec};
 use crate::client::Docker;
 use crate::install::Engine;
 use crate::process::{self, Process};
 use crate::{http, wait};
 
-/// Time limit until a started engine answers.
+/// Maximum time until a started engine responds.
 const START: Duration = Duration::from_secs(60);
-/// Time limit for an engine to stop its containers and itself.
+/// Timeout for an engine to stop its containers and itself.
 pub(super) const STOP: Duration = Duration::from_secs(40);
 /// Maximum length of a socket's path. Linux allows 108 bytes, including a final zero.
 const SOCKET_PATH: usize = 107;
@@ -38,14 +38,14 @@ const SOCKET_PATH: usize = 107;
 pub struct Host {
     name: String,
     address: String,
-    folder: PathBuf,
+    dir: PathBuf,
     spec: HostSpec,
     engine: Engine,
     docker: Docker,
     number: usize,
     claim: Arc<Claim>,
     switch: Process,
-    /// The folder with the programs for ssh logins.
+    /// The directory with the programs for ssh logins.
     ssh: Option<PathBuf>,
     power: Mutex<Option<Power>>,
 }
@@ -71,21 +71,20 @@ impl Host {
     ) -> Result<Self> {
         let name = format!("host{number}");
         let address = format!("10.{}.0.{}", claim.number, 10 + number);
-        let folder = claim.folder.join(&name);
-        fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
+        let dir = claim.dir.join(&name);
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let endpoint = if spec.tls {
-            format!("unix://{}", folder.join("docker.sock").display())
+            format!("unix://{}", dir.join("docker.sock").display())
         } else {
             format!("tcp://{address}:2375")
         };
         let host = Self {
-            docker: Docker::within(&endpoint, folder.join("cli"))?,
+            docker: Docker::within(&endpoint, dir.join("cli"))?,
             claim: Arc::clone(claim),
             switch,
             name,
             address,
-            folder,
+            dir,
             engine,
             number,
             ssh: ssh.filter(|_| spec.ssh),
@@ -101,19 +100,19 @@ impl Host {
         Ok(host)
     }
 
-    /// The host name: `host1`, `host2` …
+    /// Returns the host name: `host1`, `host2` …
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The address in the lab's network, reachable from this machine.
+    /// Returns the address in the lab's network, reachable from this machine.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The same address, parsed.
+    /// Returns the same address, parsed.
     #[must_use]
     pub fn ip(&self) -> Ipv4Addr {
         self.address
@@ -121,33 +120,34 @@ impl Host {
             .expect("the lab assigns valid addresses")
     }
 
-    /// Its name at the lab's name server: `host1.lab.test`.
+    /// Returns its name at the lab's name server: `host1.lab.test`.
     #[must_use]
     pub fn dns_name(&self) -> String {
         format!("{}.{DOMAIN}", self.name)
     }
 
-    /// The engine's endpoint for a manager. That of every second host has its DNS name, which this process cannot resolve.
+    /// Returns the engine's endpoint for a manager. That of every second host has its DNS name, which this process
+    /// cannot resolve.
     #[must_use]
     pub fn endpoint(&self) -> String {
         if self.number.is_multiple_of(2) {
-            format!("tcp://{}:{}", self.dns_name(), self.port_of_engine())
+            format!("tcp://{}:{}", self.dns_name(), self.engine_port())
         } else {
             self.tcp()
         }
     }
 
-    /// The engine's endpoint by address: `tcp://10.N.0.x:2375`; with TLS the port is 2376.
+    /// Returns the engine's endpoint by address: `tcp://10.N.0.x:2375`; with TLS the port is 2376.
     #[must_use]
     pub fn tcp(&self) -> String {
-        format!("tcp://{}:{}", self.address, self.port_of_engine())
+        format!("tcp://{}:{}", self.address, self.engine_port())
     }
 
-    const fn port_of_engine(&self) -> u16 {
+    const fn engine_port(&self) -> u16 {
         if self.spec.tls { 2376 } else { 2375 }
     }
 
-    /// The endpoint by ssh: `ssh://10.N.0.x`.
+    /// Returns the endpoint by ssh: `ssh://10.N.0.x`.
     #[must_use]
     pub fn ssh(&self) -> String {
         format!("ssh://{}", self.address)
@@ -155,32 +155,32 @@ impl Host {
 
     /// Gives the engine a certificate for these names and addresses. It takes effect when the engine restarts.
     pub fn certify(&self, authority: &Authority, names: &[&str]) -> Result<()> {
-        authority.write_server(&self.folder.join("tls"), names)
+        authority.write_server(&self.dir.join("tls"), names)
     }
 
-    /// The engine's socket, which this machine can reach even while the host's network is cut.
+    /// Returns the engine's socket, which this machine can reach even while the host's network is cut.
     #[must_use]
     pub fn unix_socket(&self) -> PathBuf {
-        self.folder.join("docker.sock")
+        self.dir.join("docker.sock")
     }
 
-    /// The socket as an endpoint: `unix:///…`.
+    /// Returns the socket as an endpoint: `unix:///…`.
     #[must_use]
     pub fn unix(&self) -> String {
         format!("unix://{}", self.unix_socket().display())
     }
 
-    /// The specification of this host.
+    /// Returns the specification of this host.
     #[must_use]
     pub fn spec(&self) -> &HostSpec {
         &self.spec
     }
 
-    /// The folder that acts as the host's disk: `data` is its `/var/lib/docker`. Of this machine's files, the host sees
-    /// only this folder, under the same path.
+    /// Returns the directory that acts as the host's disk: `data` is its `/var/lib/docker`. Of this machine's files,
+    /// the host sees only this directory, under the same path.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Runs the stock CLI against this engine. Returns its output, or an error with its message.
@@ -188,15 +188,15 @@ impl Host {
         self.docker.run(arguments)?.ok()
     }
 
-    /// The stock CLI for this engine, for whatever [`Self::docker`] cannot do.
+    /// Returns the stock CLI for this engine, for whatever [`Self::docker`] cannot do.
     #[must_use]
     pub fn client(&self) -> &Docker {
         &self.docker
     }
 
-    /// The engine's version.
+    /// Returns the engine's version.
     pub fn version(&self) -> Result<String> {
-        let version = http::get(&self.unix(), "/version", QUICK)?.json()?;
+        let version = http::get(&self.unix(), "/version", COMMAND_TIMEOUT)?.json()?;
         Ok(version["Version"].as_str().unwrap_or("unknown").to_owned())
     }
 
@@ -208,18 +208,18 @@ impl Host {
             .map(drop)
     }
 
-    /// The engine's log so far.
+    /// Returns the engine's log so far.
     #[must_use]
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("dockerd.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("dockerd.log")).unwrap_or_default()
     }
 
-    /// Returns true if the engine answers over the network.
+    /// Returns true if the engine responds over the network.
     #[must_use]
     pub fn answers(&self) -> bool {
         if self.spec.tls {
-            // `http` speaks no TLS, so ask the socket. The engine starts to listen on both at the same time.
-            return self.accepts(self.port_of_engine())
+            // `http` has no TLS support, so use the Unix socket. The engine opens both listeners at the same time.
+            return self.accepts(self.engine_port())
                 && http::get(&self.unix(), "/_ping", Duration::from_millis(500))
                     .is_ok_and(|reply| reply.status == 200);
         }
@@ -234,14 +234,14 @@ impl Host {
         })
     }
 
-    /// Waits until the engine answers over the network.
-    pub fn wait_until_it_answers(&self) -> Result<()> {
+    /// Waits until the engine responds over the network.
+    pub fn wait_until_responsive(&self) -> Result<()> {
         wait::until_true(&format!("an answer of {}", self.name), START, || {
             Ok(self.answers())
         })
     }
 
-    /// The process id of its first process, as seen from this machine.
+    /// Returns the process ID of its first process, as seen from this machine.
     pub fn first_pid(&self) -> Result<i32> {
         Ok(self.first()?.pid)
     }
@@ -265,11 +265,11 @@ impl Host {
         self.cable("up")
     }
 
-    /// Suspends the engine: it accepts connections but does not answer. Containers keep running.
+    /// Suspends the engine: it accepts connections but does not respond. Containers keep running.
     pub fn hang(&self) -> Result<()> {
         let engine = self.engine_process()?;
         engine.signal(Signal::STOP)?;
-        wait::until_true(&format!("{} to hang", self.name), QUICK, || {
+        wait::until_true(&format!("{} to hang", self.name), COMMAND_TIMEOUT, || {
             Ok(engine.state() == Some('T'))
         })
     }
@@ -297,12 +297,12 @@ impl Host {
         })
     }
 
-    /// Starts the engine and waits until it answers on its socket.
+    /// Starts the engine and waits until it responds on its socket.
     pub fn start_engine(&self) -> Result<()> {
         self.order("engine")?;
         let mut seen = false;
         let mut ended = false;
-        let answer = wait::until(
+        let response = wait::until(
             &format!("the engine of {} to start", self.name),
             START,
             || {
@@ -314,10 +314,13 @@ impl Host {
                     }
                     (false, false) => {}
                 }
-                Ok((http::get(&self.unix(), "/_ping", QUICK)?.status == 200).then_some(()))
+                Ok(
+                    (http::get(&self.unix(), "/_ping", COMMAND_TIMEOUT)?.status == 200)
+                        .then_some(()),
+                )
             },
         );
-        if answer.is_err() || ended {
+        if response.is_err() || ended {
             let what = if ended {
                 "ended while it started"
             } else {
@@ -356,7 +359,7 @@ impl Host {
         }
     }
 
-    /// Ends the host for good, if it runs. Ignores errors about missing parts.
+    /// Shuts the host down permanently, if it is running. Ignores errors about missing parts.
     pub(super) fn end(&self) {
         if let Some(mut running) = self.power().take() {
             drop(running.first.signal(Signal::KILL));
@@ -366,7 +369,7 @@ impl Host {
         }
     }
 
-    /// Restores the power: builds the host around its disk, starts the engine and waits until it answers.
+    /// Restores the power: builds the host around its disk, starts the engine and waits until it responds.
     pub fn power_on(&self) -> Result<()> {
         {
             let mut power = self.power();
@@ -380,9 +383,9 @@ impl Host {
         if self.spec.ssh {
             self.order("ssh")?;
             let listens = || Ok(self.accepts(22));
-            wait::until_true(&format!("sshd on {}", self.name), QUICK, listens)?;
+            wait::until_true(&format!("sshd on {}", self.name), COMMAND_TIMEOUT, listens)?;
         }
-        self.wait_until_it_answers()
+        self.wait_until_responsive()
     }
 
     /// Returns true if the host has power.
@@ -391,7 +394,7 @@ impl Host {
         self.power().is_some()
     }
 
-    /// Undoes every fault of power, engine and network, and waits until the engine answers.
+    /// Undoes every fault of power, engine and network, and waits until the engine responds.
     pub fn recover(&self) -> Result<()> {
         if !self.is_on() {
             return self.power_on();
@@ -401,14 +404,14 @@ impl Host {
             Ok(engine) => engine.signal(Signal::CONT)?,
             Err(_) => self.start_engine()?,
         }
-        self.wait_until_it_answers()
+        self.wait_until_responsive()
     }
 
     fn boot(&self) -> Result<Power> {
         let log = fs::File::options()
             .create(true)
             .append(true)
-            .open(self.folder.join("host.log"))?;
+            .open(self.dir.join("host.log"))?;
         let mut outer = Command::new("unshare")
             .args([
                 "--net",
@@ -421,7 +424,7 @@ impl Host {
                 "--mount-proc",
             ])
             .args(["bash", "-c", include_str!("host.sh"), "host"])
-            .args([self.engine.root(), &self.folder])
+            .args([self.engine.root(), &self.dir])
             .args([&self.name, &self.address])
             .args(self.flags())
             .env_clear()
@@ -466,8 +469,8 @@ impl Host {
             Err(error) => {
                 drop(outer.kill());
                 drop(outer.wait());
-                let said = fs::read_to_string(self.folder.join("host.log")).unwrap_or_default();
-                Err(error.context(format!("it said: {}", tail(&said))))
+                let output = fs::read_to_string(self.dir.join("host.log")).unwrap_or_default();
+                Err(error.context(format!("it said: {}", tail(&output))))
             }
         }
     }
@@ -514,7 +517,7 @@ impl Host {
         ]
         .map(str::to_owned)
         .to_vec();
-        flags.push(format!("--host=tcp://0.0.0.0:{}", self.port_of_engine()));
+        flags.push(format!("--host=tcp://0.0.0.0:{}", self.engine_port()));
         if self.spec.tls {
             let file = |flag, name| format!("--{flag}=/run/lab/host/tls/{name}.pem");
             flags.push("--tlsverify".to_owned());
@@ -569,7 +572,7 @@ impl Host {
         self.switch(&["link", "set", &self.port(), state]).map(drop)
     }
 
-    /// The switch's end of the link to this host.
+    /// Returns the switch's end of the link to this host.
     fn port(&self) -> String {
         format!("port{}", self.number)
     }
@@ -583,7 +586,7 @@ impl Host {
     }
 }
 
-/// The first `cpus` CPUs, in the syntax of `taskset`.
+/// Returns the first `cpus` CPUs, in the syntax of `taskset`.
 fn cpu_list(cpus: usize) -> String {
     format!("0-{}", cpus.max(1) - 1)
 }
@@ -601,7 +604,7 @@ fn expect(answers: &mut BufReader<ChildStdout>, word: &str) -> Result<()> {
     Ok(())
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log.
 pub(crate) fn tail(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     lines[lines.len().saturating_sub(30)..].join("\n")

@@ -49,13 +49,13 @@ impl Lab {
 }
 
 impl Machine {
-    /// Its address in the lab's network.
+    /// Returns its address in the lab's network.
     #[must_use]
     pub fn ip(&self) -> Ipv4Addr {
         self.ip
     }
 
-    /// A process in its network namespace.
+    /// Returns a process in its network namespace.
     pub(crate) fn pid(&self) -> i32 {
         self.process.pid
     }
@@ -63,7 +63,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

@@ -65,7 +65,7 @@ impl NameServer {
         Ok(server)
     }
 
-    /// Its address. Hosts, their containers and managers reach it.
+    /// Returns its address. Hosts, their containers and managers reach it.
     #[must_use]
     pub fn address(&self) -> Ipv4Addr {
         self.address
@@ -81,7 +81,7 @@ impl NameServer {
         lock(&self.zone).records.remove(&normalise(name));
     }
 
-    /// The names that were queried since the case began, in order, in lower case and without the final dot.
+    /// Returns the names that were queried since the case began, in order, in lower case and without the final dot.
     #[must_use]
     pub fn queries(&self) -> Vec<String> {
         lock(&self.zone).queries.clone()
@@ -95,7 +95,8 @@ impl NameServer {
         };
     }
 
-    /// The `resolv.conf` of a machine that uses it. The timeout is short, because tests cut the link to the server.
+    /// Returns the `resolv.conf` of a machine that uses it. The timeout is short, because tests cut the link to the
+    /// server.
     pub(super) fn resolv_conf(&self) -> String {
         let address = self.address;
         format!("nameserver {address}\nsearch {DOMAIN}\noptions timeout:1 attempts:2\n")

@@ -11,7 +11,7 @@ use std::thread;
 use anyhow::{Context, Result, anyhow};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::claim::QUICK;
+use super::claim::COMMAND_TIMEOUT;
 use super::{Host, ip_at};
 use crate::process::Process;
 
@@ -27,7 +27,7 @@ pub(super) fn start() -> Result<(Child, Process)> {
     let pid = i32::try_from(child.id()).context("process number out of range")?;
     let process = Process::find(pid).context("a network's process ended at once")?;
     let own = fs::read_link("/proc/thread-self/ns/net")?;
-    crate::wait::until_true("a new network", QUICK, || {
+    crate::wait::until_true("a new network", COMMAND_TIMEOUT, || {
         Ok(fs::read_link(format!("/proc/{pid}/ns/net"))? != own)
     })?;
     Ok((child, process))
@@ -39,7 +39,7 @@ pub(super) fn start() -> Result<(Child, Process)> {
 pub struct ClientNetwork(File);
 
 impl ClientNetwork {
-    /// Creates a network with its own loopback device and no way out.
+    /// Creates a network with its own loopback device and no external route.
     pub fn new() -> Result<Self> {
         let (mut child, process) = start()?;
         let network = File::open(format!("/proc/{}/ns/net", process.pid));
@@ -59,7 +59,7 @@ impl ClientNetwork {
             "{{.NetworkSettings.SandboxKey}}",
             container,
         ])?;
-        // The engine names it by `/var/run`, a link that would lead out of the host.
+        // The engine's path starts with `/var/run`, a symlink that would resolve outside the host's root.
         let path = key.trim().trim_start_matches("/var");
         let path = format!("/proc/{}/root{path}", host.first_pid()?);
         let network = File::open(&path).with_context(|| format!("cannot open {path}"))?;

@@ -15,8 +15,8 @@ pub(super) fn enter(resolv_conf: PathBuf) {
     CURRENT.set(Some(resolv_conf));
 }
 
-/// The words to put before a command, so that it uses the name server of this thread's lab. Empty without a lab. The
-/// command keeps the process id, and needs no `PATH`.
+/// Returns the command prefix that selects the name server of this thread's lab; empty without a lab. The prefix
+/// preserves the process ID and needs no `PATH`.
 #[must_use]
 pub fn with_name_server() -> Vec<String> {
     let Some(file) = CURRENT

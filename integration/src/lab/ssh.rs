@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use super::claim::QUICK;
+use super::claim::COMMAND_TIMEOUT;
 use crate::install::Engine;
 use crate::process::{self, Process};
 
@@ -21,16 +21,16 @@ use crate::process::{self, Process};
 #[derive(Debug)]
 pub struct Ssh {
     programs: Engine,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Ssh {
-    pub(super) fn new(programs: Engine, folder: PathBuf) -> Result<Self> {
-        let ssh = Self { programs, folder };
+    pub(super) fn new(programs: Engine, dir: PathBuf) -> Result<Self> {
+        let ssh = Self { programs, dir };
         let bin = ssh.path();
         fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
-        ssh.make_key(&ssh.folder.join("id"))?;
-        let at = ssh.folder.display();
+        ssh.generate_key(&ssh.dir.join("id"))?;
+        let at = ssh.dir.display();
         let settings = format!(
             "Host *\n  User root\n  IdentitiesOnly yes\n  IdentityFile {at}/id\n  UserKnownHostsFile {at}/known_hosts\n  \
              GlobalKnownHostsFile /dev/null\n"
@@ -48,10 +48,10 @@ impl Ssh {
         Ok(ssh)
     }
 
-    /// A folder with a program `ssh` that uses the lab's settings. Put it first in PATH.
+    /// Returns a directory with a program `ssh` that uses the lab's settings. Put it first in PATH.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        self.folder.join("bin")
+        self.dir.join("bin")
     }
 
     /// Puts lines of `ssh_config` before all other settings.
@@ -66,25 +66,25 @@ impl Ssh {
         self.write("known_hosts", &format!("{before}{line}\n"))
     }
 
-    /// Makes a key, and returns its public half: `type key`.
-    pub fn make_key(&self, path: &Path) -> Result<String> {
+    /// Generates a key pair and returns the public key: `type key`.
+    pub fn generate_key(&self, path: &Path) -> Result<String> {
         let mut make = Command::new(self.programs.program("ssh-keygen")?);
         make.args(["-q", "-t", "ed25519", "-N", "", "-C", "", "-f"])
             .arg(path);
-        process::succeed(&mut make, QUICK)?;
+        process::succeed(&mut make, COMMAND_TIMEOUT)?;
         let public = path.with_extension("pub");
         let public = fs::read_to_string(&public)
             .with_context(|| format!("cannot read {}", public.display()))?;
         Ok(public.trim().to_owned())
     }
 
-    /// Number of `ssh` processes with the lab's settings, whoever started them.
+    /// Returns the number of `ssh` processes with the lab's settings, whoever started them.
     #[must_use]
     pub fn count(&self) -> usize {
         self.processes().count()
     }
 
-    /// Number of them that are shared logins, which other connections use.
+    /// Returns the number of them that are shared logins, which other connections use.
     #[must_use]
     pub fn count_logins(&self) -> usize {
         self.logins().count()
@@ -104,25 +104,24 @@ impl Ssh {
 
     fn logins(&self) -> impl Iterator<Item = Process> {
         self.processes()
-            .filter(|process| process.line_of_command().contains("ControlMaster=yes"))
+            .filter(|process| process.command_line().contains("ControlMaster=yes"))
     }
 
     fn processes(&self) -> impl Iterator<Item = Process> {
-        let settings = self.folder.join("config").display().to_string();
+        let settings = self.dir.join("config").display().to_string();
         let found = process::mentioning(&settings);
         found.into_iter().filter_map(Process::find)
     }
 
-    /// Writes the files that `sshd` needs into the folder `ssh` of the host's own folder, and adds the host to the
-    /// known hosts under these comma-separated names. The paths are those that the host itself sees.
+    /// Writes the files that `sshd` needs into the directory `ssh` of the host's own directory, and adds the host to
+    /// the known hosts under these comma-separated names. The paths are those that the host itself sees.
     pub(super) fn prepare_host(&self, host: &Path, names: &str) -> Result<()> {
-        let folder = host.join("ssh");
-        fs::create_dir_all(&folder)
-            .with_context(|| format!("cannot create {}", folder.display()))?;
-        let key = self.make_key(&folder.join("host_key"))?;
+        let dir = host.join("ssh");
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        let key = self.generate_key(&dir.join("host_key"))?;
         self.add_known_host(&format!("{names} {key}"))?;
         let write = |name: &str, content: &str| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))
         };
         write("authorized_keys", &self.read("id.pub")?)?;
@@ -138,18 +137,18 @@ impl Ssh {
         )
     }
 
-    /// The folder with the programs.
+    /// Returns the directory with the programs.
     pub(super) fn root(&self) -> &Path {
         self.programs.root()
     }
 
     fn read(&self, name: &str) -> Result<String> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     }
 
     fn write(&self, name: &str, content: &str) -> Result<()> {
-        let path = self.folder.join(name);
+        let path = self.dir.join(name);
         fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))
     }
 }

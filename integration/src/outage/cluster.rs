@@ -10,7 +10,7 @@ use flotilla_model::admin_api::{self, Manager, ManagerRole, Node, State};
 use super::Snapshot;
 use crate::flotilla::Flotilla;
 use crate::lab::{Host, HostSpec, Lab, Machine, Spec};
-use crate::managers::{PORT, SETTLED, ask, invitation};
+use crate::managers::{PORT, SETTLE_TIMEOUT, call, invitation};
 use crate::pool::Pool;
 use crate::{http, wait};
 
@@ -24,7 +24,7 @@ const SERVICE_PORT: usize = 8000;
 const SERVER: &str = "busybox sh -c 'echo ok >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 const PAUSED: &str = "rescheduling is paused";
 
-/// The lab that a [`Cluster`] needs.
+/// Returns the lab that a [`Cluster`] needs.
 #[must_use]
 pub fn lab_spec() -> Spec {
     Spec {
@@ -150,23 +150,23 @@ impl<'lab> Cluster<'lab> {
         ))
     }
 
-    /// The first manager, with the stock CLI for it.
+    /// Returns the first manager, with the stock CLI for it.
     #[must_use]
     pub fn pool(&self) -> &Pool {
         &self.pools[0]
     }
 
-    /// The addresses of the managers' machines.
+    /// Returns the addresses of the managers' machines.
     pub(super) fn manager_ips(&self) -> Vec<Ipv4Addr> {
         self.machines.iter().map(Machine::ip).collect()
     }
 
-    /// The address of the leader's machine.
+    /// Returns the address of the leader's machine.
     pub(super) fn leader_ip(&self) -> Result<Ipv4Addr> {
         if let [only] = &self.machines[..] {
             return Ok(only.ip());
         }
-        let managers: Vec<Manager> = ask(&self.pool().manager.unix(), admin_api::MANAGERS)?;
+        let managers: Vec<Manager> = call(&self.pool().manager.unix(), admin_api::MANAGERS)?;
         let leader = managers.iter().find(|it| it.role == ManagerRole::Leader);
         let address = leader.and_then(|leader| leader.address.as_deref()?.split(':').next());
         Ok(address.context("there is no leader")?.parse()?)
@@ -174,16 +174,16 @@ impl<'lab> Cluster<'lab> {
 
     /// Waits until all managers vote, have a leader, and see all nodes ready.
     pub fn wait_until_ready(&self) -> Result<()> {
-        wait::until_true("all managers and nodes to be ready", SETTLED, || {
+        wait::until_true("all managers and nodes to be ready", SETTLE_TIMEOUT, || {
             for pool in &self.pools {
-                let managers: Vec<Manager> = ask(&pool.manager.unix(), admin_api::MANAGERS)?;
+                let managers: Vec<Manager> = call(&pool.manager.unix(), admin_api::MANAGERS)?;
                 let voters = managers.iter().filter(|it| it.role != ManagerRole::Learner);
                 let has_leader = managers.iter().any(|it| it.role == ManagerRole::Leader);
                 ensure!(
                     has_leader && voters.count() == self.pools.len(),
                     "{managers:?}"
                 );
-                let nodes: Vec<Node> = ask(&pool.manager.unix(), admin_api::NODES)?;
+                let nodes: Vec<Node> = call(&pool.manager.unix(), admin_api::NODES)?;
                 let is_ready = |node: &&Node| node.status.state == State::Ready && node.counted;
                 ensure!(nodes.iter().filter(is_ready).count() == HOSTS, "{nodes:?}");
             }
@@ -194,10 +194,14 @@ impl<'lab> Cluster<'lab> {
     /// Waits until the first manager sees this host's node as down.
     pub fn wait_until_down(&self, host: &Host) -> Result<()> {
         let path = format!("{}/{}", admin_api::NODES, host.name());
-        wait::until_true(&format!("{} to be down", host.name()), SETTLED, || {
-            let node: Node = ask(&self.pool().manager.unix(), &path)?;
-            Ok(node.status.state == State::Down)
-        })
+        wait::until_true(
+            &format!("{} to be down", host.name()),
+            SETTLE_TIMEOUT,
+            || {
+                let node: Node = call(&self.pool().manager.unix(), &path)?;
+                Ok(node.status.state == State::Down)
+            },
+        )
     }
 
     /// Waits until `docker info` and `flotilla node ls` report at every manager that rescheduling is paused. The last host
@@ -206,7 +210,7 @@ impl<'lab> Cluster<'lab> {
         // This is much cheaper to poll than the two programs.
         self.wait_until_down(self.lab.host(HOSTS - 1))?;
         for pool in &self.pools {
-            wait::until_true(&format!("`{PAUSED}`"), SETTLED, || {
+            wait::until_true(&format!("`{PAUSED}`"), SETTLE_TIMEOUT, || {
                 let nodes = pool.flotilla("node ls")?.ok()?;
                 ensure!(nodes.contains(PAUSED), "node ls: {nodes}");
                 let warnings = pool.run("info")?.stderr;
@@ -221,13 +225,13 @@ impl<'lab> Cluster<'lab> {
     pub fn wait_for_replicas(&self) -> Result<()> {
         let all = format!("{REPLICAS}/{REPLICAS}");
         let line = "service ls --format {{.Replicas}}";
-        self.pool().comes_to_say(line, &all, SETTLED)
+        self.pool().wait_for_output(line, &all, SETTLE_TIMEOUT)
     }
 
     /// Waits until every manager serves every published port, and none reports a pause.
     pub fn wait_until_serving(&self) -> Result<()> {
         self.wait_for_replicas()?;
-        wait::until_true("all published ports to respond", SETTLED, || {
+        wait::until_true("all published ports to respond", SETTLE_TIMEOUT, || {
             for (pool, machine) in self.pools.iter().zip(&self.machines) {
                 for port in SERVICE_PORT..=SERVICE_PORT + HOSTS {
                     let endpoint = format!("tcp://{}:{port}", machine.ip());
@@ -241,30 +245,31 @@ impl<'lab> Cluster<'lab> {
         })
     }
 
-    /// Cuts the power of the last host. Returns the time until its plain containers run on the others, once its replicas do too.
+    /// Powers off the last host. Returns the time until its plain containers run on the others, once its replicas do
+    /// too.
     pub fn lose_power(&self) -> Result<Duration> {
         let (lost, others) = self.lab.hosts().split_last().context("no hosts")?;
-        let begun = Instant::now();
+        let started = Instant::now();
         lost.power_off()?;
-        wait::until_true("its containers to run elsewhere", SETTLED, || {
+        wait::until_true("its containers to run elsewhere", SETTLE_TIMEOUT, || {
             let now = Snapshot::of(others)?;
             let runs = |kind: &str| now.named(&format!("{kind}{HOSTS}")).is_some();
             Ok(runs("web") && runs("job"))
         })?;
-        let took = begun.elapsed();
-        wait::until_true("its replicas to run elsewhere", SETTLED, || {
+        let took = started.elapsed();
+        wait::until_true("its replicas to run elsewhere", SETTLE_TIMEOUT, || {
             Ok(Snapshot::of(others)?.running.len() == CONTAINERS)
         })?;
         Ok(took)
     }
 
-    /// Cuts the power of all managers and hosts. Then the managers boot, and each host after its delay.
+    /// Powers off all managers and hosts. Then the managers boot, and each host after its delay.
     pub fn cold_boot(&mut self, delays: [Duration; HOSTS]) -> Result<()> {
         for pool in &mut self.pools {
             pool.manager.kill()?;
         }
         self.lab.each(Host::power_off)?;
-        // No manager responds before most of them run.
+        // No manager responds until there is a quorum.
         thread::scope(|scope| {
             let pools = self.pools.iter_mut();
             let starts = pools.map(|pool| scope.spawn(move || pool.manager.start_again()));

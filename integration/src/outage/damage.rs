@@ -22,7 +22,7 @@ pub struct Container {
     pub host: String,
     /// Its name on the engine.
     pub name: String,
-    /// Its id.
+    /// Its ID.
     pub id: String,
     /// The time of its last start.
     pub started_at: String,
@@ -36,10 +36,10 @@ pub struct Snapshot {
     pub running: Vec<Container>,
 }
 
-/// What has happened to the containers of a [`Snapshot`].
+/// The changes to containers since a [`Snapshot`].
 #[derive(Debug)]
 pub struct Damage {
-    /// The names of those that no longer run with the same id and start time.
+    /// The names of those that no longer run with the same ID and start time.
     pub restarted: Vec<String>,
     /// The names of the containers that were created, even if they are gone again.
     pub created: Vec<String>,
@@ -66,13 +66,13 @@ impl Snapshot {
         Ok(Self { taken, running })
     }
 
-    /// The running container with this name.
+    /// Returns the running container with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Container> {
         self.running.iter().find(|it| it.name == name)
     }
 
-    /// The damage on these hosts since the snapshot was taken.
+    /// Returns the damage on these hosts since the snapshot was taken.
     pub fn damage<'lab>(&self, hosts: impl IntoIterator<Item = &'lab Host>) -> Result<Damage> {
         let (mut restarted, mut created) = (Vec::new(), Vec::new());
         for host in hosts {

@@ -13,9 +13,9 @@ use crate::lab::{Host, NetworkFault, Traffic};
 /// The time between the returns of two hosts. It is longer than a node needs to be declared down.
 const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a cluster that has recovered is watched for late damage.
-const AFTERMATH: Duration = Duration::from_secs(2);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
-/// A fault that is no reason to restart anything.
+/// A fault that must not restart any container.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     /// The managers reach each other, but no host and no name server. The hosts return together.
@@ -54,14 +54,14 @@ impl fmt::Display for Fault {
 impl Cluster<'_> {
     /// Injects a fault for at least `seconds`, waits until the cluster has recovered, and returns the damage. Fails if the fault
     /// had no effect, or if managers that reach no host do not report that rescheduling is paused.
-    pub fn endure(&self, fault: Fault, seconds: u64) -> Result<Damage> {
+    pub fn run_fault(&self, fault: Fault, seconds: u64) -> Result<Damage> {
         let before = Snapshot::of(self.lab.hosts())?;
         let outcome = self.inject(fault, Duration::from_secs(seconds));
         outcome
             .and_then(|()| self.wait_until_ready())
             .and_then(|()| self.wait_until_serving())
             .with_context(|| format!("{fault} for {seconds} s"))?;
-        sleep(AFTERMATH);
+        sleep(OBSERVATION_PERIOD);
         before.damage(self.lab.hosts())
     }
 
@@ -79,7 +79,7 @@ impl Cluster<'_> {
             }
             Fault::IsolationWithStaggeredReturn => {
                 let cut = |&host: &Ipv4Addr| lab.block(&Traffic::between(&managers, &[host]));
-                // All hosts fall silent at the same moment.
+                // All hosts become unreachable simultaneously.
                 let together = lab.block(&Traffic::between(&managers, &hosts))?;
                 let cuts = hosts.iter().map(cut).collect::<Result<Vec<_>>>()?;
                 drop(together);
@@ -124,8 +124,8 @@ fn hold(fault: NetworkFault, duration: Duration, check: impl FnOnce() -> Result<
 
 /// Runs `check`, then sleeps for the rest of `duration`.
 fn last(duration: Duration, check: impl FnOnce() -> Result<()>) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     check()?;
-    sleep(duration.saturating_sub(begun.elapsed()));
+    sleep(duration.saturating_sub(started.elapsed()));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Invalid requests of every kind: each gets an answer, none hangs, and the next request works.
+//! Invalid requests of every kind: each gets a response, none hangs, and the next request works.
 
 use std::time::Instant;
 
@@ -10,31 +10,31 @@ use integration::lab::Lab;
 use integration::pool::{Pool, words};
 use integration::wire::{self, Wire};
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
-/// More than all buffers on the way can hold.
+/// Larger than all buffers along the path combined.
 const UPLOAD_BYTES: usize = 40 << 20;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("nonsense_is_answered_as_by_an_engine", as_an_engine),
-        case("nonsense_that_is_no_http_is_refused", no_http),
-        case("a_web_page_is_refused", web_page),
-        case("a_huge_head_is_refused", huge_head),
+        case("invalid_requests_get_engine_errors", as_an_engine),
+        case("malformed_http_is_rejected", no_http),
+        case("browser_requests_are_rejected", web_page),
+        case("oversized_headers_are_rejected", huge_head),
         case("a_body_over_the_cap_is_refused", huge_body),
         case(
-            "a_refusal_reaches_a_client_that_is_still_writing",
+            "an_error_reaches_a_client_that_is_still_writing",
             refused_early,
         ),
         case(
-            "a_refusal_reaches_a_client_with_much_to_upload",
+            "an_error_reaches_a_client_during_a_large_upload",
             much_refused_early,
         ),
-        case("a_client_that_leaves_or_stalls_stops_nobody", stalls),
+        case("disconnected_or_stalled_clients_block_no_others", stalls),
     ]
 }
 
-/// A browser can send such requests for any web page. They need neither a body nor permission to read the answer.
+/// A browser can send such requests for any web page. They need neither a body nor permission to read the response.
 fn web_page(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -di --name=it busybox cat")?;
@@ -44,11 +44,11 @@ fn web_page(lab: &Lab) -> Result<()> {
         "/containers/prune",
         "/containers/it/attach?stdin=1&stream=1",
     ] {
-        let refused = wire::ask_with(&pool.manager.tcp(), "POST", path, page, b"")?;
+        let refused = wire::call_with(&pool.manager.tcp(), "POST", path, page, b"")?;
         ensure!(refused.status == 403, "{path}: {refused:?}");
         contains(&refused.message()?, "a web page from elsewhere")?;
     }
-    pool.says("ps -a --filter name=left --format {{.Names}}", "left")
+    pool.assert_output("ps -a --filter name=left --format {{.Names}}", "left")
 }
 
 fn refused_early(lab: &Lab) -> Result<()> {
@@ -62,8 +62,8 @@ fn refused_early(lab: &Lab) -> Result<()> {
         wire.send(
             format!("POST {path} HTTP/1.1\r\nHost: docker\r\nContent-Length: 2\r\n\r\n").as_bytes(),
         )?;
-        let answer = wire.answer(false)?;
-        ensure!(answer.status == status, "{path}: {answer:?}");
+        let response = wire.answer(false)?;
+        ensure!(response.status == status, "{path}: {response:?}");
         // The connection still accepts the body and the next request.
         wire.send(b"{}")?;
         wire.request("GET", "/_ping", &[], b"")?;
@@ -80,12 +80,12 @@ fn much_refused_early(lab: &Lab) -> Result<()> {
     // On TCP, unread bytes break a connection.
     let docker = Docker::new(&pool.manager.tcp())?;
     pool.ok("run -d --name=sealed --read-only busybox sleep 600")?;
-    let folder = tempfile::tempdir()?;
-    let big = folder.path().join("big");
+    let dir = tempfile::tempdir()?;
+    let big = dir.path().join("big");
     std::fs::write(&big, noise(UPLOAD_BYTES))?;
-    std::fs::write(folder.path().join("Dockerfile"), "FROM busybox\n")?;
-    let (big, context) = (big.display(), folder.path().display());
-    for (rounds, line, wanted) in [
+    std::fs::write(dir.path().join("Dockerfile"), "FROM busybox\n")?;
+    let (big, context) = (big.display(), dir.path().display());
+    for (rounds, line, expected) in [
         (
             20,
             format!("cp {big} nosuch:/big"),
@@ -106,29 +106,29 @@ fn much_refused_early(lab: &Lab) -> Result<()> {
         for round in 1..=rounds {
             let words = words(&line);
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let said = docker.run(&words)?.refusal()?;
+            let output = docker.run(&words)?.error_text()?;
             ensure!(
-                said.contains(wanted),
-                "round {round} of `{line}`: {said:?} lacks {wanted:?}"
+                output.contains(expected),
+                "round {round} of `{line}`: {output:?} lacks {expected:?}"
             );
         }
     }
     for round in 1..=5 {
         let mut build = docker.command()?;
         build.args(["build", "--network=container:nosuch"]);
-        build.arg(folder.path()).env("DOCKER_BUILDKIT", "0");
-        let said = docker.finish(&mut build, b"")?.refusal()?;
-        let wanted = "No such container: nosuch";
+        build.arg(dir.path()).env("DOCKER_BUILDKIT", "0");
+        let output = docker.finish(&mut build, b"")?.error_text()?;
+        let expected = "No such container: nosuch";
         ensure!(
-            said.contains(wanted),
-            "round {round} of a build of {context}: {said:?} lacks {wanted:?}"
+            output.contains(expected),
+            "round {round} of a build of {context}: {output:?} lacks {expected:?}"
         );
     }
     Ok(())
 }
 
-/// Method, path, body. The manager must answer with the same status and message as an engine.
-const NONSENSE: &[(&str, &str, &str)] = &[
+/// Method, path, body. The manager must respond with the same status and message as an engine.
+const INVALID_REQUESTS: &[(&str, &str, &str)] = &[
     ("POST", "/containers/create", "{"),
     ("POST", "/containers/create", "{\"Image\":"),
     ("POST", "/containers/create", "[]"),
@@ -192,27 +192,28 @@ const NONSENSE: &[(&str, &str, &str)] = &[
 fn as_an_engine(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints()[..1], &[])?;
     let mut wrong = Vec::new();
-    for (method, path, body) in NONSENSE {
-        let begun = Instant::now();
-        let ours = pool.ask(method, path, body.as_bytes());
+    for (method, path, body) in INVALID_REQUESTS {
+        let started = Instant::now();
+        let actual = pool.call(method, path, body.as_bytes());
         ensure!(
-            begun.elapsed() < SOON,
+            started.elapsed() < WAIT_TIMEOUT,
             "{method} {path} took {:?}",
-            begun.elapsed()
+            started.elapsed()
         );
-        let theirs = wire::ask(&lab.host(0).tcp(), method, path, body.as_bytes())?;
-        match ours {
-            Ok(ours) if (ours.status, ours.text()) == (theirs.status, theirs.text()) => {}
-            // Some engines answer 500 for a client's mistake. We answer 400.
-            Ok(ours) if (ours.status, theirs.status) == (400, 500) => {
-                ensure!(!ours.message()?.is_empty(), "{method} {path}: {ours:?}");
+        let reference = wire::call(&lab.host(0).tcp(), method, path, body.as_bytes())?;
+        match actual {
+            Ok(actual)
+                if (actual.status, actual.text()) == (reference.status, reference.text()) => {}
+            // Some engines return 500 for a client error, where the manager returns 400.
+            Ok(actual) if (actual.status, reference.status) == (400, 500) => {
+                ensure!(!actual.message()?.is_empty(), "{method} {path}: {actual:?}");
             }
-            ours => {
-                let ours = ours.map(|ours| format!("{} {}", ours.status, ours.text()));
+            actual => {
+                let actual = actual.map(|actual| format!("{} {}", actual.status, actual.text()));
                 wrong.push(format!(
-                    "{method} {path} {body}\n  ours: {ours:?}\n  an engine: {} {}",
-                    theirs.status,
-                    theirs.text()
+                    "{method} {path} {body}\n  ours: {actual:?}\n  an engine: {} {}",
+                    reference.status,
+                    reference.text()
                 ));
             }
         }
@@ -223,7 +224,7 @@ fn as_an_engine(lab: &Lab) -> Result<()> {
         wrong.len(),
         wrong.join("\n")
     );
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn no_http(lab: &Lab) -> Result<()> {
@@ -242,14 +243,14 @@ fn no_http(lab: &Lab) -> Result<()> {
         let mut wire = Wire::open(&pool.manager.tcp())?;
         wire.send(bytes)?;
         wire.end()?;
-        let came = wire.rest().with_context(|| format!("{bytes:?}"))?;
-        let came = String::from_utf8_lossy(&came);
+        let received = wire.rest().with_context(|| format!("{bytes:?}"))?;
+        let received = String::from_utf8_lossy(&received);
         ensure!(
-            came.is_empty() || came.starts_with("HTTP/1.1 4"),
-            "{bytes:?}: {came}"
+            received.is_empty() || received.starts_with("HTTP/1.1 4"),
+            "{bytes:?}: {received}"
         );
     }
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn huge_head(lab: &Lab) -> Result<()> {
@@ -261,8 +262,8 @@ fn huge_head(lab: &Lab) -> Result<()> {
     );
     // The server may stop reading before everything is sent.
     drop(wire.send(head.as_bytes()));
-    if let Ok(answer) = wire.answer(false) {
-        ensure!(answer.status == 431, "{answer:?}");
+    if let Ok(response) = wire.answer(false) {
+        ensure!(response.status == 431, "{response:?}");
     }
     // A header size that an engine accepts is accepted.
     let head = format!(
@@ -277,7 +278,7 @@ fn huge_head(lab: &Lab) -> Result<()> {
             "{endpoint} refuses half a megabyte"
         );
     }
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn huge_body(lab: &Lab) -> Result<()> {
@@ -295,21 +296,21 @@ fn huge_body(lab: &Lab) -> Result<()> {
     wire.send(format!("POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n").as_bytes())?;
     // The server may stop reading before everything is sent.
     drop(wire.send(body.as_bytes()));
-    let answer = wire.answer(false)?;
-    ensure!(answer.status == 413, "{answer:?}");
-    ensure!(!answer.message()?.is_empty(), "{answer:?}");
+    let response = wire.answer(false)?;
+    ensure!(response.status == 413, "{response:?}");
+    ensure!(!response.message()?.is_empty(), "{response:?}");
     let below = format!(
         "{{\"Image\":\"busybox\",\"Env\":[\"A={}\"]}}",
         "x".repeat(900 << 10)
     );
-    let made = wire::ask_with(
+    let created = wire::call_with(
         &pool.manager.tcp(),
         "POST",
         "/containers/create",
         &headers[..1],
         below.as_bytes(),
     )?;
-    ensure!(made.status == 201, "{made:?}");
+    ensure!(created.status == 201, "{created:?}");
     // Bodies that are only forwarded have no limit.
     pool.ok("run -d --name=it busybox sleep 600")?;
     let file = tempfile::NamedTempFile::new()?;
@@ -333,7 +334,7 @@ fn stalls(lab: &Lab) -> Result<()> {
             stalled.push(wire);
         }
     }
-    pool.says("run --rm busybox echo hi", "hi")?;
+    pool.assert_output("run --rm busybox echo hi", "hi")?;
     drop(stalled);
-    pool.says("run --rm busybox echo hi", "hi")
+    pool.assert_output("run --rm busybox echo hi", "hi")
 }

@@ -10,12 +10,15 @@ use crate::contains;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("a_bind_of_what_no_node_has_is_refused", refused),
-        case("a_bind_of_what_nodes_have_works", works),
-        case("a_bind_leads_to_a_node_that_has_it", led),
-        case("missing_binds_are_made_if_that_is_wished", made),
-        case("one_engine_makes_missing_binds_as_ever", of_one),
-        case("compose_is_told_where_its_binds_are_looked_for", by_compose),
+        case("a_bind_source_missing_on_all_nodes_is_rejected", refused),
+        case("an_existing_bind_source_is_mounted", works),
+        case("a_bind_selects_a_node_with_its_source", led),
+        case("missing_bind_sources_are_created_on_request", made),
+        case("a_single_engine_creates_missing_bind_sources", of_one),
+        case(
+            "compose_bind_errors_explain_where_paths_resolve",
+            by_compose,
+        ),
     ]
 }
 
@@ -32,14 +35,14 @@ fn refused(lab: &Lab) -> Result<()> {
         format!("-v {NOWHERE}:/x:ro -v /etc/hosts:/y"),
         format!("--mount type=bind,src={NOWHERE},dst=/x"),
     ] {
-        let said = pool.refusal(&format!("run --name=it {bind} busybox true"))?;
+        let output = pool.error_text(&format!("run --name=it {bind} busybox true"))?;
         contains(
-            &said,
+            &output,
             &format!("bind source path does not exist: {NOWHERE} (looked for on node host"),
         )?;
-        contains(&said, "not on the machine of the client")?;
+        contains(&output, "not on the machine of the client")?;
     }
-    pool.says("ps -aq", "")?;
+    pool.assert_output("ps -aq", "")?;
     for host in lab.hosts() {
         ensure!(
             !exists(host, NOWHERE)?,
@@ -48,12 +51,12 @@ fn refused(lab: &Lab) -> Result<()> {
         );
     }
     // The name is free.
-    pool.says("run --rm --name=it busybox echo hi", "hi")
+    pool.assert_output("run --rm --name=it busybox echo hi", "hi")
 }
 
 fn works(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.says(
+    pool.assert_output(
         "run --rm -v /etc/hostname:/it:ro -v /var/run/docker.sock:/s busybox sh -c 'test -S /s && wc -l </it'",
         "1",
     )?;
@@ -64,7 +67,7 @@ fn works(lab: &Lab) -> Result<()> {
         host["Binds"] == serde_json::json!(["/etc/hosts:/h:ro"]),
         "what was sent was changed: {host}"
     );
-    pool.refuses(
+    pool.assert_error(
         "create -v /etc/hosts:relative busybox true",
         "mount path must be absolute",
     )
@@ -94,13 +97,13 @@ fn led(lab: &Lab) -> Result<()> {
 fn made(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--missing-bind=create"])?;
     let path = "/srv/made/here";
-    pool.says(&format!("run --name=it -v {path}:/x busybox ls /x"), "")?;
+    pool.assert_output(&format!("run --name=it -v {path}:/x busybox ls /x"), "")?;
     let node = pool.node_of("it")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let host = host.expect("a host of the lab");
     ensure!(exists(host, path)?, "{node} made nothing");
     // The manager does not check this path on the engine.
-    pool.refuses(
+    pool.assert_error(
         &format!("run --mount type=bind,src={NOWHERE},dst=/x busybox true"),
         "bind source path does not exist",
     )?;
@@ -116,7 +119,7 @@ fn made(lab: &Lab) -> Result<()> {
 
 fn of_one(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints()[..1], &[])?;
-    pool.says("run --rm -v /srv/made:/x busybox ls /x", "")?;
+    pool.assert_output("run --rm -v /srv/made:/x busybox ls /x", "")?;
     let host = lab.host(0);
     ensure!(
         host.command("rmdir")?.arg("/srv/made").status()?.success(),
@@ -139,10 +142,10 @@ fn by_compose(lab: &Lab) -> Result<()> {
     project.write("source", "of this machine")?;
     let mut command = project.command()?;
     command.args(["up", "-d"]);
-    let said = project.finish(&mut command)?.refusal()?;
-    contains(&said, "bind source path does not exist: ")?;
-    contains(&said, "not on the machine of the client")?;
-    contains(&said, "develop.watch")?;
+    let output = project.finish(&mut command)?.error_text()?;
+    contains(&output, "bind source path does not exist: ")?;
+    contains(&output, "not on the machine of the client")?;
+    contains(&output, "develop.watch")?;
     let mut command = project.command()?;
     command.arg("down");
     project.finish(&mut command)?.ok().map(drop)

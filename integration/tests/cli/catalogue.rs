@@ -14,60 +14,63 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::registry::{self, Registry};
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
-/// Time limit for the transfer of a small image, on a busy machine.
-const QUICKLY: std::time::Duration = std::time::Duration::from_secs(15);
+/// Timeout for the transfer of a small image, on a busy machine.
+const TRANSFER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("what_one_client_built_runs_on_every_node", built_runs),
-        case("what_buildkit_rebuilt_is_what_runs_next", rebuilt),
+        case("a_built_image_runs_on_every_node", built_runs),
+        case("a_buildkit_rebuild_replaces_the_image", rebuilt),
         case(
             "compose_builds_for_all_nodes_and_recreates_nothing",
             compose,
         ),
-        case("what_no_engine_lists_runs_by_id", unlisted),
-        case("what_was_committed_runs_on_every_node", committed),
-        case("images_of_one_second_have_an_order", in_one_second),
-        case("what_a_tag_meant_before_is_dangling", moved),
-        case("no_build_is_based_on_what_a_tag_meant_before", based),
-        case("a_node_that_drifted_is_put_right", drifted),
-        case("many_creates_bring_an_image_once", once),
-        case("a_source_that_breaks_off_is_replaced", broken_source),
-        case("an_image_that_cannot_be_brought_says_why", not_brought),
+        case("an_unlisted_image_runs_by_id", unlisted),
+        case("a_committed_image_runs_on_every_node", committed),
+        case(
+            "images_created_in_the_same_second_are_ordered",
+            in_one_second,
+        ),
+        case("the_previous_image_of_a_tag_is_dangling", moved),
+        case("builds_never_use_a_stale_tag", based),
+        case("a_drifted_tag_is_corrected", drifted),
+        case("concurrent_creates_transfer_an_image_once", once),
+        case("an_interrupted_transfer_uses_another_source", broken_source),
+        case("a_failed_transfer_reports_its_cause", not_brought),
         case("a_source_that_is_killed_is_replaced", killed_source),
         case(
-            "a_manager_killed_while_it_brings_leaves_nothing",
+            "a_manager_killed_during_a_transfer_leaks_nothing",
             manager_killed,
         ),
-        case("what_a_registry_has_is_pulled_by_digest", pulled_by_digest),
+        case("registry_images_are_pulled_by_digest", pulled_by_digest),
         case("a_private_image_comes_from_a_node_at_once", private),
-        case("a_pull_gives_all_nodes_the_same", pulled_the_same),
-        case("many_nodes_pull_a_few_at_a_time", pulled_in_turns),
+        case("a_pull_gives_all_nodes_the_same_image", pulled_the_same),
+        case("many_nodes_pull_a_few_at_a_time", limited_pulls),
         case("an_image_of_few_nodes_runs_on_all", pulled_to_one),
         case(
             "images_of_different_nodes_are_saved_together",
             saved_together,
         ),
-        case("what_a_container_uses_anywhere_is_not_pruned", pruned),
+        case("an_image_in_use_is_not_pruned", pruned),
     ]
 }
 
-/// A folder with a Dockerfile whose image prints `word`.
+/// Returns a directory with a Dockerfile whose image prints `word`.
 fn context(word: &str) -> Result<tempfile::TempDir> {
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     let file = format!("FROM busybox\nRUN echo {word} >/word\nCMD [\"cat\", \"/word\"]\n");
-    std::fs::write(folder.path().join("Dockerfile"), file)?;
-    Ok(folder)
+    std::fs::write(dir.path().join("Dockerfile"), file)?;
+    Ok(dir)
 }
 
-fn build(pool: &Pool, kit: bool, tag: &str, folder: &Path) -> Result<()> {
+fn build(pool: &Pool, kit: bool, tag: &str, dir: &Path) -> Result<()> {
     let mut command = pool.docker().command()?;
     command
         .env("DOCKER_BUILDKIT", if kit { "1" } else { "0" })
         .args(["build", "-t", tag])
-        .arg(folder);
+        .arg(dir);
     pool.docker().finish(&mut command, b"")?.ok().map(drop)
 }
 
@@ -79,15 +82,15 @@ fn run_on(pool: &Pool, host: &Host, image: &str) -> Result<String> {
     ))
 }
 
-fn says_everywhere(pool: &Pool, lab: &Lab, image: &str, wanted: &str) -> Result<()> {
+fn assert_output_on_all(pool: &Pool, lab: &Lab, image: &str, expected: &str) -> Result<()> {
     for host in lab.hosts() {
-        let said = run_on(pool, host, image)?;
-        ensure!(said == wanted, "on {} it says {said:?}", host.name());
+        let output = run_on(pool, host, image)?;
+        ensure!(output == expected, "on {} it says {output:?}", host.name());
     }
     Ok(())
 }
 
-/// The id of an image on the host's own engine; empty if it has none.
+/// Returns the ID of an image on the host's own engine; empty if it has none.
 fn id_on(host: &Host, name: &str) -> Result<String> {
     host.docker(&["images", "-q", "--no-trunc", name])
 }
@@ -100,9 +103,9 @@ fn built_runs(lab: &Lab) -> Result<()> {
         let id = pool.ok(&format!("image inspect -f {{{{.Id}}}} {name}"))?;
         // An image that is only mounted is also transferred to the container's node.
         let mounting = format!("--mount type=image,src={name},dst=/it busybox cat /it/word");
-        says_everywhere(&pool, lab, &mounting, word)?;
-        says_everywhere(&pool, lab, &name, word)?;
-        pool.says(&format!("images -q --no-trunc {word}"), &id)?;
+        assert_output_on_all(&pool, lab, &mounting, word)?;
+        assert_output_on_all(&pool, lab, &name, word)?;
+        pool.assert_output(&format!("images -q --no-trunc {word}"), &id)?;
         for host in lab.hosts() {
             ensure!(id_on(host, &name)? == id, "{} has another", host.name());
         }
@@ -116,11 +119,11 @@ fn built_runs(lab: &Lab) -> Result<()> {
     pool.ok("builder prune -af").map(drop)
 }
 
-/// Every node has the old image under its name. The last build counts.
+/// Every node has the old image under this tag. The latest build wins.
 fn rebuilt(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     build(&pool, true, "it:1", context("first")?.path())?;
-    says_everywhere(&pool, lab, "it:1", "first")?;
+    assert_output_on_all(&pool, lab, "it:1", "first")?;
     for host in lab.hosts() {
         let node = host.name();
         pool.ok(&format!(
@@ -129,10 +132,10 @@ fn rebuilt(lab: &Lab) -> Result<()> {
     }
     let old = pool.ok("image inspect -f {{.Id}} it:1")?;
     let shown = "ps -a --no-trunc --filter name=old --format {{.Image}}";
-    pool.says(shown, &["it:1"; 3].join("\n"))?;
+    pool.assert_output(shown, &["it:1"; 3].join("\n"))?;
     let mut former = old.clone();
-    for (turn, kit) in [(2, true), (3, true), (4, false), (5, true)] {
-        let word = format!("turn{turn}");
+    for (round, kit) in [(2, true), (3, true), (4, false), (5, true)] {
+        let word = format!("turn{round}");
         build(&pool, kit, "it:1", context(&word)?.path())?;
         // A client that cleans up at once, as `compose watch` does, must not see the new image as dangling.
         let dangling = "images -q --no-trunc --filter dangling=true";
@@ -142,14 +145,14 @@ fn rebuilt(lab: &Lab) -> Result<()> {
         ensure!(is_there, "{built} is new, {dangling:?} dangling");
         former = built;
         // The new image is used on every node at once.
-        says_everywhere(&pool, lab, "it:1", &word)?;
-        // Containers of the old image show its id, whatever the tag on their node refers to.
-        pool.says(shown, &[old.as_str(); 3].join("\n"))?;
-        pool.says("ps -aq --filter ancestor=it:1", "")?;
+        assert_output_on_all(&pool, lab, "it:1", &word)?;
+        // Containers of the old image show its ID, whatever the tag on their node refers to.
+        pool.assert_output(shown, &[old.as_str(); 3].join("\n"))?;
+        pool.assert_output("ps -aq --filter ancestor=it:1", "")?;
     }
     pool.ok("create --name=new it:1")?;
     let of_it = "ps -a --filter ancestor=it:1 --format {{.Names}}:{{.Image}}";
-    pool.says(of_it, "new:it:1")?;
+    pool.assert_output(of_it, "new:it:1")?;
     pool.ok("rm new old-host1 old-host2 old-host3")?;
     pool.ok("rmi it:1")?;
     pool.ok("image prune -f")?;
@@ -165,12 +168,12 @@ fn unlisted(lab: &Lab) -> Result<()> {
     let listed = pool.ok("images -q --no-trunc")?;
     ensure!(!listed.contains(id), "{id} is in {listed}");
     for reference in [id, &id["sha256:".len()..][..12]] {
-        let said = pool.ok(&format!("run --rm --pull never {reference} cat /word"))?;
-        ensure!(said == "step", "{said:?}");
-        pool.says(&format!("image inspect -f {{{{.Id}}}} {reference}"), id)?;
+        let output = pool.ok(&format!("run --rm --pull never {reference} cat /word"))?;
+        ensure!(output == "step", "{output:?}");
+        pool.assert_output(&format!("image inspect -f {{{{.Id}}}} {reference}"), id)?;
     }
     let nobody = "f".repeat(12);
-    pool.refuses(&format!("create --pull never {nobody}"), "No such image")?;
+    pool.assert_error(&format!("create --pull never {nobody}"), "No such image")?;
     pool.ok("rmi it:1")?;
     pool.ok("image prune -f")?;
     pool.ok("builder prune -af").map(drop)
@@ -180,11 +183,11 @@ fn committed(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run --name=one busybox sh -c 'echo committed >/word'")?;
     let id = pool.ok("commit one it:1")?;
-    let said = "sh -c 'cat /word'";
+    let output = "sh -c 'cat /word'";
     for host in lab.hosts() {
-        ensure!(run_on(&pool, host, &format!("it:1 {said}"))? == "committed");
-        // The id works too, although it is not a name.
-        ensure!(run_on(&pool, host, &format!("{id} {said}"))? == "committed");
+        ensure!(run_on(&pool, host, &format!("it:1 {output}"))? == "committed");
+        // The ID works too, although it is not a name.
+        ensure!(run_on(&pool, host, &format!("{id} {output}"))? == "committed");
     }
     pool.ok("rmi it:1").map(drop)
 }
@@ -204,12 +207,12 @@ fn in_one_second(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run --name=it busybox true")?;
     for number in 1..=4 {
-        let answer = pool.ask(
+        let response = pool.call(
             "POST",
             &format!("/commit?container=it&repo=quick&tag={number}"),
             b"",
         )?;
-        ensure!(answer.status == 201, "{answer:?}");
+        ensure!(response.status == 201, "{response:?}");
     }
     let tags = |filter: &str| -> Result<Vec<String>> {
         let line = format!("images --format {{{{.Tag}}}} --filter {filter} quick");
@@ -235,14 +238,14 @@ fn moved(lab: &Lab) -> Result<()> {
         bail!("not three hosts: {ids:?}");
     };
     let dangling = "images -q --no-trunc --filter dangling=true";
-    let told = pool.ok(dangling)?;
+    let reported = pool.ok(dangling)?;
     ensure!(
-        told.contains(first) && told.contains(second) && told.lines().count() == 2,
-        "{told}"
+        reported.contains(first) && reported.contains(second) && reported.lines().count() == 2,
+        "{reported}"
     );
     for (host, id) in lab.hosts().iter().zip(&ids) {
-        let wanted = if id == third { &**id } else { "" };
-        ensure!(id_on(host, "it:1")? == wanted, "on {}", host.name());
+        let expected = if id == third { &**id } else { "" };
+        ensure!(id_on(host, "it:1")? == expected, "on {}", host.name());
         ensure!(&host.docker(&["image", "inspect", "-f", "{{.Id}}", id])? == id);
         let all = host.docker(&["images", "-aq"])?;
         ensure!(all.lines().count() == 2, "on {}: {all}", host.name());
@@ -253,10 +256,14 @@ fn moved(lab: &Lab) -> Result<()> {
     let pruned = pool.ok("image prune -f")?;
     contains(&pruned, &format!("deleted: {second}"))?;
     ensure!(!pruned.contains("it:1"), "{pruned}");
-    pool.says(dangling, "")?;
+    pool.assert_output(dangling, "")?;
     for host in lab.hosts() {
-        let said = run_on(&pool, host, "it:1 cat /word")?;
-        ensure!(said == lab.host(2).name(), "on {} {said:?}", host.name());
+        let output = run_on(&pool, host, "it:1 cat /word")?;
+        ensure!(
+            output == lab.host(2).name(),
+            "on {} {output:?}",
+            host.name()
+        );
     }
     pool.ok("rmi it:1").map(drop)
 }
@@ -272,13 +279,13 @@ fn based(lab: &Lab) -> Result<()> {
     let other = lab.hosts().iter().find(|host| host.name() != builder);
     let other = other.context("there is one host")?;
     commit_on(&pool, other, "it:1")?;
-    let folder = tempfile::tempdir()?;
+    let dir = tempfile::tempdir()?;
     std::fs::write(
-        folder.path().join("Dockerfile"),
+        dir.path().join("Dockerfile"),
         "FROM it:1\nCMD [\"cat\", \"/word\"]\n",
     )?;
     for kit in [false, true] {
-        let built = build(&pool, kit, "on-top:1", folder.path());
+        let built = build(&pool, kit, "on-top:1", dir.path());
         ensure!(built.is_err(), "it was built on what the tag meant before");
     }
     // Creating a container there transfers the image.
@@ -286,8 +293,8 @@ fn based(lab: &Lab) -> Result<()> {
         "create --name=bring -e constraint:node=={builder} it:1"
     ))?;
     for kit in [false, true] {
-        build(&pool, kit, "on-top:1", folder.path())?;
-        pool.says("run --rm on-top:1", other.name())?;
+        build(&pool, kit, "on-top:1", dir.path())?;
+        pool.assert_output("run --rm on-top:1", other.name())?;
     }
     pool.ok("rm bring")?;
     pool.ok("rmi on-top:1 it:1")?;
@@ -299,7 +306,7 @@ fn drifted(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     build(&pool, false, "it:1", context("right")?.path())?;
     build(&pool, false, "other:1", context("wrong")?.path())?;
-    says_everywhere(&pool, lab, "other:1", "wrong")?;
+    assert_output_on_all(&pool, lab, "other:1", "wrong")?;
     let right = pool.ok("image inspect -f {{.Id}} it:1")?;
     // Two of three nodes tag another image, not through the cluster.
     let away = pool
@@ -311,29 +318,29 @@ fn drifted(lab: &Lab) -> Result<()> {
         host.docker(&["tag", "other:1", "it:1"])?;
     }
     for host in lab.hosts() {
-        pool.comes_to_say(
+        pool.wait_for_output(
             &format!("images -q --no-trunc --filter node={} other", host.name()),
             &id_on(host, "other:1")?,
-            SOON,
+            WAIT_TIMEOUT,
         )?;
     }
-    pool.says("image inspect -f {{.Id}} it:1", &right)?;
-    pool.says("images -q --no-trunc it:1", &right)?;
-    says_everywhere(&pool, lab, "it:1", "right")?;
+    pool.assert_output("image inspect -f {{.Id}} it:1", &right)?;
+    pool.assert_output("images -q --no-trunc it:1", &right)?;
+    assert_output_on_all(&pool, lab, "it:1", "right")?;
     for host in lab.hosts() {
         ensure!(id_on(host, "it:1")? == right, "{} has another", host.name());
     }
     // A client that moves a tag changes it on every node.
     pool.ok("tag other:1 it:1")?;
-    says_everywhere(&pool, lab, "it:1", "wrong")?;
+    assert_output_on_all(&pool, lab, "it:1", "wrong")?;
     pool.ok("rmi it:1 other:1")?;
     // Two hosts built different images under one name. Removing that name must remove neither.
     for (host, bytes) in lab.hosts().iter().zip([1 << 10, 2 << 10]) {
-        images::make(host, "own:1", bytes)?;
+        images::create(host, "own:1", bytes)?;
         let seen = format!("images -q --filter node={} own", host.name());
-        pool.comes_to_say(&seen, &host.docker(&["images", "-q", "own"])?, SOON)?;
+        pool.wait_for_output(&seen, &host.docker(&["images", "-q", "own"])?, WAIT_TIMEOUT)?;
     }
-    pool.refuses("rmi -f own:1", "use host1/own:1, host2/own:1 or an ID")?;
+    pool.assert_error("rmi -f own:1", "use host1/own:1, host2/own:1 or an ID")?;
     let kept = id_on(lab.host(1), "own:1")?;
     pool.ok("rmi host1/own:1")?;
     ensure!(id_on(lab.host(0), "own:1")?.is_empty() && !kept.is_empty());
@@ -341,7 +348,7 @@ fn drifted(lab: &Lab) -> Result<()> {
     pool.ok("image prune -f").map(drop)
 }
 
-/// A cluster with a recording proxy in front of each engine.
+/// Returns a cluster with a recording proxy in front of each engine.
 fn watched(lab: &Lab, watcher: &Watcher) -> Result<(Pool, Vec<Counter>)> {
     let counters = lab
         .hosts()
@@ -355,8 +362,8 @@ fn watched(lab: &Lab, watcher: &Watcher) -> Result<(Pool, Vec<Counter>)> {
 fn once(lab: &Lab) -> Result<()> {
     let all: Watcher = Arc::new(|_, _| true);
     let (pool, counters) = watched(lab, &all)?;
-    images::make(lab.host(0), "large:1", 20 << 20)?;
-    pool.comes_to_say("images -q large", &pool_id(lab, "large:1")?, SOON)?;
+    images::create(lab.host(0), "large:1", 20 << 20)?;
+    pool.wait_for_output("images -q large", &pool_id(lab, "large:1")?, WAIT_TIMEOUT)?;
     counters.iter().for_each(|counter| drop(counter.take()));
     let line = format!(
         "create -e constraint:node=={} large:1 sleep 1",
@@ -368,21 +375,21 @@ fn once(lab: &Lab) -> Result<()> {
             .into_iter()
             .try_for_each(|create| create.join().expect("no panic").map(drop))
     })?;
-    let asked = counters[1].take();
-    let loads = asked.iter().filter(|asked| *asked == "POST /images/load");
-    ensure!(loads.count() == 1, "{asked:?}");
+    let sent = counters[1].take();
+    let loads = sent.iter().filter(|sent| *sent == "POST /images/load");
+    ensure!(loads.count() == 1, "{sent:?}");
     let saved = counters[0].take();
-    let saves = saved.iter().filter(|asked| asked.ends_with("/get"));
+    let saves = saved.iter().filter(|sent| sent.ends_with("/get"));
     ensure!(saves.count() == 1, "{saved:?}");
-    let made = asked
+    let created = sent
         .iter()
-        .filter(|asked| *asked == "POST /containers/create");
-    ensure!(made.count() == 8, "{asked:?}");
+        .filter(|sent| *sent == "POST /containers/create");
+    ensure!(created.count() == 8, "{sent:?}");
     // If the node has the image, creating a container needs no request about images.
     pool.ok(&line)?;
-    let asked = counters[1].take();
-    let of_images = asked.iter().filter(|asked| asked.contains("/images/"));
-    ensure!(of_images.count() == 0, "{asked:?}");
+    let sent = counters[1].take();
+    let of_images = sent.iter().filter(|sent| sent.contains("/images/"));
+    ensure!(of_images.count() == 0, "{sent:?}");
     pool.ok("rmi -f large:1").map(drop)
 }
 
@@ -394,15 +401,15 @@ fn pool_id(lab: &Lab, name: &str) -> Result<String> {
 fn broken_source(lab: &Lab) -> Result<()> {
     let cut = Arc::new(AtomicBool::new(true));
     let armed = Arc::clone(&cut);
-    let watcher: Watcher = Arc::new(move |moment, asked: &str| {
-        let is_save = asked.starts_with("GET /images/") && asked.ends_with("/get");
-        !(is_save && moment == Moment::Answered && armed.swap(false, Ordering::AcqRel))
+    let watcher: Watcher = Arc::new(move |moment, sent: &str| {
+        let is_save = sent.starts_with("GET /images/") && sent.ends_with("/get");
+        !(is_save && moment == Moment::Responded && armed.swap(false, Ordering::AcqRel))
     });
     let (pool, counters) = watched(lab, &watcher)?;
-    images::make(lab.host(0), "large:1", 20 << 20)?;
+    images::create(lab.host(0), "large:1", 20 << 20)?;
     let id = pool_id(lab, "large:1")?;
-    pool.comes_to_say("images -q large", &id, SOON)?;
-    // Creates the image's second holder.
+    pool.wait_for_output("images -q large", &id, WAIT_TIMEOUT)?;
+    // Copies the image to a second node.
     cut.store(false, Ordering::Release);
     pool.ok(&format!(
         "create --name=first -e constraint:node=={} large:1 true",
@@ -418,8 +425,8 @@ fn broken_source(lab: &Lab) -> Result<()> {
     let saves: usize = counters
         .iter()
         .map(|counter| {
-            let asked = counter.take();
-            asked.iter().filter(|asked| asked.ends_with("/get")).count()
+            let sent = counter.take();
+            sent.iter().filter(|sent| sent.ends_with("/get")).count()
         })
         .sum();
     ensure!(saves == 2, "{saves} sources were asked");
@@ -429,17 +436,17 @@ fn broken_source(lab: &Lab) -> Result<()> {
 
 fn not_brought(lab: &Lab) -> Result<()> {
     let watcher: Watcher =
-        Arc::new(|moment, asked: &str| !(asked.ends_with("/get") && moment == Moment::Answered));
+        Arc::new(|moment, sent: &str| !(sent.ends_with("/get") && moment == Moment::Responded));
     let (pool, _counters) = watched(lab, &watcher)?;
-    images::make(lab.host(0), "large:1", 1 << 20)?;
+    images::create(lab.host(0), "large:1", 1 << 20)?;
     let id = pool_id(lab, "large:1")?;
-    pool.comes_to_say("images -q large", &id, SOON)?;
+    pool.wait_for_output("images -q large", &id, WAIT_TIMEOUT)?;
     let node = lab.host(1).name();
-    let refusal = pool.run(&format!(
+    let error_text = pool.run(&format!(
         "create --name=it -e constraint:node=={node} large:1 true"
     ))?;
     contains(
-        &refusal.stderr,
+        &error_text.stderr,
         &format!(
             "image large:1 could not be brought to node {node}: from {}: ",
             lab.host(0).name()
@@ -453,9 +460,9 @@ fn not_brought(lab: &Lab) -> Result<()> {
 }
 
 fn large_on(pool: &Pool, lab: &Lab, index: usize, name: &str) -> Result<()> {
-    images::make(lab.host(index), name, 1 << 20)?;
+    images::create(lab.host(index), name, 1 << 20)?;
     let id = lab.host(index).docker(&["images", "-q", name])?;
-    pool.comes_to_say(&format!("images -q {name}"), &id, SOON)
+    pool.wait_for_output(&format!("images -q {name}"), &id, WAIT_TIMEOUT)
 }
 
 /// Pushes an image to the registry from one host, which then no longer has that name.
@@ -470,21 +477,21 @@ fn pulled_by_digest(lab: &Lab) -> Result<()> {
     let all: Watcher = Arc::new(|_, _| true);
     let (pool, counters) = watched(lab, &all)?;
     let name = format!("{}/some/it:1", registry.address());
-    images::make(lab.host(0), "large:1", 1 << 20)?;
+    images::create(lab.host(0), "large:1", 1 << 20)?;
     push(lab.host(0), "large:1", &name)?;
     lab.host(0).docker(&["rmi", "large:1"])?;
     lab.host(0).docker(&["pull", &name])?;
     let id = lab.host(0).docker(&["images", "-q", &name])?;
-    pool.comes_to_say(&format!("images -q {name}"), &id, SOON)?;
+    pool.wait_for_output(&format!("images -q {name}"), &id, WAIT_TIMEOUT)?;
     counters.iter().for_each(|counter| drop(counter.take()));
     pool.ok(&format!(
         "create --name=it -e constraint:node=={} {name} true",
         lab.host(1).name()
     ))?;
-    let asked = counters[1].take();
-    let count = |wanted: &str| asked.iter().filter(|asked| *asked == wanted).count();
-    ensure!(count("POST /images/create") == 1, "{asked:?}");
-    ensure!(count("POST /images/load") == 0, "{asked:?}");
+    let sent = counters[1].take();
+    let count = |expected: &str| sent.iter().filter(|sent| *sent == expected).count();
+    ensure!(count("POST /images/create") == 1, "{sent:?}");
+    ensure!(count("POST /images/load") == 0, "{sent:?}");
     ensure!(lab.host(1).docker(&["images", "-q", &name])? == id);
     // Without the registry, the image comes from another node.
     drop(registry);
@@ -492,9 +499,9 @@ fn pulled_by_digest(lab: &Lab) -> Result<()> {
         "create --name=that -e constraint:node=={} {name} true",
         lab.host(2).name()
     ))?;
-    let asked = counters[2].take();
-    let count = |wanted: &str| asked.iter().filter(|asked| *asked == wanted).count();
-    ensure!(count("POST /images/load") == 1, "{asked:?}");
+    let sent = counters[2].take();
+    let count = |expected: &str| sent.iter().filter(|sent| *sent == expected).count();
+    ensure!(count("POST /images/load") == 1, "{sent:?}");
     ensure!(lab.host(2).docker(&["images", "-q", &name])? == id);
     pool.ok("rm it that")?;
     pool.ok(&format!("rmi {name}")).map(drop)
@@ -506,7 +513,7 @@ fn private(lab: &Lab) -> Result<()> {
     let name = format!("{}/some/it:1", registry.address());
     large_on(&pool, lab, 0, "large:1")?;
     pool.ok(&format!("tag large:1 {name}"))?;
-    pool.refuses(&format!("push {name}"), "no basic auth credentials")?;
+    pool.assert_error(&format!("push {name}"), "no basic auth credentials")?;
     pool.ok(&format!(
         "login -u {} -p {} {}",
         registry::USER,
@@ -521,7 +528,7 @@ fn private(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         let line = format!("create -e constraint:node=={} {name} true", host.name());
         let created = pool.run(&line)?;
-        ensure!(created.took < QUICKLY, "{created:?}");
+        ensure!(created.took < TRANSFER_TIMEOUT, "{created:?}");
         created.ok()?;
         let id = host.docker(&["images", "-q", &name])?;
         ensure!(!id.is_empty(), "{} has it not", host.name());
@@ -534,7 +541,7 @@ fn private(lab: &Lab) -> Result<()> {
     let created = pool.ok("ps -aq")?;
     pool.ok(&format!("rm {}", created.replace('\n', " ")))?;
     pool.ok(&format!("rmi {name}"))?;
-    pool.refuses(&format!("pull {name}"), "no basic auth credentials")
+    pool.assert_error(&format!("pull {name}"), "no basic auth credentials")
 }
 
 fn pulled_the_same(lab: &Lab) -> Result<()> {
@@ -545,21 +552,21 @@ fn pulled_the_same(lab: &Lab) -> Result<()> {
     // Two nodes have the image that the tag referred to before.
     push(lab.host(0), "busybox", &name)?;
     pool.ok(&format!("pull {name}"))?;
-    images::make(lab.host(0), "large:1", 1 << 20)?;
+    images::create(lab.host(0), "large:1", 1 << 20)?;
     push(lab.host(0), "large:1", &name)?;
     let id = id_on(lab.host(0), "large:1")?;
     counters.iter().for_each(|counter| drop(counter.take()));
-    let said = pool.ok(&format!("pull {name}"))?;
-    contains(&said, "Status: Downloaded newer image for")?;
-    contains(&said, "Digest: sha256:")?;
-    ensure!(said.matches("Pulling from").count() == 1, "{said}");
+    let output = pool.ok(&format!("pull {name}"))?;
+    contains(&output, "Status: Downloaded newer image for")?;
+    contains(&output, "Digest: sha256:")?;
+    ensure!(output.matches("Pulling from").count() == 1, "{output}");
     for (host, counter) in lab.hosts().iter().zip(&counters) {
         ensure!(id_on(host, &name)? == id, "{} has another", host.name());
-        let asked = counter.take();
-        let pulls = asked.iter().filter(|asked| *asked == "POST /images/create");
-        ensure!(pulls.count() == 1, "{} was asked {asked:?}", host.name());
+        let sent = counter.take();
+        let pulls = sent.iter().filter(|sent| *sent == "POST /images/create");
+        ensure!(pulls.count() == 1, "{} was asked {sent:?}", host.name());
     }
-    pool.says(&format!("image inspect -f {{{{.Id}}}} {name}"), &id)?;
+    pool.assert_output(&format!("image inspect -f {{{{.Id}}}} {name}"), &id)?;
     pool.ok(&format!("rmi {name} large:1"))?;
     // No node has the image, so the client pulls it, once for each node.
     counters.iter().for_each(|counter| drop(counter.take()));
@@ -567,34 +574,39 @@ fn pulled_the_same(lab: &Lab) -> Result<()> {
     let run = pool.run(&format!("run --rm {name} echo hi"))?;
     ensure!(run.stdout == "hi\n", "{run:?}");
     for counter in &counters {
-        let asked = counter.take();
-        let pulls = asked.iter().filter(|asked| *asked == "POST /images/create");
-        ensure!(pulls.count() == 1, "{asked:?}");
+        let sent = counter.take();
+        let pulls = sent.iter().filter(|sent| *sent == "POST /images/create");
+        ensure!(pulls.count() == 1, "{sent:?}");
     }
     pool.ok(&format!("rmi {name}")).map(drop)
 }
 
 /// With more than sixteen nodes, eight pull at a time. Uses fake engines, because a machine cannot run that many.
-fn pulled_in_turns(_: &Lab) -> Result<()> {
+fn limited_pulls(_: &Lab) -> Result<()> {
     for (engines, at_once) in [(16, 16), (20, 8)] {
         let fleet = Fleet::start(&Fake {
             transport: Transport::Tcp,
             ..Fake::sized(engines, 0)
         })?;
         let pool = Pool::of(fleet.endpoints(), &["--pull-to=all"])?;
-        let said = pool.ok("pull some/it:1")?;
+        let output = pool.ok("pull some/it:1")?;
         ensure!(
             fleet.pulls() == (engines as u64, at_once),
             "of {engines}: {:?}",
             fleet.pulls()
         );
-        let lines = |wanted: &str| said.lines().filter(|line| line.ends_with(wanted)).count();
-        ensure!(lines("1ayer: Pull complete") == 1, "{said}");
-        ensure!(lines(": Pull complete") == engines + 1, "{said}");
+        let lines = |expected: &str| {
+            output
+                .lines()
+                .filter(|line| line.ends_with(expected))
+                .count()
+        };
+        ensure!(lines("1ayer: Pull complete") == 1, "{output}");
+        ensure!(lines(": Pull complete") == engines + 1, "{output}");
         let waited = if engines > 16 { engines - 8 } else { 0 };
-        ensure!(lines(": Waiting for other nodes") == waited, "{said}");
-        ensure!(lines(": Pulling") == waited, "{said}");
-        contains(&said, "Status: Downloaded newer image for some/it:1")?;
+        ensure!(lines(": Waiting for other nodes") == waited, "{output}");
+        ensure!(lines(": Pulling") == waited, "{output}");
+        contains(&output, "Status: Downloaded newer image for some/it:1")?;
     }
     Ok(())
 }
@@ -613,16 +625,16 @@ fn pulled_to_one(lab: &Lab) -> Result<()> {
         Ok(count)
     };
     ensure!(holders()? == 1, "{} nodes have it", holders()?);
-    says_everywhere(&pool, lab, &format!("{name} echo hi"), "hi")?;
+    assert_output_on_all(&pool, lab, &format!("{name} echo hi"), "hi")?;
     ensure!(holders()? == 3, "{} nodes have it", holders()?);
     pool.ok(&format!("rmi {name}"))?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar");
     pool.ok("tag busybox it:1")?;
     pool.ok(&format!("save -o {} it:1", file.display()))?;
     pool.ok("rmi it:1")?;
     pool.ok(&format!("load -i {}", file.display()))?;
-    says_everywhere(&pool, lab, "it:1 echo hi", "hi")?;
+    assert_output_on_all(&pool, lab, "it:1 echo hi", "hi")?;
     pool.ok("rmi it:1").map(drop)
 }
 
@@ -631,15 +643,15 @@ fn saved_together(lab: &Lab) -> Result<()> {
     for index in 0..3 {
         large_on(&pool, lab, index, &format!("large:{index}"))?;
     }
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("all.tar");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("all.tar");
     let names = "large:0 large:1 large:2";
     pool.ok(&format!("save -o {} {names}", file.display()))?;
     pool.ok(&format!("rmi {names}"))?;
-    pool.says("images -q large", "")?;
-    let said = pool.ok(&format!("load -i {}", file.display()))?;
+    pool.assert_output("images -q large", "")?;
+    let output = pool.ok(&format!("load -i {}", file.display()))?;
     for index in 0..3 {
-        contains(&said, &format!("Loaded image: large:{index}"))?;
+        contains(&output, &format!("Loaded image: large:{index}"))?;
     }
     pool.ok(&format!("rmi {names}")).map(drop)
 }
@@ -661,11 +673,11 @@ fn pruned(lab: &Lab) -> Result<()> {
         ))?;
         names.push(name);
     }
-    let said = pool.ok("image prune -af")?;
-    contains(&said, "untagged: unused:1")?;
-    ensure!(!said.contains("large:1"), "{said}");
-    pool.says("images --format {{.Tag}} large", "1")?;
-    pool.says("images -q unused", "")?;
+    let output = pool.ok("image prune -af")?;
+    contains(&output, "untagged: unused:1")?;
+    ensure!(!output.contains("large:1"), "{output}");
+    pool.assert_output("images --format {{.Tag}} large", "1")?;
+    pool.assert_output("images -q unused", "")?;
     // The image is kept where a container uses it, and can be transferred from there.
     pool.ok(&format!(
         "create --name=that -e constraint:node=={} large:1 true",
@@ -674,23 +686,23 @@ fn pruned(lab: &Lab) -> Result<()> {
     pool.ok(&format!("rm it that {}", names.join(" ")))?;
     pool.ok("rmi large:1")?;
     // All other cases need this image.
-    pool.says("images --format {{.Repository}} busybox", "busybox")
+    pool.assert_output("images --format {{.Repository}} busybox", "busybox")
 }
 
-/// A watcher that stops the first export of an image before any data passes. It reports that, and continues when told
-/// to.
+/// Returns a watcher that stops the first export of an image before any data passes. It reports that, and continues
+/// when told to.
 fn stopping() -> (Watcher, mpsc::Receiver<()>, mpsc::Sender<()>) {
-    let (told, stopped) = mpsc::channel();
+    let (reported, stopped) = mpsc::channel();
     let (go_on, wait) = mpsc::channel();
-    let once = Mutex::new(Some((told, wait)));
-    let watcher: Watcher = Arc::new(move |moment, asked: &str| {
-        let is_save = asked.starts_with("GET /images/") && asked.ends_with("/get");
-        if is_save && moment == Moment::Answered {
+    let once = Mutex::new(Some((reported, wait)));
+    let watcher: Watcher = Arc::new(move |moment, sent: &str| {
+        let is_save = sent.starts_with("GET /images/") && sent.ends_with("/get");
+        if is_save && moment == Moment::Responded {
             let taken = once.lock().expect("no panic").take();
-            if let Some((told, wait)) = taken {
-                // A test that has ended no longer needs to know.
-                let _ = told.send(());
-                let _ = wait.recv_timeout(SOON);
+            if let Some((reported, wait)) = taken {
+                // The test may have finished already.
+                let _ = reported.send(());
+                let _ = wait.recv_timeout(WAIT_TIMEOUT);
             }
         }
         true
@@ -701,15 +713,15 @@ fn stopping() -> (Watcher, mpsc::Receiver<()>, mpsc::Sender<()>) {
 fn killed_source(lab: &Lab) -> Result<()> {
     let (watcher, stopped, go_on) = stopping();
     let (pool, counters) = watched(lab, &watcher)?;
-    images::make(lab.host(0), "large:1", 20 << 20)?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar").display().to_string();
+    images::create(lab.host(0), "large:1", 20 << 20)?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar").display().to_string();
     lab.host(0).docker(&["save", "-o", &file, "large:1"])?;
     lab.host(1).docker(&["load", "-i", &file])?;
     let id = id_on(lab.host(0), "large:1")?;
     for host in &lab.hosts()[..2] {
         let line = format!("images -q --no-trunc --filter node={} large", host.name());
-        pool.comes_to_say(&line, &id, SOON)?;
+        pool.wait_for_output(&line, &id, WAIT_TIMEOUT)?;
     }
     let line = format!(
         "create --name=it -e constraint:node=={} large:1 true",
@@ -717,8 +729,10 @@ fn killed_source(lab: &Lab) -> Result<()> {
     );
     std::thread::scope(|scope| {
         let create = scope.spawn(|| pool.ok(&line));
-        stopped.recv_timeout(SOON).context("nothing was sent")?;
-        let sends = |counter: &&Counter| counter.take().iter().any(|asked| asked.ends_with("/get"));
+        stopped
+            .recv_timeout(WAIT_TIMEOUT)
+            .context("nothing was sent")?;
+        let sends = |counter: &&Counter| counter.take().iter().any(|sent| sent.ends_with("/get"));
         let mut sources = lab.hosts().iter().zip(&counters);
         let source = sources.find(|(_, counter)| sends(counter));
         source.context("nobody sends")?.0.kill_engine()?;
@@ -736,9 +750,9 @@ fn killed_source(lab: &Lab) -> Result<()> {
 fn manager_killed(lab: &Lab) -> Result<()> {
     let (watcher, stopped, go_on) = stopping();
     let (mut pool, _counters) = watched(lab, &watcher)?;
-    images::make(lab.host(0), "large:1", 20 << 20)?;
+    images::create(lab.host(0), "large:1", 20 << 20)?;
     let id = id_on(lab.host(0), "large:1")?;
-    pool.comes_to_say("images -q --no-trunc large", &id, SOON)?;
+    pool.wait_for_output("images -q --no-trunc large", &id, WAIT_TIMEOUT)?;
     let node = lab.host(1).name().to_owned();
     let line = format!("create --name=it -e constraint:node=={node} large:1 true");
     let docker = integration::client::Docker::new(&pool.manager.tcp())?;
@@ -748,7 +762,9 @@ fn manager_killed(lab: &Lab) -> Result<()> {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             docker.run(&words)
         });
-        stopped.recv_timeout(SOON).context("nothing was sent")?;
+        stopped
+            .recv_timeout(WAIT_TIMEOUT)
+            .context("nothing was sent")?;
         pool.manager.kill()?;
         let _ = go_on.send(());
         let output = create.join().expect("no panic")?;
@@ -769,7 +785,7 @@ fn manager_killed(lab: &Lab) -> Result<()> {
 /// Runs one service per node, all with an image that compose builds.
 fn compose(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let folder = context("composed")?;
+    let dir = context("composed")?;
     let mut file = String::from("services:\n");
     for (number, host) in lab.hosts().iter().enumerate() {
         let node = host.name();
@@ -780,35 +796,35 @@ fn compose(lab: &Lab) -> Result<()> {
              environment: ['constraint:node=={node}']\n"
         );
     }
-    std::fs::write(folder.path().join("compose.yaml"), file)?;
+    std::fs::write(dir.path().join("compose.yaml"), file)?;
     let compose = |words: &[&str]| -> Result<String> {
         let mut command = pool.docker().command()?;
-        command.arg("compose").args(words).current_dir(&folder);
+        command.arg("compose").args(words).current_dir(&dir);
         let done = pool.docker().finish(&mut command, b"")?;
-        let told = done.stderr.clone();
-        Ok(done.ok()? + &told)
+        let reported = done.stderr.clone();
+        Ok(done.ok()? + &reported)
     };
     compose(&["-p", "it", "up", "-d"])?;
     let all = "ps -q --no-trunc --filter label=com.docker.compose.project=it";
     let first = pool.ok(all)?;
     ensure!(first.lines().count() == 3, "{first}");
-    let told = compose(&["-p", "it", "up", "-d"])?;
+    let reported = compose(&["-p", "it", "up", "-d"])?;
     let second = pool.ok(all)?;
-    ensure!(second == first, "{first} became {second}: {told}");
+    ensure!(second == first, "{first} became {second}: {reported}");
     for host in lab.hosts() {
         let line = format!("exec it-on-{}-1 cat /word", host.name());
-        pool.says(&line, "composed")?;
+        pool.assert_output(&line, "composed")?;
     }
     // After a new build, all containers are recreated from the new image.
     let file = "FROM busybox\nRUN echo again >/word\n";
-    std::fs::write(folder.path().join("Dockerfile"), file)?;
+    std::fs::write(dir.path().join("Dockerfile"), file)?;
     compose(&["-p", "it", "up", "-d", "--build"])?;
     for host in lab.hosts() {
         let line = format!("exec it-on-{}-1 cat /word", host.name());
-        pool.says(&line, "again")?;
+        pool.assert_output(&line, "again")?;
     }
     compose(&["-p", "it", "down", "-t", "0", "--rmi", "all"])?;
-    pool.says("images -q it:1", "")?;
+    pool.assert_output("images -q it:1", "")?;
     pool.ok("image prune -f")?;
     pool.ok("builder prune -af").map(drop)
 }

@@ -1,4 +1,4 @@
-//! Clients on other machines: they come in by TLS with a certificate, until it is revoked.
+//! Remote clients authenticate with a TLS certificate until it is revoked.
 
 use std::process::Command;
 
@@ -11,61 +11,61 @@ use integration::pool::Pool;
 use integration::{flotilla, wire};
 use tempfile::TempDir;
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("a_client_with_a_certificate_does_it_all", by_context),
+        case("a_client_certificate_grants_full_access", by_context),
         case("a_revoked_client_is_cut_off", revoked),
-        case("a_client_without_a_certificate_stays_out", without),
-        case("other_authorities_certificates_are_taken", own_files),
+        case("a_client_without_a_certificate_is_rejected", without),
+        case("certificates_from_an_external_ca_are_accepted", own_files),
     ]
 }
 
-/// More than all buffers on the way can hold.
-const MUCH: usize = 6 << 20;
+/// Larger than all buffers along the path combined.
+const PAYLOAD_BYTES: usize = 6 << 20;
 
-/// A cluster whose manager listens for clients of other machines, with further arguments.
+/// Starts a cluster whose manager accepts remote clients, with extra arguments.
 fn pool(lab: &Lab, arguments: &[&str]) -> Result<Pool> {
     let listen = format!("--listen=tcp://{}:0", lab.gateway());
     let arguments: Vec<&str> = [listen.as_str()].iter().chain(arguments).copied().collect();
     Pool::of(&lab.endpoints()[..1], &arguments)
 }
 
-/// A person at another machine, with a folder and a shell.
-struct Person<'a> {
+/// A user on another machine, with a directory and a shell.
+struct RemoteUser<'a> {
     pool: &'a Pool,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl<'a> Person<'a> {
-    /// Makes a certificate, and runs the commands that are printed.
+impl<'a> RemoteUser<'a> {
+    /// Issues a certificate and runs the printed setup commands.
     fn with_certificate(pool: &'a Pool, name: &str) -> Result<Self> {
-        let person = Self {
+        let user = Self {
             pool,
-            folder: TempDir::new()?,
+            dir: TempDir::new()?,
         };
-        let out = person.folder.path().join(name);
-        let made = pool.flotilla(&format!("client-cert {name} --out {}", out.display()))?;
-        let text = made.ok()?;
+        let out = user.dir.path().join(name);
+        let created = pool.flotilla(&format!("client-cert {name} --out {}", out.display()))?;
+        let text = created.ok()?;
         let commands: Vec<_> = text
             .lines()
             .filter_map(|line| line.strip_prefix("  "))
             .collect();
         ensure!(commands.len() == 2, "{text}");
         for command in commands {
-            person.run(command, b"")?.ok()?;
+            user.run(command, b"")?.ok()?;
         }
-        Ok(person)
+        Ok(user)
     }
 
     fn run(&self, line: &str, stdin: &[u8]) -> Result<Output> {
         let mut shell = Command::new("sh");
         self.pool.docker().point(&mut shell)?;
         let program = flotilla::binary()?;
-        let program = program.parent().context("the program has no folder")?;
+        let program = program.parent().context("the program has no directory")?;
         let path = format!("PATH={}:$PATH; {line}", program.display());
-        shell.args(["-c", &path]).current_dir(self.folder.path());
+        shell.args(["-c", &path]).current_dir(self.dir.path());
         self.pool.docker().finish(&mut shell, stdin)
     }
 
@@ -76,10 +76,10 @@ impl<'a> Person<'a> {
 
 fn by_context(lab: &Lab) -> Result<()> {
     let mut pool = pool(lab, &[])?;
-    let alice = Person::with_certificate(&pool, "alice")?;
+    let alice = RemoteUser::with_certificate(&pool, "alice")?;
     let sum = |text: &str| text.split_whitespace().next().map(str::to_owned);
-    // The end of the input reaches the container, and its answer comes back.
-    let input = noise(MUCH);
+    // EOF on stdin reaches the container, and its output is returned.
+    let input = noise(PAYLOAD_BYTES);
     let far = "docker --context flotilla run --rm -i busybox md5sum";
     let far = alice.run(far, &input)?.ok()?;
     let near = alice.run("md5sum", &input)?.ok()?;
@@ -95,9 +95,9 @@ fn by_context(lab: &Lab) -> Result<()> {
     ];
     let mut terminal = pool.docker().on_terminal(&words)?;
     terminal.send("echo $((40 + 2))\n")?;
-    terminal.expect("42", SOON)?;
+    terminal.expect("42", WAIT_TIMEOUT)?;
     terminal.send("exit 3\n")?;
-    ensure!(terminal.finish(SOON)?.code == 3);
+    ensure!(terminal.finish(WAIT_TIMEOUT)?.code == 3);
     alice
         .run(
             "printf 'FROM busybox\\nRUN echo a > /a\\n' > Dockerfile",
@@ -108,8 +108,8 @@ fn by_context(lab: &Lab) -> Result<()> {
     ensure!(alice.docker("run --rm built cat /a")?.ok()? == "a");
     let nodes = alice.run("flotilla --version && flotilla node ls -q -c flotilla", b"")?;
     contains(&nodes.ok()?, lab.host(0).name())?;
-    // The certificate is good for the next manager too.
-    let context = alice.folder;
+    // The certificate stays valid after a manager restart.
+    let context = alice.dir;
     pool.manager.stop()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(1)?;
@@ -119,12 +119,12 @@ fn by_context(lab: &Lab) -> Result<()> {
 
 fn revoked(lab: &Lab) -> Result<()> {
     let pool = pool(lab, &[])?;
-    let alice = Person::with_certificate(&pool, "alice")?;
+    let alice = RemoteUser::with_certificate(&pool, "alice")?;
     pool.ok("run -d --name=web busybox sleep 600")?;
     let shell = ["--context", "flotilla", "exec", "-it", "web", "sh"];
     let mut shell = pool.docker().on_terminal(&shell)?;
     shell.send("echo $((40 + 2))\n")?;
-    shell.expect("42", SOON)?;
+    shell.expect("42", WAIT_TIMEOUT)?;
     let events = pool
         .docker()
         .on_terminal(&["--context", "flotilla", "events"])?;
@@ -132,26 +132,28 @@ fn revoked(lab: &Lab) -> Result<()> {
     contains(&table, "alice")?;
     contains(&table, "Valid until")?;
     ensure!(pool.flotilla("client-cert revoke alice")?.ok()? == "alice");
-    // What was open ends at once.
-    shell.finish(SOON)?;
-    events.finish(SOON)?;
-    contains(&alice.docker("ps")?.refusal()?, "revoked certificate")?;
-    let flotilla = alice.run("flotilla node ls -c flotilla", b"")?.refusal()?;
+    // Open streams are closed immediately.
+    shell.finish(WAIT_TIMEOUT)?;
+    events.finish(WAIT_TIMEOUT)?;
+    contains(&alice.docker("ps")?.error_text()?, "revoked certificate")?;
+    let flotilla = alice
+        .run("flotilla node ls -c flotilla", b"")?
+        .error_text()?;
     contains(&flotilla, "CertificateRevoked")?;
     contains(&pool.flotilla("client-cert ls")?.ok()?, "Revoked")?;
-    let folder = alice.folder.path().join("ci");
-    let made = format!("client-cert ci@build-1 --out {}", folder.display());
-    pool.flotilla(&made)?.ok()?;
+    let dir = alice.dir.path().join("ci");
+    let created = format!("client-cert ci@build-1 --out {}", dir.display());
+    pool.flotilla(&created)?.ok()?;
     ensure!(pool.flotilla("client-cert revoke ci@build-1")?.ok()? == "ci@build-1");
-    let again = pool.flotilla("client-cert revoke alice")?.refusal()?;
+    let again = pool.flotilla("client-cert revoke alice")?.error_text()?;
     contains(&again, "No such certificate: alice")
 }
 
-/// The address at which clients of other machines are met. The cluster's `ca.pem` is in the folder then.
-fn address(pool: &Pool, folder: &TempDir) -> Result<String> {
-    let made = pool.flotilla(&format!("client-cert x --out {}", folder.path().display()))?;
-    let made = made.ok()?;
-    let address = made.split("host=tcp://").nth(1);
+/// Returns the listen address for remote clients, and writes the cluster's `ca.pem` to the directory.
+fn address(pool: &Pool, dir: &TempDir) -> Result<String> {
+    let created = pool.flotilla(&format!("client-cert x --out {}", dir.path().display()))?;
+    let created = created.ok()?;
+    let address = created.split("host=tcp://").nth(1);
     let address = address.and_then(|rest| rest.split(',').next());
     Ok(format!("tcp://{}", address.context("no address")?))
 }
@@ -160,31 +162,31 @@ fn without(lab: &Lab) -> Result<()> {
     let pool = pool(lab, &[])?;
     let own = TempDir::new()?;
     let address = address(&pool, &own)?;
-    let answer = wire::ask(&address, "GET", "/version", b"")?;
-    ensure!(answer.status == 400, "{answer:?}");
-    contains(&answer.message()?, "`flotilla client-cert NAME`")?;
+    let response = wire::call(&address, "GET", "/version", b"")?;
+    ensure!(response.status == 400, "{response:?}");
+    contains(&response.message()?, "`flotilla client-cert NAME`")?;
     let nobody = TempDir::new()?;
-    let stranger = TempDir::new()?;
-    Authority::new()?.write_client(stranger.path())?;
-    let person = Person {
+    let untrusted = TempDir::new()?;
+    Authority::new()?.write_client(untrusted.path())?;
+    let user = RemoteUser {
         pool: &pool,
-        folder: nobody,
+        dir: nobody,
     };
     let ca = own.path().join("ca.pem");
     let ca = ca.display();
-    let plain = person.run(&format!("docker -H {address} ps"), b"")?;
-    contains(&plain.refusal()?, "client-cert")?;
-    let bare = person.run(
+    let plain = user.run(&format!("docker -H {address} ps"), b"")?;
+    contains(&plain.error_text()?, "client-cert")?;
+    let bare = user.run(
         &format!("docker -H {address} --tlscacert {ca} --tlsverify ps"),
         b"",
     )?;
-    contains(&bare.refusal()?, "certificate required")?;
-    let files = stranger.path().display();
+    contains(&bare.error_text()?, "certificate required")?;
+    let files = untrusted.path().display();
     let strange = format!(
         "docker -H {address} --tlsverify --tlscacert {ca} --tlscert {files}/cert.pem --tlskey {files}/key.pem ps"
     );
     contains(
-        &person.run(&strange, b"")?.refusal()?,
+        &user.run(&strange, b"")?.error_text()?,
         "unknown certificate authority",
     )
 }
@@ -201,26 +203,26 @@ fn own_files(lab: &Lab) -> Result<()> {
     let listen = format!("--listen=tcp://{}:{port}", lab.gateway());
     let files = format!("--tls={}", server.path().display());
     let pool = Pool::of(&lab.endpoints()[..1], &[&listen, &files])?;
-    let person = Person {
+    let user = RemoteUser {
         pool: &pool,
-        folder: TempDir::new()?,
+        dir: TempDir::new()?,
     };
     let ps = format!(
         "DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={} docker -H tcp://{}:{port} ps",
         client.path().display(),
         lab.gateway()
     );
-    person.run(&ps, b"")?.ok()?;
+    user.run(&ps, b"")?.ok()?;
     let nodes = ps
         .replace("docker -H", "flotilla node ls -H")
         .replace(" ps", "");
-    person.run(&nodes, b"")?.ok()?;
-    let asked = pool.flotilla("client-cert alice")?.refusal()?;
-    contains(&asked, "another authority (--tls)")?;
-    // Renewed files count for the next connection.
+    user.run(&nodes, b"")?.ok()?;
+    let message = pool.flotilla("client-cert alice")?.error_text()?;
+    contains(&message, "another authority (--tls)")?;
+    // Renewed files apply to the next connection.
     let other = Authority::new()?;
     other.write_server(server.path(), &[&names[0]])?;
-    person.run(&ps, b"")?.refusal()?;
+    user.run(&ps, b"")?.error_text()?;
     other.write_client(client.path())?;
-    person.run(&ps, b"")?.ok().map(drop)
+    user.run(&ps, b"")?.ok().map(drop)
 }

@@ -10,29 +10,35 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("compose_does_all_it_does_on_one_engine", whole),
-        case("compose_is_the_same_in_a_pool_of_one", of_one),
+        case("compose_works_on_a_single_node_cluster", of_one),
         case("compose_runs_one_off_and_in_the_foreground", one_off),
-        case("compose_takes_down_what_runs_beside_what_ended", ended),
-        case("compose_recreates_what_there_is_room_for_once", recreated),
+        case("compose_down_handles_running_and_exited_services", ended),
+        case("compose_recreates_without_spare_capacity", recreated),
         case("compose_keeps_host_mode_with_its_project", host_mode),
-        case("compose_follows_what_happens", followed),
-        case("compose_watch_brings_changes", watched),
-        case("compose_projects_come_up_at_once", at_once),
+        case("compose_follows_logs_and_events", followed),
+        case("compose_watch_applies_changes", watched),
+        case("compose_projects_start_concurrently", at_once),
         case("compose_projects_share_networks_and_volumes", shared),
         case("compose_finds_a_project_again_after_its_node_died", lost),
         case("compose_1_29_does_the_basics", by_old_compose).long(),
-        case("compose_lets_go_of_a_project_whose_node_is_dead", let_go),
+        case("compose_removes_a_project_on_a_dead_node", let_go),
         case(
-            "compose_touches_a_project_on_one_host_of_several",
+            "compose_changes_a_duplicated_project_on_one_host_only",
             on_several,
         ),
-        case("compose_goes_on_with_what_a_host_brings", brought),
-        case("compose_does_not_mix_up_old_data_with_new", made_anew),
+        case(
+            "compose_manages_an_existing_project_of_a_joined_host",
+            brought,
+        ),
+        case(
+            "compose_does_not_mix_up_old_data_with_new",
+            recreated_while_down,
+        ),
     ]
 }
 
@@ -109,11 +115,11 @@ impl Shop<'_> {
 }
 
 /// Checks that only the standard image is left.
-fn nothing_is_left(lab: &Lab, pool: &Pool) -> Result<()> {
-    pool.says("ps -aq", "")?;
-    pool.says("volume ls -q", "")?;
-    pool.says("network ls -q --filter type=custom", "")?;
-    pool.says("images --format {{.Repository}}", "busybox")?;
+fn assert_no_leftovers(lab: &Lab, pool: &Pool) -> Result<()> {
+    pool.assert_output("ps -aq", "")?;
+    pool.assert_output("volume ls -q", "")?;
+    pool.assert_output("network ls -q --filter type=custom", "")?;
+    pool.assert_output("images --format {{.Repository}}", "busybox")?;
     for host in lab.hosts() {
         for list in [
             "ps -aq",
@@ -123,7 +129,7 @@ fn nothing_is_left(lab: &Lab, pool: &Pool) -> Result<()> {
             let words: Vec<&str> = list.split(' ').collect();
             wait::until_true(
                 &format!("`{list}` of {} to be empty", host.name()),
-                SOON,
+                WAIT_TIMEOUT,
                 || Ok(host.docker(&words)?.is_empty()),
             )?;
         }
@@ -134,13 +140,13 @@ fn nothing_is_left(lab: &Lab, pool: &Pool) -> Result<()> {
 fn whole(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     does_all(&pool)?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn of_one(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints()[..1], &[])?;
     does_all(&pool)?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn does_all(pool: &Pool) -> Result<()> {
@@ -149,15 +155,15 @@ fn does_all(pool: &Pool) -> Result<()> {
     let first = shop.0.containers()?;
     ensure!(first.len() == 3, "{first:?}");
     let node = shop.0.node()?;
-    pool.says("inspect -f {{.State.Health.Status}} shop-db-1", "healthy")?;
+    pool.assert_output("inspect -f {{.State.Health.Status}} shop-db-1", "healthy")?;
     shop.is_up_to_date()?;
-    for (line, said) in [
+    for (line, output) in [
         ("exec -T web cat /greeting", "hello"),
         ("exec -T web cat /run/secrets/token", "s3cret"),
         ("exec -T web ls /data", "ready"),
     ] {
-        let answer = shop.ok(line)?;
-        ensure!(answer == said, "{line}: {answer}");
+        let response = shop.ok(line)?;
+        ensure!(response == output, "{line}: {response}");
     }
     for (from, to) in [("web", "db"), ("edge", "www")] {
         shop.ok(&format!("exec -T {from} ping -c 1 -W 5 {to}"))?;
@@ -192,7 +198,7 @@ fn copies(shop: &Shop<'_>) -> Result<()> {
     shop.0.write("page", "here and there")?;
     shop.ok("cp page web:/source/page")?;
     shop.ok("cp web:/source/page back")?;
-    let back = std::fs::read_to_string(shop.0.folder().join("back"))?;
+    let back = std::fs::read_to_string(shop.0.dir().join("back"))?;
     ensure!(back == "here and there", "{back}");
     Ok(())
 }
@@ -253,15 +259,15 @@ fn one_off(lab: &Lab) -> Result<()> {
     for engines in [1, 3] {
         let pool = Pool::of(&lab.endpoints()[..engines], &[])?;
         let shop = shop(&pool)?;
-        let said = shop.ok("run --rm --no-deps -T web echo hi")?;
-        ensure!(said.ends_with("hi"), "{said}");
+        let output = shop.ok("run --rm --no-deps -T web echo hi")?;
+        ensure!(output.ends_with("hi"), "{output}");
         let mut fails = shop.0.command()?;
         fails.args(["run", "--rm", "--no-deps", "-T", "web", "false"]);
         let failed = shop.0.finish(fails.env("TOKEN", "x"))?;
         ensure!(failed.code == 1, "{failed:?}");
         // `run` starts the services that it depends on.
-        let said = shop.ok("run --rm -T web cat /data/ready /greeting")?;
-        ensure!(said.ends_with("hello"), "{said}");
+        let output = shop.ok("run --rm -T web cat /data/ready /greeting")?;
+        ensure!(output.ends_with("hello"), "{output}");
         shop.0.write(
             "compose.override.yaml",
             "services: { web: { command: sh -c 'echo from web; exit 6' } }",
@@ -272,7 +278,7 @@ fn one_off(lab: &Lab) -> Result<()> {
         ensure!(front.code == 6, "{front:?}");
         contains(&front.stdout, "from web")?;
         shop.ok("down -v --rmi local -t 0")?;
-        nothing_is_left(lab, &pool)?;
+        assert_no_leftovers(lab, &pool)?;
     }
     Ok(())
 }
@@ -297,12 +303,12 @@ fn ended(lab: &Lab) -> Result<()> {
         let one = format!("name: talk\n{}", TALKER.replace("  two: *talker\n", ""));
         project.write("compose.yaml", &one)?;
         let mut down = pool.docker().command()?;
-        down.current_dir(project.folder()).args(["compose", "down"]);
+        down.current_dir(project.dir()).args(["compose", "down"]);
         project.finish(&mut down)?.ok()?;
-        pool.says("ps -a --format {{.Names}}", "talk-two-1")?;
-        pool.says("network ls -q --filter type=custom", "")?;
+        pool.assert_output("ps -a --format {{.Names}}", "talk-two-1")?;
+        pool.assert_output("network ls -q --filter type=custom", "")?;
         pool.ok("rm talk-two-1")?;
-        nothing_is_left(lab, &pool)?;
+        assert_no_leftovers(lab, &pool)?;
     }
     Ok(())
 }
@@ -369,16 +375,15 @@ fn shared(lab: &Lab) -> Result<()> {
     }
     pool.ok("network rm front")?;
     pool.ok("volume rm pool")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
-/// Compose creates a container's successor before it stops the container. The old one must not take the successor's
-/// room.
+/// Compose creates the replacement before it stops the old container, which must not use up the replacement's capacity.
 fn recreated(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let memory = pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let most = memory.context("no memory")? / 3 / 100 * 70;
-    for (what, said) in [
+    for (what, output) in [
         (
             "room",
             format!("mem_limit: {most}\n    volumes: [data:/data]"),
@@ -389,7 +394,7 @@ fn recreated(lab: &Lab) -> Result<()> {
         let file = |round: &str| {
             format!(
                 "services:\n  it:\n    image: busybox\n    command: sleep 600\n    stop_signal: KILL\n    \
-                 network_mode: none\n    labels: {{round: '{round}'}}\n    {said}\nvolumes:\n  data:\n"
+                 network_mode: none\n    labels: {{round: '{round}'}}\n    {output}\nvolumes:\n  data:\n"
             )
         };
         let project = Project::new(&pool, "again", &file("1"))?;
@@ -401,13 +406,13 @@ fn recreated(lab: &Lab) -> Result<()> {
             let now = project.containers()?;
             ensure!(now.len() == first.len(), "{what}: {now:?}");
             let rounds = vec![round; now.len()].join("\n");
-            pool.says("ps --format '{{.Label \"round\"}}'", &rounds)?;
+            pool.assert_output("ps --format '{{.Label \"round\"}}'", &rounds)?;
         }
         project.ok("down -v")?;
     }
     // The resources of removed containers are free again.
     pool.ok(&format!("run --rm -m {most} busybox true"))?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 /// Places one container on each of three nodes.
@@ -421,24 +426,24 @@ fn followed(lab: &Lab) -> Result<()> {
     project.ok("up -d")?;
     let logs = project.on_terminal("logs -f --no-color")?;
     for service in ["one-1", "two-1"] {
-        logs.expect(&format!("{service}  | it talks"), SOON)?;
+        logs.expect(&format!("{service}  | it talks"), WAIT_TIMEOUT)?;
     }
     let events = project.on_terminal("events")?;
     // An event shows that the stream is open.
-    wait::until_true("compose events to tell of a restart", SOON, || {
+    wait::until_true("compose events to tell of a restart", WAIT_TIMEOUT, || {
         project.ok("restart -t 0 two")?;
         Ok(events.screen().contains("container start") && events.screen().contains("talk-two-1"))
     })?;
     // Logs continue after a restart.
     let before = logs.screen().matches("two-1  | it talks").count();
-    wait::until_true("more lines after the restart", SOON, || {
+    wait::until_true("more lines after the restart", WAIT_TIMEOUT, || {
         Ok(logs.screen().matches("two-1  | it talks").count() > before + 5)
     })?;
     let attached = project.on_terminal("attach one")?;
-    attached.expect("it talks", SOON)?;
+    attached.expect("it talks", WAIT_TIMEOUT)?;
     drop((logs, events, attached));
     project.ok("down -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn watched(lab: &Lab) -> Result<()> {
@@ -447,11 +452,11 @@ fn watched(lab: &Lab) -> Result<()> {
     shop.0.write("source/page", "old")?;
     shop.ok("up -d")?;
     let watch = shop.0.on_terminal("watch --no-up")?;
-    watch.expect("Watch enabled", SOON)?;
-    let mut turn = 0;
-    wait::until_true("a change to be in the container", SOON, || {
-        turn += 1;
-        let text = format!("new {turn}");
+    watch.expect("Watch enabled", WAIT_TIMEOUT)?;
+    let mut round = 0;
+    wait::until_true("a change to be in the container", WAIT_TIMEOUT, || {
+        round += 1;
+        let text = format!("new {round}");
         shop.0.write("source/page", &text)?;
         let seen = wait::until_true("the change", std::time::Duration::from_secs(3), || {
             Ok(shop.0.run("exec -T web cat /source/page")?.stdout == text)
@@ -460,7 +465,7 @@ fn watched(lab: &Lab) -> Result<()> {
     })?;
     drop(watch);
     shop.ok("down -v --rmi local -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn at_once(lab: &Lab) -> Result<()> {
@@ -497,10 +502,10 @@ fn at_once(lab: &Lab) -> Result<()> {
         project.ok("exec -T web ping -c 1 -W 5 db")?;
     }
     all_at_once("down -v --rmi local -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
-/// Cuts the power of a node's host, and waits until the manager has noticed.
+/// Powers off a node's host, and waits until the manager has detected.
 fn power_off<'a>(lab: &'a Lab, pool: &Pool, node: &str) -> Result<&'a Host> {
     let host = lab.host_named(node)?;
     host.power_off()?;
@@ -519,7 +524,7 @@ fn lost(lab: &Lab) -> Result<()> {
     // It must not be started elsewhere without its data.
     let mut again = shop.0.command()?;
     again.args(["up", "-d"]).env("TOKEN", "s3cret");
-    let refused = shop.0.finish(&mut again)?.refusal()?;
+    let refused = shop.0.finish(&mut again)?.error_text()?;
     contains(&refused, &node)?;
     // Compose looks for the images first. If the image was built on the lost node, it is nowhere else.
     ensure!(
@@ -544,7 +549,7 @@ fn lost(lab: &Lab) -> Result<()> {
     ensure!(shop.0.containers()? == before, "{before:?}");
     shop.ok("exec -T web cat /data/ready /greeting")?;
     shop.ok("down -v --rmi local -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn let_go(lab: &Lab) -> Result<()> {
@@ -555,12 +560,12 @@ fn let_go(lab: &Lab) -> Result<()> {
     let host = power_off(lab, &pool, &node)?;
     // A container that may still run there cannot be stopped. A removal is deferred until the node is back.
     contains(
-        &project.run("down -t 0")?.refusal()?,
+        &project.run("down -t 0")?.error_text()?,
         &format!("node {node} is not reachable"),
     )?;
     pool.ok("rm -f talk-one-1 talk-two-1")?;
     project.ok("down -t 0")?;
-    pool.says("network ls -q --filter type=custom", "")?;
+    pool.assert_output("network ls -q --filter type=custom", "")?;
     // Its names are free immediately.
     project.ok("up -d")?;
     ensure!(project.node()? != node);
@@ -568,7 +573,7 @@ fn let_go(lab: &Lab) -> Result<()> {
     pool.wait_until_ready(3)?;
     project.is_up_to_date()?;
     project.ok("down -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 const DATABASE: &str = r"
@@ -584,7 +589,7 @@ volumes: { data: }
 
 /// A database is recreated while its host is down. When the host is back, its old container and volume must not
 /// replace the new ones.
-fn made_anew(lab: &Lab) -> Result<()> {
+fn recreated_while_down(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let project = Project::new(&pool, "shop", DATABASE)?;
     let write = |text: &str| {
@@ -611,12 +616,12 @@ fn made_anew(lab: &Lab) -> Result<()> {
     holds("new")?;
     let superseded =
         "ps -a --filter label=com.flotilla.superseded --format '{{.Names}} {{.State}}'";
-    pool.comes_to_say(superseded, "shop-db-1.superseded exited", SOON)?;
+    pool.wait_for_output(superseded, "shop-db-1.superseded exited", WAIT_TIMEOUT)?;
     // A restarted engine starts the old container again, because of its restart policy. The manager must stop it
     // again.
     host.stop_engine()?;
     host.start_engine()?;
-    wait::until_true("it to be stopped again", SOON, || {
+    wait::until_true("it to be stopped again", WAIT_TIMEOUT, || {
         Ok(host.docker(&["ps", "-q"])?.is_empty())
     })?;
     pool.wait_until_ready(3)?;
@@ -666,7 +671,7 @@ fn by_old_compose(lab: &Lab) -> Result<()> {
     let ok = |line: &str| {
         let mut command = Command::new(&program);
         command
-            .current_dir(project.folder())
+            .current_dir(project.dir())
             .env("DOCKER_HOST", pool.docker().endpoint())
             .args(["-p", "old", "-f", "compose.yaml"])
             .args(integration::pool::words(line));
@@ -702,7 +707,7 @@ fn by_old_compose(lab: &Lab) -> Result<()> {
         "it moved"
     );
     ok("down -v --rmi local -t 0")?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 /// A project that users run on each host before the hosts join.
@@ -755,12 +760,12 @@ fn on_several(lab: &Lab) -> Result<()> {
         at(&project, &host.tcp(), "up -d")?;
     }
     let seen = || Ok(project.containers()?.len() == 4);
-    wait::until_true("all containers to be seen", SOON, seen)?;
+    wait::until_true("all containers to be seen", WAIT_TIMEOUT, seen)?;
     let before = project.containers()?;
     // The request is ambiguous, so neither project is touched.
     let socket = pool.manager.unix().replace(".sock", "-host1.sock");
     for line in ["up -d", "stop -t 0", "kill", "restart -t 0", "down -v -t 0"] {
-        let refused = project.run(line)?.refusal()?;
+        let refused = project.run(line)?.error_text()?;
         contains(&refused, "project monitoring exists on host1 and host2")?;
         contains(&refused, &format!("DOCKER_HOST={socket} docker compose"))?;
     }
@@ -769,8 +774,8 @@ fn on_several(lab: &Lab) -> Result<()> {
     let way = format!(
         "use host1/monitoring_data or host2/monitoring_data; for that of host1 use `DOCKER_HOST={socket}"
     );
-    pool.refuses("volume inspect monitoring_data", &way)?;
-    // A node's own socket makes it clear.
+    pool.assert_error("volume inspect monitoring_data", &way)?;
+    // A per-node socket removes the ambiguity.
     at(&project, &socket, "up -d --scale agent=2")?;
     at(&project, &socket, "exec -T web true")?;
     ensure!(one.docker(&["ps", "-q"])?.lines().count() == 3);
@@ -780,12 +785,12 @@ fn on_several(lab: &Lab) -> Result<()> {
         ensure!(left.is_empty(), "{list:?}: {left}");
     }
     ensure!(other.docker(&["ps", "-q"])?.lines().count() == 2);
-    // With only one project left, the name is clear.
+    // With only one project left, the name is unambiguous.
     let seen = || Ok(project.containers()?.len() == 2);
-    wait::until_true("the end of one to be seen", SOON, seen)?;
+    wait::until_true("the end of one to be seen", WAIT_TIMEOUT, seen)?;
     project.ok("down -v -t 0")?;
     without_images(lab)?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 fn brought(lab: &Lab) -> Result<()> {
@@ -796,15 +801,15 @@ fn brought(lab: &Lab) -> Result<()> {
     let host = lab.host(0);
     at(&project, &host.tcp(), "up -d")?;
     let seen = || Ok(project.containers()?.len() == 2);
-    wait::until_true("the project to be seen", SOON, seen)?;
+    wait::until_true("the project to be seen", WAIT_TIMEOUT, seen)?;
     // Leftovers of another project on other hosts do no harm.
     let labels = ["--label", "com.docker.compose.project=monitoring"];
     lab.host(1)
         .docker(&[&["volume", "create"], &labels[..], &["monitoring_data"]].concat())?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         "volume ls -q",
         "host1/monitoring_data\nhost2/monitoring_data",
-        SOON,
+        WAIT_TIMEOUT,
     )?;
     project.is_up_to_date()?;
     project.ok("up -d --scale agent=3")?;
@@ -818,10 +823,10 @@ fn brought(lab: &Lab) -> Result<()> {
     );
     project.is_up_to_date()?;
     project.ok("down -v -t 0")?;
-    pool.says("volume ls -q", "monitoring_data")?;
+    pool.assert_output("volume ls -q", "monitoring_data")?;
     pool.ok("volume rm monitoring_data")?;
     without_images(lab)?;
-    nothing_is_left(lab, &pool)
+    assert_no_leftovers(lab, &pool)
 }
 
 const HOST_MODE: &str = "services:

@@ -5,43 +5,43 @@ use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::pool::Pool;
 
-use crate::{SOON, contains, now};
+use crate::{WAIT_TIMEOUT, contains, now};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("run_and_exec_end_as_their_commands_do", exit_codes),
+        case("run_and_exec_return_the_exit_code", exit_codes),
         case("a_name_is_free_after_each_of_ten_runs", ten_runs),
         case("a_container_shows_its_node", shows_its_node),
         case("a_container_lives_through_every_state", lifecycle),
-        case("wait_tells_the_exit_code_before_and_after", wait),
+        case("wait_returns_the_code_before_and_after_exit", wait),
         case("a_container_is_renamed_and_updated", rename_and_update),
         case("links_name_containers_until_they_are_removed", links),
-        case("a_containers_insides_can_be_looked_at", insides),
-        case("a_container_becomes_an_image", commit),
-        case("files_go_in_and_come_out", copy),
+        case("container_details_can_be_inspected", insides),
+        case("a_container_is_committed_to_an_image", commit),
+        case("files_are_copied_in_and_out", copy),
         case("logs_are_shown_and_followed_to_their_end", logs),
-        case("events_come_live_and_from_the_past", events),
+        case("events_are_streamed_and_replayed", events),
         case("status_ages", status_ages),
     ]
 }
 
 fn exit_codes(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.says("run --rm busybox echo hi", "hi")?;
+    pool.assert_output("run --rm busybox echo hi", "hi")?;
     pool.ends_with("run --rm busybox true", 0)?;
     pool.ends_with("run --rm busybox sh -c 'exit 7'", 7)?;
     pool.ends_with("run --rm --memory=1 busybox true", 125)?;
     pool.ends_with("run --rm busybox /etc/passwd", 126)?;
     pool.ends_with("run --rm busybox nosuch", 127)?;
     pool.ok("run -d --name=here busybox sleep 600")?;
-    pool.says("exec here echo hi", "hi")?;
+    pool.assert_output("exec here echo hi", "hi")?;
     pool.ends_with("exec here sh -c 'exit 7'", 7)?;
     pool.ends_with("exec here /etc/passwd", 126)?;
     pool.ends_with("exec here nosuch", 127)?;
     pool.ends_with("exec nosuch true", 1)?;
     pool.ok("exec -d here touch /tmp/detached")?;
-    pool.comes_to_say("exec here ls /tmp", "detached", SOON)?;
-    pool.says("exec -e A=b -w /tmp here sh -c 'echo $A; pwd'", "b\n/tmp")?;
+    pool.wait_for_output("exec here ls /tmp", "detached", WAIT_TIMEOUT)?;
+    pool.assert_output("exec -e A=b -w /tmp here sh -c 'echo $A; pwd'", "b\n/tmp")?;
     let both = pool.run("run --rm busybox sh -c 'echo out; echo err >&2'")?;
     ensure!(
         (both.stdout.as_str(), both.stderr.as_str()) == ("out\n", "err\n"),
@@ -52,11 +52,11 @@ fn exit_codes(lab: &Lab) -> Result<()> {
 
 fn ten_runs(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    for turn in 0..10 {
-        let line = format!("run --rm --name=again busybox echo {turn}");
-        pool.says(&line, &turn.to_string())?;
+    for round in 0..10 {
+        let line = format!("run --rm --name=again busybox echo {round}");
+        pool.assert_output(&line, &round.to_string())?;
     }
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn shows_its_node(lab: &Lab) -> Result<()> {
@@ -74,7 +74,7 @@ fn shows_its_node(lab: &Lab) -> Result<()> {
     ensure!(shown["IP"] == host.address(), "{shown}");
     ensure!(shown["Cpus"].as_u64() > Some(0), "{shown}");
     let row = "ps --format '{{.Names}} {{.State}} {{.Label \"com.flotilla.node\"}}'";
-    pool.says(row, &format!("here running {node}"))?;
+    pool.assert_output(row, &format!("here running {node}"))?;
     let labels = pool.inspect("here")?["Config"]["Labels"].clone();
     ensure!(
         labels.as_object().is_none_or(serde_json::Map::is_empty),
@@ -91,53 +91,53 @@ fn lifecycle(lab: &Lab) -> Result<()> {
         .ok("create --name=it busybox sh -c 'trap \"exit 3\" USR1; while :; do sleep 0.1; done'")?;
     ensure!(id.len() == 64, "the id is {id}");
     // The next list shows each change.
-    let state = |wanted: &str| pool.says("ps -a --format {{.State}}", wanted);
+    let state = |expected: &str| pool.assert_output("ps -a --format {{.State}}", expected);
     state("created")?;
-    pool.says("start it", "it")?;
+    pool.assert_output("start it", "it")?;
     state("running")?;
-    pool.says("pause it", "it")?;
+    pool.assert_output("pause it", "it")?;
     state("paused")?;
-    pool.refuses("exec it true", "is paused")?;
-    pool.says("unpause it", "it")?;
+    pool.assert_error("exec it true", "is paused")?;
+    pool.assert_output("unpause it", "it")?;
     state("running")?;
-    pool.says("stop -t 0 it", "it")?;
+    pool.assert_output("stop -t 0 it", "it")?;
     state("exited")?;
-    pool.says("stop -t 0 it", "it")?;
-    pool.says("start it", "it")?;
-    pool.says("restart -t 0 it", "it")?;
+    pool.assert_output("stop -t 0 it", "it")?;
+    pool.assert_output("start it", "it")?;
+    pool.assert_output("restart -t 0 it", "it")?;
     state("running")?;
     // The container reacts to the signal only once its trap is set.
-    integration::wait::until_true("the signal to be heard", SOON, || {
+    integration::wait::until_true("the signal to be heard", WAIT_TIMEOUT, || {
         pool.run("kill -s USR1 it")?;
         Ok(pool.ok("ps -q")?.is_empty())
     })?;
-    pool.says("wait it", "3")?;
-    pool.refuses("kill it", "is not running")?;
+    pool.assert_output("wait it", "3")?;
+    pool.assert_error("kill it", "is not running")?;
     pool.ok("start it")?;
-    pool.refuses("rm it", "container is running")?;
-    pool.says("rm -f it", "it")?;
-    pool.says("ps -aq", "")?;
-    pool.refuses("rm it", "No such container: it")
+    pool.assert_error("rm it", "container is running")?;
+    pool.assert_output("rm -f it", "it")?;
+    pool.assert_output("ps -aq", "")?;
+    pool.assert_error("rm it", "No such container: it")
 }
 
 fn wait(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=early busybox sh -c 'read line; exit 5'")?;
-    pool.says("wait early", "5")?;
+    pool.assert_output("wait early", "5")?;
     pool.ok("run -di --name=late busybox sh -c 'read line; exit 5'")?;
     let waiting = pool.on_terminal("wait late")?;
     pool.run_with("attach late", b"go\n")?;
-    let waited = waiting.finish(SOON)?;
+    let waited = waiting.finish(WAIT_TIMEOUT)?;
     ensure!(waited.stdout.trim() == "5", "wait said {:?}", waited.stdout);
-    pool.says("wait late", "5")?;
-    // A client that was told of the end must not see the container running. On a busy machine even an engine is late
-    // sometimes.
+    pool.assert_output("wait late", "5")?;
+    // A client that has seen the exit must not see the container as running. On a busy machine even an engine sometimes
+    // lags.
     let mut late = 0;
     for _ in 0..5 {
         let id = pool.ok("run -d busybox sleep 0.3")?;
-        let waited = pool.ask("POST", &format!("/containers/{id}/wait"), b"")?;
+        let waited = pool.call("POST", &format!("/containers/{id}/wait"), b"")?;
         ensure!(waited.status == 200, "{waited:?}");
-        let running = pool.ask("GET", "/containers/json", b"")?.json()?;
+        let running = pool.call("GET", "/containers/json", b"")?.json()?;
         late += usize::from(running != serde_json::json!([]));
     }
     ensure!(late <= 2, "{late} of 5 were still listed as running");
@@ -149,26 +149,26 @@ fn rename_and_update(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=old busybox sleep 600")?;
     pool.ok("run -d --name=other busybox sleep 600")?;
     pool.ok("rename old new")?;
-    pool.says("ps --filter name=new --format {{.Names}}", "new")?;
-    pool.refuses(
+    pool.assert_output("ps --filter name=new --format {{.Names}}", "new")?;
+    pool.assert_error(
         "inspect -f {{.Id}} --type container old",
         "No such container: old",
     )?;
     let holder = pool.ok("inspect -f {{.Id}} other")?;
-    let refusal = pool.refusal("rename new other")?;
+    let error_text = pool.error_text("rename new other")?;
     contains(
-        &refusal,
+        &error_text,
         &format!("is already in use by container \"{holder}\""),
     )?;
-    pool.says("inspect -f {{.Name}} new", "/new")?;
+    pool.assert_output("inspect -f {{.Name}} new", "/new")?;
     // The old name is free.
     pool.ok("run -d --name=old busybox true")?;
-    pool.says(
+    pool.assert_output(
         "update -m 64m --memory-swap 64m --restart=always new",
         "new",
     )?;
     let limits = "inspect -f '{{.HostConfig.Memory}} {{.HostConfig.RestartPolicy.Name}}' new";
-    pool.says(limits, &format!("{} always", 64 << 20))
+    pool.assert_output(limits, &format!("{} always", 64 << 20))
 }
 
 fn links(lab: &Lab) -> Result<()> {
@@ -181,19 +181,19 @@ fn links(lab: &Lab) -> Result<()> {
 fn unlink(pool: &Pool) -> Result<()> {
     pool.ok("run -d --name=client --link server:alias busybox sleep 600")?;
     for nothing in ["client/nosuch", "nosuch/alias", "alias"] {
-        pool.refuses(
+        pool.assert_error(
             &format!("rm --link {nothing}"),
             &format!("No such container: {nothing}"),
         )?;
     }
-    pool.refuses(
+    pool.assert_error(
         "rm --link client",
         "cannot remove the default link name of the container",
     )?;
     pool.ok("rm --link client/alias")?;
-    pool.says("inspect -f {{.HostConfig.Links}} client", "[]")?;
-    pool.says("ps --format {{.Names}} --filter name=server", "server")?;
-    pool.refuses("rm --link client/alias", "No such container: client/alias")?;
+    pool.assert_output("inspect -f {{.HostConfig.Links}} client", "[]")?;
+    pool.assert_output("ps --format {{.Names}} --filter name=server", "server")?;
+    pool.assert_error("rm --link client/alias", "No such container: client/alias")?;
     pool.ok("rm -f client").map(drop)
 }
 
@@ -201,20 +201,20 @@ fn unlink(pool: &Pool) -> Result<()> {
 fn linked(lab: &Lab, pool: &Pool) -> Result<()> {
     pool.ok("run -d --name=client --link server:alias busybox sleep 600")?;
     let names = "ps --no-trunc --filter name=server --format {{.Names}}";
-    pool.says(names, "client/alias,server")?;
+    pool.assert_output(names, "client/alias,server")?;
     let node = pool.node_of("server")?;
     for link in ["client/alias", &format!("{node}/client/alias")] {
-        pool.says(
+        pool.assert_output(
             &format!("container inspect -f {{{{.Name}}}} {link}"),
             "/server",
         )?;
     }
     pool.ok("rename client user")?;
-    pool.says(names, "server,user/alias")?;
-    pool.says("container inspect -f {{.Name}} user/alias", "/server")?;
+    pool.assert_output(names, "server,user/alias")?;
+    pool.assert_output("container inspect -f {{.Name}} user/alias", "/server")?;
     pool.ok("rm -f user")?;
-    pool.says(names, "server")?;
-    pool.refuses(
+    pool.assert_output(names, "server")?;
+    pool.assert_error(
         "container inspect user/alias",
         "No such container: user/alias",
     )?;
@@ -229,7 +229,7 @@ fn linked(lab: &Lab, pool: &Pool) -> Result<()> {
         ("rm -f other", "server"),
     ] {
         host.docker(&change.split(' ').collect::<Vec<_>>())?;
-        pool.comes_to_say(names, shown, SOON)?;
+        pool.wait_for_output(names, shown, WAIT_TIMEOUT)?;
     }
     Ok(())
 }
@@ -238,7 +238,7 @@ fn insides(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=it -p 8080:80 busybox sh -c 'echo hi >/new; exec httpd -f'")?;
     contains(&pool.ok("top it")?, "httpd")?;
-    pool.comes_to_say("diff it", "A /new", SOON)?;
+    pool.wait_for_output("diff it", "A /new", WAIT_TIMEOUT)?;
     let node = pool.node_of("it")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let address = host.context("no such host")?.address();
@@ -247,8 +247,8 @@ fn insides(lab: &Lab) -> Result<()> {
     contains(&pool.ok("ps")?, &format!("{address}:8080->80/tcp"))?;
     let stats = pool.ok("stats --no-stream --format '{{.Name}} {{.PIDs}}'")?;
     contains(&stats, "it ")?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar");
     pool.ok(&format!("export -o {} it", file.display()))?;
     let listed = std::process::Command::new("tar")
         .arg("-tf")
@@ -262,12 +262,12 @@ fn commit(lab: &Lab) -> Result<()> {
     pool.ok("run --name=it busybox sh -c 'echo kept >/kept'")?;
     let image = pool.ok("commit -m 'with a file' -c 'ENV A=b' it made:1")?;
     ensure!(image.starts_with("sha256:"), "{image}");
-    pool.says("images -q --no-trunc made", &image)?;
-    pool.says("run --rm made:1 sh -c 'cat /kept; echo $A'", "kept\nb")?;
-    // Our own labels must not get into the image.
-    pool.says("ps -aq --filter ancestor=made:1", "")?;
+    pool.assert_output("images -q --no-trunc made", &image)?;
+    pool.assert_output("run --rm made:1 sh -c 'cat /kept; echo $A'", "kept\nb")?;
+    // Flotilla's labels must not get into the image.
+    pool.assert_output("ps -aq --filter ancestor=made:1", "")?;
     pool.ok("run --name=twin made:1 true")?;
-    pool.says("ps -a --filter ancestor=made:1 --format {{.Names}}", "twin")?;
+    pool.assert_output("ps -a --filter ancestor=made:1 --format {{.Names}}", "twin")?;
     pool.ok("rm it twin")?;
     pool.ok("rmi made:1").map(drop)
 }
@@ -275,14 +275,14 @@ fn commit(lab: &Lab) -> Result<()> {
 fn copy(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=it busybox sleep 600")?;
-    let folder = tempfile::tempdir()?;
-    let (there, back) = (folder.path().join("there"), folder.path().join("back"));
+    let dir = tempfile::tempdir()?;
+    let (there, back) = (dir.path().join("there"), dir.path().join("back"));
     std::fs::create_dir_all(there.join("deep"))?;
     let bytes = crate::noise(3 << 20);
     std::fs::write(there.join("big"), &bytes)?;
     std::fs::write(there.join("deep/small"), "small")?;
     pool.ok(&format!("cp {} it:/tmp/", there.display()))?;
-    pool.says(
+    pool.assert_output(
         "exec it wc -c /tmp/there/big",
         &format!("{} /tmp/there/big", bytes.len()),
     )?;
@@ -292,7 +292,7 @@ fn copy(lab: &Lab) -> Result<()> {
         "the file changed"
     );
     ensure!(std::fs::read(back.join("deep/small"))? == b"small");
-    let one = folder.path().join("one");
+    let one = dir.path().join("one");
     pool.ok(&format!("cp it:/tmp/there/deep/small {}", one.display()))?;
     ensure!(std::fs::read(one)? == b"small");
     // Copies from a pipe, to a pipe, and from a container that never ran.
@@ -302,20 +302,20 @@ fn copy(lab: &Lab) -> Result<()> {
     contains(&archive.ok()?, "small")?;
     pool.ok("create --name=still busybox true")?;
     pool.ok(&format!("cp {} still:/", back.display()))?;
-    pool.refuses(
+    pool.assert_error(
         "cp it:/nosuch -",
         "Could not find the file /nosuch in container it",
     )?;
-    pool.refuses("cp nosuch:/etc/passwd -", "No such container: nosuch")
+    pool.assert_error("cp nosuch:/etc/passwd -", "No such container: nosuch")
 }
 
 fn logs(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -di --name=it busybox sh -c 'echo one; echo two >&2; read line; echo $line'")?;
     let follower = pool.on_terminal("logs -f it")?;
-    follower.expect("two", SOON)?;
+    follower.expect("two", WAIT_TIMEOUT)?;
     pool.run_with("attach it", b"three\n")?;
-    let followed = follower.finish(SOON)?;
+    let followed = follower.finish(WAIT_TIMEOUT)?;
     ensure!(followed.code == 0, "{followed:?}");
     contains(&followed.stdout, "three")?;
     let whole = pool.run("logs it")?;
@@ -323,11 +323,11 @@ fn logs(lab: &Lab) -> Result<()> {
         (whole.stdout.as_str(), whole.stderr.as_str()) == ("one\nthree\n", "two\n"),
         "{whole:?}"
     );
-    pool.says("logs --tail 1 it", "three")?;
-    pool.says("logs -f it", "one\nthree")?;
+    pool.assert_output("logs --tail 1 it", "three")?;
+    pool.assert_output("logs -f it", "one\nthree")?;
     let dated = pool.ok("logs -t --tail 1 it")?;
     ensure!(dated.contains('T') && dated.ends_with(" three"), "{dated}");
-    pool.says("logs --since 2100-01-01 it", "")
+    pool.assert_output("logs --since 2100-01-01 it", "")
 }
 
 fn events(lab: &Lab) -> Result<()> {
@@ -338,9 +338,9 @@ fn events(lab: &Lab) -> Result<()> {
         "events {format} --filter container=second --filter event=die"
     ))?;
     // An event shows that the stream is open.
-    let mut turn = 0;
-    integration::wait::until_true("both streams to be open", SOON, || {
-        turn += 1;
+    let mut round = 0;
+    integration::wait::until_true("both streams to be open", WAIT_TIMEOUT, || {
+        round += 1;
         pool.ok("run --rm --name=second busybox true")?;
         Ok(live.screen().contains("container die second.")
             && picky.screen().contains("die second."))
@@ -350,8 +350,8 @@ fn events(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=third busybox sleep 600")?;
     pool.ok("rm -f first third")?;
     for action in ["create", "start", "die", "destroy"] {
-        live.expect(&format!("container {action} first."), SOON)?;
-        live.expect(&format!("container {action} third."), SOON)?;
+        live.expect(&format!("container {action} first."), WAIT_TIMEOUT)?;
+        live.expect(&format!("container {action} third."), WAIT_TIMEOUT)?;
     }
     ensure!(!picky.screen().contains("first"), "{}", picky.screen());
     drop((live, picky));
@@ -364,7 +364,7 @@ fn events(lab: &Lab) -> Result<()> {
         "{past:?}"
     );
     ensure!(past[2..].contains(&"container destroy first."), "{past:?}");
-    pool.says(
+    pool.assert_output(
         &format!(
             "events --since {before} --until {} --filter container=nosuch",
             now()
@@ -377,7 +377,7 @@ fn events(lab: &Lab) -> Result<()> {
         nodes.lines().count() > 0 && nodes.lines().all(|node| node.starts_with("host")),
         "{nodes}"
     );
-    pool.refuses("events --since 1s --until 1h", "`since` time")
+    pool.assert_error("events --since 1s --until 1h", "`since` time")
         .map(drop)
 }
 
@@ -388,9 +388,9 @@ fn status_ages(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=up busybox sleep 600")?;
     let up = "ps --filter name=up --format {{.Status}}";
     for age in [2, 4] {
-        integration::wait::until_true(&format!("an age of {age} s"), SOON, || {
-            let said = pool.ok(up)?;
-            let seconds = said
+        integration::wait::until_true(&format!("an age of {age} s"), WAIT_TIMEOUT, || {
+            let output = pool.ok(up)?;
+            let seconds = output
                 .strip_prefix("Up ")
                 .and_then(|s| s.strip_suffix(" seconds"));
             Ok(seconds.is_some_and(|s| s.parse().is_ok_and(|s: u64| s >= age)))
@@ -405,8 +405,8 @@ fn status_ages(lab: &Lab) -> Result<()> {
     let node = pool.node_of("up")?;
     let host = lab.hosts().iter().find(|host| host.name() == node);
     let host = host.context("no such host")?;
-    integration::wait::until_true("the same status", SOON, || {
-        let ours = pool.ok(up)?;
-        Ok(ours == host.docker(&["ps", "--filter=name=up", "--format={{.Status}}"])?)
+    integration::wait::until_true("the same status", WAIT_TIMEOUT, || {
+        let actual = pool.ok(up)?;
+        Ok(actual == host.docker(&["ps", "--filter=name=up", "--format={{.Status}}"])?)
     })
 }

@@ -1,4 +1,4 @@
-//! Failures of every kind: the rest keeps working, nothing hangs, and whatever returns is used again.
+//! Node and manager failures: the rest of the cluster keeps working, nothing hangs, and recovered nodes are used again.
 
 use std::time::{Duration, Instant};
 
@@ -9,42 +9,42 @@ use integration::pool::Pool;
 use integration::wait;
 use integration::wire::{self, Wire};
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
-/// Time limit to notice a loss: the timeout, the interval of probes, and some time for a busy machine.
-const NOTICED: Duration = Duration::from_secs(12);
-/// Time limit for any command while a node is being lost.
+/// Timeout for detecting a loss: the timeout, the interval of probes, and some time for a busy machine.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for any command while a node is being lost.
 const AT_ONCE: Duration = Duration::from_secs(2);
-/// Time limit for a request to a node that was just lost. It may wait until the loss is noticed.
-const MOMENT_OF_LOSS: Duration = Duration::from_secs(10);
-/// Time limit until an engine that answers again is ready.
-const BACK: Duration = Duration::from_secs(20);
+/// Timeout for a request to a node that was just lost. It may wait until the loss is detected.
+const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time until an engine that responds again is ready.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("a_hung_node_stops_nobody", |lab: &Lab| {
+        case("a_hung_node_blocks_no_clients", |lab: &Lab| {
             lost(lab, Host::hang, true)
         }),
-        case("a_cut_node_stops_nobody", |lab: &Lab| {
+        case("a_partitioned_node_blocks_no_clients", |lab: &Lab| {
             lost(lab, Host::cut, true)
         }),
-        case("a_killed_engine_stops_nobody", |lab: &Lab| {
+        case("a_killed_engine_blocks_no_clients", |lab: &Lab| {
             lost(lab, Host::kill_engine, false)
         }),
-        case("a_node_without_power_stops_nobody", |lab: &Lab| {
+        case("a_powered_off_node_blocks_no_clients", |lab: &Lab| {
             lost(lab, Host::power_off, false)
         }),
-        case("a_node_that_stops_in_good_order_comes_back", stopped),
-        case(
-            "what_is_removed_on_a_lost_node_goes_when_it_is_back",
-            removed_while_down,
-        ),
+        case("a_gracefully_stopped_node_rejoins", stopped),
+        case("removal_on_a_lost_node_is_deferred", removed_while_down),
         case("a_name_on_a_lost_node_stays_taken", name_while_down),
-        case("with_all_nodes_lost_lists_still_answer", all_lost),
+        case("lists_work_with_all_nodes_lost", all_lost),
         case("a_manager_starts_before_its_engines", engines_late),
-        case("changes_behind_our_back_show_soon", behind_our_back),
-        case("engines_with_one_hostname_are_told_apart", same_hostname),
-        case("a_killed_manager_finds_everything_again", manager_killed),
+        case("out_of_band_changes_are_detected", out_of_band),
+        case(
+            "engines_with_the_same_hostname_are_distinguished",
+            same_hostname,
+        ),
+        case("a_killed_manager_recovers_its_state", manager_killed),
         case(
             "a_manager_killed_during_creates_loses_none",
             manager_killed_during_creates,
@@ -53,7 +53,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// Starts one container on each node, and has it stay there whatever happens. Returns the name of the one on `host`.
+/// Starts one container on each node, never to be rescheduled. Returns the name of the one on `host`.
 fn one_each(pool: &Pool, host: &Host) -> Result<String> {
     for number in 0..pool.size() {
         pool.ok(&format!(
@@ -97,17 +97,21 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
     let head = waiting.head()?;
     ensure!(head.status == 200, "{head:?}");
     let following = pool.on_terminal(&format!("logs -f {name}"))?;
-    following.expect("begun", SOON)?;
-    let begun = Instant::now();
+    following.expect("begun", WAIT_TIMEOUT)?;
+    let started = Instant::now();
     break_it(host)?;
-    let inspected = quick(&pool, &format!("container inspect {name}"), MOMENT_OF_LOSS)?;
-    let said = format!("{}{}", inspected.stdout, inspected.stderr);
-    contains(&said, "node host2 is not reachable")?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    let inspected = quick(
+        &pool,
+        &format!("container inspect {name}"),
+        LOST_NODE_TIMEOUT,
+    )?;
+    let output = format!("{}{}", inspected.stdout, inspected.stderr);
+    contains(&output, "node host2 is not reachable")?;
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         is_marked(&pool, &name)
     })?;
-    let noticed = begun.elapsed();
-    ensure!(noticed < NOTICED, "it took {noticed:?} to notice");
+    let noticed = started.elapsed();
+    ensure!(noticed < DETECTION_TIMEOUT, "it took {noticed:?} to notice");
     let others = quick(&pool, "ps --format {{.Names}}", AT_ONCE)?.ok()?;
     ensure!(
         others.lines().count() == 2 && !others.contains(&name),
@@ -119,18 +123,18 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
         } else {
             ""
         };
-        let refused = quick(&pool, &format!("{line} {name}{tail}"), AT_ONCE)?.refusal()?;
+        let refused = quick(&pool, &format!("{line} {name}{tail}"), AT_ONCE)?.error_text()?;
         contains(&refused, "node host2")?;
     }
-    let answer = pool.ask("GET", &format!("/containers/{name}/json"), b"")?;
-    let state = &answer.json()?["State"];
+    let response = pool.call("GET", &format!("/containers/{name}/json"), b"")?;
+    let state = &response.json()?["State"];
     ensure!(
         state["Status"] == "dead" && state["ExitCode"] == 125,
         "{state}"
     );
-    let listed = pool.ask("GET", "/containers/json?all=1", b"")?;
-    for answer in [answer, listed] {
-        let partial = answer
+    let listed = pool.call("GET", "/containers/json?all=1", b"")?;
+    for response in [response, listed] {
+        let partial = response
             .header("x-cluster-partial")
             .context("nothing says that a node is missing")?;
         contains(partial, "host2")?;
@@ -138,26 +142,26 @@ fn lost(lab: &Lab, break_it: fn(&Host) -> Result<()>, keeps_running: bool) -> Re
     let info = quick(&pool, "info", AT_ONCE)?.ok()?;
     contains(&info, "└ Status: Down (")?;
     // New containers go to other nodes at once.
-    for turn in 0..4 {
-        let begun = Instant::now();
-        pool.ok(&format!("run -d --name=new-{turn} busybox sleep 600"))?;
+    for round in 0..4 {
+        let started = Instant::now();
+        pool.ok(&format!("run -d --name=new-{round} busybox sleep 600"))?;
         ensure!(
-            begun.elapsed() < NOTICED,
+            started.elapsed() < DETECTION_TIMEOUT,
             "a run took {:?}",
-            begun.elapsed()
+            started.elapsed()
         );
-        ensure!(pool.node_of(&format!("new-{turn}"))? != host.name());
+        ensure!(pool.node_of(&format!("new-{round}"))? != host.name());
     }
     let waited = waiting.body(&head).context("a wait on the lost node")?;
     contains(&String::from_utf8_lossy(&waited), "node host2 lost")?;
     following
-        .finish(SOON)
+        .finish(WAIT_TIMEOUT)
         .context("`docker logs -f` on the lost node")?;
     host.recover()?;
     pool.wait_until_ready(3)?;
     let line = format!("ps --filter name={name} --format {{{{.State}}}}");
-    pool.comes_to_say(&line, "running", BACK)?;
-    pool.says(&format!("exec {name} echo hi"), "hi")?;
+    pool.wait_for_output(&line, "running", RECOVERY_TIMEOUT)?;
+    pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
     if keeps_running {
         let status = pool.ok(&format!("inspect -f {{{{.RestartCount}}}} {name}"))?;
         ensure!(status == "0", "it was restarted: {status}");
@@ -171,12 +175,12 @@ fn stopped(lab: &Lab) -> Result<()> {
     let host = lab.host(1);
     let name = one_each(&pool, host)?;
     host.stop_engine()?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         is_marked(&pool, &name)
     })?;
     host.start_engine()?;
     let line = format!("ps --filter name={name} --format {{{{.State}}}}");
-    pool.comes_to_say(&line, "running", BACK)
+    pool.wait_for_output(&line, "running", RECOVERY_TIMEOUT)
 }
 
 fn removed_while_down(lab: &Lab) -> Result<()> {
@@ -185,26 +189,26 @@ fn removed_while_down(lab: &Lab) -> Result<()> {
     let name = one_each(&pool, host)?;
     let id = pool.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
     host.cut()?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         is_marked(&pool, &name)
     })?;
-    pool.refuses(&format!("rm {name}"), "node host2")?;
+    pool.assert_error(&format!("rm {name}"), "node host2")?;
     quick(&pool, &format!("rm -f {name}"), AT_ONCE)?.ok()?;
-    pool.says(&format!("ps -a --filter name={name} -q"), "")?;
+    pool.assert_output(&format!("ps -a --filter name={name} -q"), "")?;
     // The name is free, and the next container with it is a new one.
     let next = pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
     ensure!(next != id);
     host.heal()?;
     // Its engine still has the container for a while, but clients do not see it.
     let mut is_shown = false;
-    wait::until_true("the removal", BACK, || {
-        let listed = pool.ask("GET", "/containers/json?all=1", b"")?.text();
+    wait::until_true("the removal", RECOVERY_TIMEOUT, || {
+        let listed = pool.call("GET", "/containers/json?all=1", b"")?.text();
         is_shown |= listed.contains(&id);
         Ok(!host.docker(&["ps", "-aq", "--no-trunc"])?.contains(&id))
     })?;
     ensure!(!is_shown, "it was listed again as its node came back");
     pool.wait_until_ready(3)?;
-    pool.says(&format!("ps -a --no-trunc --filter name={name} -q"), &next)
+    pool.assert_output(&format!("ps -a --no-trunc --filter name={name} -q"), &next)
 }
 
 fn name_while_down(lab: &Lab) -> Result<()> {
@@ -212,12 +216,12 @@ fn name_while_down(lab: &Lab) -> Result<()> {
     let name = one_each(&pool, lab.host(1))?;
     let id = pool.ok(&format!("inspect -f {{{{.Id}}}} {name}"))?;
     lab.host(1).cut()?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         is_marked(&pool, &name)
     })?;
     let refused = quick(&pool, &format!("run --name={name} busybox true"), AT_ONCE)?;
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         &format!("is already in use by container \"{id}\""),
     )
 }
@@ -226,14 +230,14 @@ fn all_lost(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let name = one_each(&pool, lab.host(1))?;
     lab.each(Host::cut)?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         Ok(quick(&pool, "ps -q", AT_ONCE)?.ok()?.is_empty())
     })?;
     ensure!(quick(&pool, "ps -aq", AT_ONCE)?.ok()?.lines().count() == 3);
     quick(&pool, "info", AT_ONCE)?.ok()?;
     quick(&pool, "version", AT_ONCE)?.ok()?;
     quick(&pool, "images", AT_ONCE)?.ok()?;
-    let refused = quick(&pool, "run busybox true", AT_ONCE)?.refusal()?;
+    let refused = quick(&pool, "run busybox true", AT_ONCE)?.error_text()?;
     for host in lab.hosts() {
         contains(&refused, host.name())?;
     }
@@ -260,18 +264,18 @@ fn engines_late(lab: &Lab) -> Result<()> {
     contains(&info, "└ Status: Joining (")?;
     lab.host(1).resume()?;
     lab.host(2).start_engine()?;
-    wait::until_true("all nodes to join", BACK, || {
+    wait::until_true("all nodes to join", RECOVERY_TIMEOUT, || {
         let info = docker.run(&["info"])?.ok()?;
         Ok(info.matches("└ Status: Ready").count() == 3)
     })
 }
 
-fn behind_our_back(lab: &Lab) -> Result<()> {
+fn out_of_band(lab: &Lab) -> Result<()> {
     const BOUND: Duration = Duration::from_secs(5);
     let pool = Pool::over(lab)?;
     let host = lab.host(2);
     let mut worst = Duration::ZERO;
-    let mut step = |arguments: &[&str], filter: &str, wanted: &str| -> Result<()> {
+    let mut step = |arguments: &[&str], filter: &str, expected: &str| -> Result<()> {
         host.docker(arguments)?;
         let done = Instant::now();
         let filter = filter
@@ -280,9 +284,9 @@ fn behind_our_back(lab: &Lab) -> Result<()> {
             .replace('}', "%7D");
         let path = format!("/containers/json?all=1&filters={filter}");
         wait::until_true(&format!("{arguments:?} to show"), BOUND, || {
-            let list = wire::ask(&pool.manager.tcp(), "GET", &path, b"")?.json()?;
+            let list = wire::call(&pool.manager.tcp(), "GET", &path, b"")?.json()?;
             let state = list[0]["State"].as_str().unwrap_or("none");
-            Ok(state == wanted)
+            Ok(state == expected)
         })?;
         worst = worst.max(done.elapsed());
         Ok(())
@@ -313,7 +317,7 @@ fn same_hostname(lab: &Lab) -> Result<()> {
     name(lab.host(1), "host1")?;
     let outcome = (|| {
         let pool = Pool::over(lab)?;
-        let rows = pool.ask("GET", "/info", b"")?.json()?["SystemStatus"].clone();
+        let rows = pool.call("GET", "/info", b"")?.json()?["SystemStatus"].clone();
         let endpoints = lab.endpoints();
         let nodes: Vec<String> = rows
             .as_array()
@@ -375,16 +379,16 @@ fn manager_killed(lab: &Lab) -> Result<()> {
     ensure!(!after.contains("run-1"), "{after}");
     contains(&after, " theirs running ")?;
     for name in ["run-0", "run-2", "made", "over", "theirs"] {
-        pool.refuses(
+        pool.assert_error(
             &format!("create --name={name} busybox true"),
             "is already in use by container",
         )?;
     }
     pool.ok("create --name=run-1 busybox true")?;
-    pool.says("stop -t 0 run-0", "run-0")?;
+    pool.assert_output("stop -t 0 run-0", "run-0")?;
     pool.ok("start made over run-0")?;
     pool.ok("rm -f run-0 run-1 run-2 made over theirs")?;
-    pool.says("ps -aq", "")?;
+    pool.assert_output("ps -aq", "")?;
     pool.ok("create --name=run-0 busybox true").map(drop)
 }
 
@@ -396,38 +400,38 @@ fn manager_killed_during_creates(lab: &Lab) -> Result<()> {
             .map(|client| {
                 let endpoint = endpoint.clone();
                 scope.spawn(move || {
-                    let mut made = Vec::new();
+                    let mut created = Vec::new();
                     for number in 0.. {
                         let path = format!("/containers/create?name=c-{client}-{number}");
                         let body = br#"{"Image":"busybox","Cmd":["true"]}"#;
                         // The manager is stopped during the loop. After that no container is created.
-                        let Ok(answer) = wire::ask(&endpoint, "POST", &path, body) else {
+                        let Ok(response) = wire::call(&endpoint, "POST", &path, body) else {
                             break;
                         };
-                        let id = answer
+                        let id = response
                             .json()
                             .ok()
                             .and_then(|body| Some(body["Id"].as_str()?.to_owned()));
-                        made.extend(id.map(|id| (format!("/c-{client}-{number}"), id)));
+                        created.extend(id.map(|id| (format!("/c-{client}-{number}"), id)));
                     }
-                    made
+                    created
                 })
             })
             .collect();
-        let enough = wait::until_true("some containers", SOON, || {
-            let list = wire::ask(&endpoint, "GET", "/containers/json?all=1", b"")?.json()?;
+        let enough = wait::until_true("some containers", WAIT_TIMEOUT, || {
+            let list = wire::call(&endpoint, "GET", "/containers/json?all=1", b"")?.json()?;
             Ok(list.as_array().is_some_and(|list| list.len() >= 12))
         });
         let killed = pool.manager.kill();
-        let made = clients
+        let created = clients
             .into_iter()
             .flat_map(|client| client.join().expect("no panic"));
-        let made: Vec<(String, String)> = made.collect();
-        enough.and(killed).map(|()| made)
+        let created: Vec<(String, String)> = created.collect();
+        enough.and(killed).map(|()| created)
     })?;
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
-    let list = pool.ask("GET", "/containers/json?all=1", b"")?.json()?;
+    let list = pool.call("GET", "/containers/json?all=1", b"")?.json()?;
     let list = list.as_array().cloned().unwrap_or_default();
     for (name, id) in &acknowledged {
         let found = list.iter().find(|item| item["Id"] == **id);
@@ -455,9 +459,9 @@ fn manager_stopped(lab: &Lab) -> Result<()> {
     let mut pool = Pool::over(lab)?;
     pool.ok("run -d --name=it busybox sh -c 'echo begun; sleep 2; echo ended'")?;
     let follower = pool.on_terminal("logs -f it")?;
-    follower.expect("begun", SOON)?;
+    follower.expect("begun", WAIT_TIMEOUT)?;
     pool.manager.stop()?;
-    let followed = follower.finish(SOON)?;
+    let followed = follower.finish(WAIT_TIMEOUT)?;
     ensure!(
         followed.code == 0 && followed.stdout.contains("ended"),
         "the stream was cut off: {followed:?}"

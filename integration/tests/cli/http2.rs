@@ -39,8 +39,8 @@ fn curl(pool: &Pool, arguments: &str) -> Result<String> {
 
 /// Builds through a gRPC connection to `endpoint`, with a context that is larger than the flow-control windows.
 fn builds(pool: &Pool, endpoint: &str) -> Result<()> {
-    let folder = TempDir::new()?;
-    let (context, out) = (folder.path().join("context"), folder.path().join("out"));
+    let dir = TempDir::new()?;
+    let (context, out) = (dir.path().join("context"), dir.path().join("out"));
     let data = noise(6 << 20);
     fs::create_dir(&context)?;
     fs::write(context.join("data"), &data)?;
@@ -57,7 +57,7 @@ fn builds(pool: &Pool, endpoint: &str) -> Result<()> {
     pool.ok(&format!("{build} --output type=moby,name=direct:1"))?;
     pool.ok("create direct:1 true")?;
     // The reason for a failure is in the trailers.
-    pool.refuses(&format!("{build} --target nowhere"), "nowhere")
+    pool.assert_error(&format!("{build} --target nowhere"), "nowhere")
 }
 
 fn prior_knowledge(lab: &Lab) -> Result<()> {
@@ -77,8 +77,8 @@ fn prior_knowledge(lab: &Lab) -> Result<()> {
 fn under_tls(lab: &Lab) -> Result<()> {
     let listen = format!("--listen=tcp://{}:0", lab.gateway());
     let pool = Pool::of(&lab.endpoints()[..1], &[&listen])?;
-    let folder = TempDir::new()?;
-    let files = folder.path().join("alice");
+    let dir = TempDir::new()?;
+    let files = dir.path().join("alice");
     let files = files.display();
     let advice = pool
         .flotilla(&format!("client-cert alice --out {files}"))?

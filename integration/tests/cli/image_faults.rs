@@ -13,43 +13,37 @@ use integration::pool::Pool;
 use integration::registry::Registry;
 use integration::{images, wait};
 
-use crate::{SOON, contains, now};
+use crate::{WAIT_TIMEOUT, contains, now};
 
-/// Time limit to notice a loss, and for any answer meanwhile.
-const NOTICED: Duration = Duration::from_secs(12);
-/// Time limit until a client is told that its build is lost.
-const BUILD_ENDS: Duration = Duration::from_secs(10);
-/// Time limit until an engine that answers again is ready.
-const BACK: Duration = Duration::from_secs(20);
+/// Timeout for detecting a loss, and for any response meanwhile.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for reporting an interrupted build to the client.
+const BUILD_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time until an engine that responds again is ready.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("an_image_used_anywhere_is_removed_nowhere", in_use),
         case(
-            "an_image_removed_while_a_node_is_down_goes_when_it_is_back",
+            "image_removal_on_a_down_node_is_deferred",
             removed_while_down,
         ),
         case(
-            "what_a_forced_removal_leaves_is_not_told_as_deleted",
+            "forced_removal_does_not_report_kept_images_as_deleted",
             forced,
         ),
         case(
-            "what_a_tag_meant_loses_it_when_its_node_is_back",
+            "a_stale_tag_is_removed_when_its_node_returns",
             moved_while_down,
         ),
         case("an_image_of_a_dead_node_alone_can_be_removed", of_dead_node),
         case("an_image_used_anywhere_is_pruned_nowhere", pruned),
-        case("what_passes_a_lost_node_by_is_told", told),
-        case(
-            "a_registry_is_asked_through_a_node_that_reaches_it",
-            registry,
-        ),
+        case("operations_that_skip_a_lost_node_report_it", reported),
+        case("registry_queries_use_a_node_that_reaches_it", registry),
         case("a_node_killed_during_a_pull_is_named", killed_in_pull),
         case("a_node_killed_during_a_load_is_named", killed_in_load),
-        case(
-            "a_node_killed_during_a_removal_does_it_later",
-            killed_in_removal,
-        ),
+        case("an_interrupted_removal_is_retried", killed_in_removal),
         case("a_node_killed_during_a_prune_is_named", killed_in_prune),
         case("a_node_killed_during_df_is_named", killed_in_df),
         case("a_node_killed_during_a_save_ends_it", killed_in_save),
@@ -57,7 +51,7 @@ pub(crate) fn cases() -> Vec<Case> {
             "a_node_killed_before_a_save_begins_is_replaced",
             saved_elsewhere,
         ),
-        case("a_save_that_is_cut_short_never_looks_whole", cut_short),
+        case("a_truncated_save_never_looks_complete", cut_short),
         case("a_node_killed_during_a_build_ends_it", killed_in_build),
         case(
             "a_node_lost_during_a_buildkit_build_ends_it",
@@ -68,9 +62,9 @@ pub(crate) fn cases() -> Vec<Case> {
 
 /// Gives one node an image that no other has.
 fn only_on(pool: &Pool, host: &Host, name: &str) -> Result<()> {
-    images::make(host, name, 1 << 20)?;
+    images::create(host, name, 1 << 20)?;
     let id = host.docker(&["images", "-q", name])?;
-    pool.comes_to_say(&format!("images -q {name}"), &id, SOON)
+    pool.wait_for_output(&format!("images -q {name}"), &id, WAIT_TIMEOUT)
 }
 
 fn has(host: &Host, name: &str) -> Result<bool> {
@@ -79,7 +73,7 @@ fn has(host: &Host, name: &str) -> Result<bool> {
 
 fn until_down(pool: &Pool, host: &Host) -> Result<()> {
     let marker = format!("WARNING: node {} is down", host.name());
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         Ok(pool.run("info")?.stderr.contains(&marker) || pool.ok("info")?.contains(&marker))
     })
 }
@@ -93,28 +87,28 @@ fn in_use(lab: &Lab) -> Result<()> {
         "create --name=user -e constraint:node=={node} it:1 true"
     ))?;
     let id = pool.ok("images -q --no-trunc it:1")?;
-    let said = pool.refusal("rmi it:1")?;
+    let output = pool.error_text("rmi it:1")?;
     contains(
-        &said,
+        &output,
         "conflict: unable to remove repository reference \"it:1\" (must force) - container ",
     )?;
-    contains(&said, &format!("on node {node}"))?;
+    contains(&output, &format!("on node {node}"))?;
     contains(
-        &pool.refusal(&format!("rmi {id}"))?,
+        &pool.error_text(&format!("rmi {id}"))?,
         "(must be forced) - image is being used by stopped container",
     )?;
     for host in [lab.host(0), lab.host(1)] {
         ensure!(has(host, "it:1")?, "{} lost it", host.name());
     }
     // One of two names can be removed even if a container uses the image.
-    pool.says("rmi some:1", "Untagged: some:1")?;
+    pool.assert_output("rmi some:1", "Untagged: some:1")?;
     pool.ok("rm user")?;
     // A mounted image counts as used.
     pool.ok(&format!(
         "create --name=user -e constraint:node=={node} --mount type=image,src=it:1,dst=/it busybox true"
     ))?;
-    pool.refuses("rmi it:1", "is using its referenced image")?;
-    pool.says("image prune -af", "Total reclaimed space: 0B")?;
+    pool.assert_error("rmi it:1", "is using its referenced image")?;
+    pool.assert_output("image prune -af", "Total reclaimed space: 0B")?;
     for host in [lab.host(0), lab.host(1)] {
         ensure!(has(host, "it:1")?, "{} lost it", host.name());
     }
@@ -139,11 +133,11 @@ fn forced(lab: &Lab) -> Result<()> {
     }
     pool.ok("rm made on-host1 on-host2")?;
     pool.ok("start on-host3")?;
-    pool.says("rmi -f it:1", "Untagged: it:1")?;
-    pool.says("images -q --no-trunc --filter dangling=true", &id)?;
+    pool.assert_output("rmi -f it:1", "Untagged: it:1")?;
+    pool.assert_output("images -q --no-trunc --filter dangling=true", &id)?;
     pool.ok("rm -f on-host3")?;
     contains(&pool.ok(&format!("rmi {id}"))?, &format!("Deleted: {id}"))?;
-    pool.says("images -q --filter dangling=true", "")
+    pool.assert_output("images -q --filter dangling=true", "")
 }
 
 fn moved_while_down(lab: &Lab) -> Result<()> {
@@ -162,10 +156,12 @@ fn moved_while_down(lab: &Lab) -> Result<()> {
     pool.ok("tag busybox it:1")?;
     host.heal()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the tag to go", BACK, || Ok(!has(host, "it:1")?))?;
+    wait::until_true("the tag to go", RECOVERY_TIMEOUT, || {
+        Ok(!has(host, "it:1")?)
+    })?;
     // The image itself is kept.
     host.docker(&["image", "inspect", &old])?;
-    pool.says("inspect -f {{.Image}} user", &old)?;
+    pool.assert_output("inspect -f {{.Image}} user", &old)?;
     pool.ok("rm user")?;
     pool.ok("rmi it:1 old:1")?;
     pool.ok("image prune -f").map(drop)
@@ -179,22 +175,22 @@ fn removed_while_down(lab: &Lab) -> Result<()> {
     }
     host.cut()?;
     until_down(&pool, host)?;
-    pool.says("rmi some:1", "Untagged: some:1")?;
+    pool.assert_output("rmi some:1", "Untagged: some:1")?;
     pool.ok("rmi again:1")?;
     pool.ok("tag busybox again:1")?;
-    let answer = pool.ask("DELETE", "/images/other:1", b"")?;
+    let response = pool.call("DELETE", "/images/other:1", b"")?;
     ensure!(
-        (answer.status, answer.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
-        "{answer:?}"
+        (response.status, response.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
+        "{response:?}"
     );
-    pool.refuses("image inspect some:1", "No such image: some:1")?;
-    pool.refuses("rmi some:1", "No such image: some:1")?;
+    pool.assert_error("image inspect some:1", "No such image: some:1")?;
+    pool.assert_error("rmi some:1", "No such image: some:1")?;
     host.heal()?;
     pool.wait_until_ready(3)?;
     for name in ["some:1", "other:1"] {
-        wait::until_true("the removal", BACK, || Ok(!has(host, name)?))
+        wait::until_true("the removal", RECOVERY_TIMEOUT, || Ok(!has(host, name)?))
             .with_context(|| name.to_owned())?;
-        pool.says(&format!("images -q {name}"), "")?;
+        pool.assert_output(&format!("images -q {name}"), "")?;
     }
     ensure!(has(host, "again:1")?, "what was wanted again is gone");
     pool.ok("rmi again:1").map(drop)
@@ -214,16 +210,16 @@ fn of_dead_node(lab: &Lab) -> Result<()> {
     host.kill_engine()?;
     until_down(&pool, host)?;
     // If no ready node has the image, the client tries to pull it, though it may be in no registry.
-    let refusal = pool.refusal(&format!("run --rm {used} true"))?;
-    contains(&refusal, "connection refused; the cluster's own image")?;
-    contains(&refusal, "is on no other node: node host2 ")?;
-    pool.says("rmi it:1", "Untagged: it:1")?;
-    pool.refuses("image inspect it:1", "No such image: it:1")?;
-    pool.refuses(&format!("rmi {used}"), "is using its referenced image")?;
+    let error_text = pool.error_text(&format!("run --rm {used} true"))?;
+    contains(&error_text, "connection refused; the cluster's own image")?;
+    contains(&error_text, "is on no other node: node host2 ")?;
+    pool.assert_output("rmi it:1", "Untagged: it:1")?;
+    pool.assert_error("image inspect it:1", "No such image: it:1")?;
+    pool.assert_error(&format!("rmi {used}"), "is using its referenced image")?;
     host.start_engine()?;
-    host.wait_until_it_answers()?;
+    host.wait_until_responsive()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the removal", BACK, || Ok(!has(host, "it:1")?))?;
+    wait::until_true("the removal", RECOVERY_TIMEOUT, || Ok(!has(host, "it:1")?))?;
     pool.ok("rm user")?;
     pool.ok(&format!("rmi {used}")).map(drop)
 }
@@ -232,8 +228,8 @@ fn pruned(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     only_on(&pool, lab.host(0), "it:1")?;
     // Images of the same size would share a layer.
-    images::make(lab.host(0), "unused:1", 2 << 20)?;
-    wait::until_true("the image to be seen", SOON, || {
+    images::create(lab.host(0), "unused:1", 2 << 20)?;
+    wait::until_true("the image to be seen", WAIT_TIMEOUT, || {
         Ok(!pool.ok("images -q unused:1")?.is_empty())
     })?;
     let node = lab.host(1).name();
@@ -242,15 +238,15 @@ fn pruned(lab: &Lab) -> Result<()> {
             "create --name={name} -e constraint:node=={node} {image} true"
         ))?;
     }
-    pool.says(
+    pool.assert_output(
         "image prune -af --filter label=nosuch",
         "Total reclaimed space: 0B",
     )?;
-    let said = pool.ok("image prune -af")?;
-    contains(&said, "untagged: unused:1")?;
+    let output = pool.ok("image prune -af")?;
+    contains(&output, "untagged: unused:1")?;
     ensure!(
-        !said.contains("it:1") && !said.contains("reclaimed space: 0B"),
-        "{said}"
+        !output.contains("it:1") && !output.contains("reclaimed space: 0B"),
+        "{output}"
     );
     for (host, name) in [(0, "it:1"), (1, "it:1"), (0, "busybox"), (2, "busybox")] {
         let host = lab.host(host);
@@ -263,12 +259,12 @@ fn pruned(lab: &Lab) -> Result<()> {
     pool.ok("rm keeper").map(drop)
 }
 
-fn told(lab: &Lab) -> Result<()> {
+fn reported(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let since = now();
     lab.host(1).cut()?;
     until_down(&pool, lab.host(1))?;
-    let mut begun = Instant::now();
+    let mut started = Instant::now();
     for (method, path) in [
         ("POST", "/containers/prune"),
         ("POST", "/images/prune"),
@@ -279,19 +275,20 @@ fn told(lab: &Lab) -> Result<()> {
         ("GET", "/system/df?type=image"),
         ("GET", "/images/json"),
     ] {
-        let answer = pool.ask(method, path, b"")?;
+        let response = pool.call(method, path, b"")?;
         ensure!(
-            (answer.status, answer.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
-            "{path}: {answer:?}"
+            (response.status, response.header("x-cluster-partial"))
+                == (200, Some("host2=unreachable")),
+            "{path}: {response:?}"
         );
         ensure!(
-            begun.elapsed() < NOTICED,
+            started.elapsed() < DETECTION_TIMEOUT,
             "{path} took {:?}",
-            begun.elapsed()
+            started.elapsed()
         );
-        begun = Instant::now();
+        started = Instant::now();
     }
-    let told = pool.ok(&format!(
+    let reported = pool.ok(&format!(
         "events --since {since} --until {} --filter type=node --filter event=partial --format '{{{{.Actor.Attributes.name}}}} {{{{.Actor.Attributes.operation}}}}'",
         now()
     ))?;
@@ -305,7 +302,7 @@ fn told(lab: &Lab) -> Result<()> {
     let expected = expected
         .map(|operation| format!("host2 {operation}"))
         .join("\n");
-    ensure!(told == expected, "{told:?}");
+    ensure!(reported == expected, "{reported:?}");
     contains(&pool.ok("system df")?, "Images")
 }
 
@@ -318,40 +315,40 @@ fn registry(lab: &Lab) -> Result<()> {
     let path = format!("/distribution/{name}/json");
     let (_, port) = registry.address().rsplit_once(':').context("no port")?;
     for target in ["DROP", "REJECT"] {
-        let rule = |deed: &str| -> Result<()> {
+        let rule = |action: &str| -> Result<()> {
             let mut command = lab.host(0).command("iptables")?;
-            command.args([deed, "OUTPUT", "-p", "tcp", "--dport", port, "-j", target]);
+            command.args([action, "OUTPUT", "-p", "tcp", "--dport", port, "-j", target]);
             ensure!(command.status()?.success(), "no rule");
             Ok(())
         };
         rule("-I")?;
-        let begun = Instant::now();
-        let answer = pool.ask("GET", &path, b"")?;
+        let started = Instant::now();
+        let response = pool.call("GET", &path, b"")?;
         rule("-D")?;
-        ensure!(answer.status == 200, "{answer:?}");
+        ensure!(response.status == 200, "{response:?}");
         ensure!(
-            begun.elapsed() < Duration::from_secs(8),
+            started.elapsed() < Duration::from_secs(8),
             "{:?}",
-            begun.elapsed()
+            started.elapsed()
         );
     }
     // No request reaches the public registry.
-    let begun = Instant::now();
-    let answer = pool.ask("GET", "/images/search?term=busybox", b"")?;
-    ensure!(answer.status >= 500, "{answer:?}");
-    ensure!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
+    let started = Instant::now();
+    let response = pool.call("GET", "/images/search?term=busybox", b"")?;
+    ensure!(response.status >= 500, "{response:?}");
+    ensure!(started.elapsed() < WAIT_TIMEOUT, "{:?}", started.elapsed());
     pool.ok(&format!("rmi {name}")).map(drop)
 }
 
-/// Runs `work` and kills the node that first got this request, among those that may fail. If it has answered already,
-/// the answer is lost. Returns the result and the index of the node.
+/// Runs `work` and kills the node that first got this request, among those that may fail. If it has responded already,
+/// the response is lost. Returns the result and the index of the node.
 fn killed_during<T: Send>(
     lab: &Lab,
     may_die: &[usize],
     request: &'static str,
     work: impl FnOnce(&Pool) -> Result<T> + Send,
 ) -> Result<(Pool, T, usize)> {
-    killed_at(lab, Moment::Answered, may_die, request, work)
+    killed_at(lab, Moment::Responded, may_die, request, work)
 }
 
 /// Like [`killed_during`], but at this moment of the request. One `*` in the request matches anything.
@@ -362,22 +359,22 @@ pub(crate) fn killed_at<T: Send>(
     request: &'static str,
     work: impl FnOnce(&Pool) -> Result<T> + Send,
 ) -> Result<(Pool, T, usize)> {
-    let (told, stopped) = mpsc::channel();
+    let (reported, stopped) = mpsc::channel();
     let (go_on, wait) = mpsc::channel::<()>();
-    let once = Arc::new(Mutex::new(Some((told, wait))));
+    let once = Arc::new(Mutex::new(Some((reported, wait))));
     let counters = lab
         .hosts()
         .iter()
         .enumerate()
         .map(|(index, host)| {
             let (once, may_die) = (Arc::clone(&once), may_die.contains(&index));
-            let watcher: Watcher = Arc::new(move |moment, asked: &str| {
-                if may_die && moment == at && is_about(asked, request) {
+            let watcher: Watcher = Arc::new(move |moment, sent: &str| {
+                if may_die && moment == at && is_about(sent, request) {
                     let taken = once.lock().expect("no panic").take();
-                    if let Some((told, wait)) = taken {
-                        // A test that has ended does not receive it.
-                        let _ = told.send(index);
-                        let _ = wait.recv_timeout(SOON);
+                    if let Some((reported, wait)) = taken {
+                        // The test may have finished already.
+                        let _ = reported.send(index);
+                        let _ = wait.recv_timeout(WAIT_TIMEOUT);
                         return false;
                     }
                 }
@@ -390,7 +387,7 @@ pub(crate) fn killed_at<T: Send>(
     let pool = Pool::of(&engines, &[])?;
     let (outcome, dead) = std::thread::scope(|scope| {
         let working = scope.spawn(|| work(&pool));
-        let dead = stopped.recv_timeout(SOON);
+        let dead = stopped.recv_timeout(WAIT_TIMEOUT);
         let dead = dead.with_context(|| format!("nobody was asked {request}"))?;
         lab.host(dead).kill_engine()?;
         let _ = go_on.send(());
@@ -399,10 +396,10 @@ pub(crate) fn killed_at<T: Send>(
     Ok((pool, outcome, dead))
 }
 
-fn is_about(asked: &str, request: &str) -> bool {
+fn is_about(sent: &str, request: &str) -> bool {
     match request.split_once('*') {
-        Some((before, after)) => asked.starts_with(before) && asked.ends_with(after),
-        None => asked.starts_with(request),
+        Some((before, after)) => sent.starts_with(before) && sent.ends_with(after),
+        None => sent.starts_with(request),
     }
 }
 
@@ -414,13 +411,14 @@ pub(crate) fn is_back(lab: &Lab, pool: &Pool, dead: usize) -> Result<()> {
 fn killed_in_pull(lab: &Lab) -> Result<()> {
     let registry = Registry::start(lab)?;
     let name = format!("{}/some/it:1", registry.address());
-    images::make(lab.host(0), &name, 20 << 20)?;
+    images::create(lab.host(0), &name, 20 << 20)?;
     lab.host(0).docker(&["push", &name])?;
     lab.host(0).docker(&["rmi", &name])?;
     let line = format!("pull {name}");
-    let (pool, said, _) = killed_during(lab, &[1], "POST /images/create", |pool| pool.run(&line))?;
-    ensure!(said.took < SOON && said.code != 0, "{said:?}");
-    contains(&format!("{}{}", said.stdout, said.stderr), "host2")?;
+    let (pool, output, _) =
+        killed_during(lab, &[1], "POST /images/create", |pool| pool.run(&line))?;
+    ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
+    contains(&format!("{}{}", output.stdout, output.stderr), "host2")?;
     ensure!(has(lab.host(0), &name)? && has(lab.host(2), &name)?);
     pool.ok(&format!("create --name=it {name} true"))?;
     is_back(lab, &pool, 1)?;
@@ -429,15 +427,15 @@ fn killed_in_pull(lab: &Lab) -> Result<()> {
 }
 
 fn killed_in_load(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar").display().to_string();
-    images::make(lab.host(0), "it:1", 20 << 20)?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar").display().to_string();
+    images::create(lab.host(0), "it:1", 20 << 20)?;
     lab.host(0).docker(&["save", "-o", &file, "it:1"])?;
     lab.host(0).docker(&["rmi", "it:1"])?;
     let line = format!("load -i {file}");
-    let (pool, said, _) = killed_during(lab, &[1], "POST /images/load", |pool| pool.run(&line))?;
-    ensure!(said.took < SOON && said.code != 0, "{said:?}");
-    contains(&format!("{}{}", said.stdout, said.stderr), "host2")?;
+    let (pool, output, _) = killed_during(lab, &[1], "POST /images/load", |pool| pool.run(&line))?;
+    ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
+    contains(&format!("{}{}", output.stdout, output.stderr), "host2")?;
     ensure!(has(lab.host(0), "it:1")? && has(lab.host(2), "it:1")?);
     is_back(lab, &pool, 1)?;
     pool.ok("rmi it:1").map(drop)
@@ -445,52 +443,54 @@ fn killed_in_load(lab: &Lab) -> Result<()> {
 
 fn killed_in_removal(lab: &Lab) -> Result<()> {
     lab.each(|host| host.docker(&["tag", "busybox", "some:1"]).map(drop))?;
-    let (pool, said, _) = killed_during(lab, &[1], "DELETE /images/some", |pool| {
+    let (pool, output, _) = killed_during(lab, &[1], "DELETE /images/some", |pool| {
         pool.run("rmi some:1")
     })?;
-    ensure!(said.took < SOON, "{said:?}");
-    ensure!(said.ok()? == "Untagged: some:1");
-    pool.comes_to_say("images -q some:1", "", NOTICED)?;
+    ensure!(output.took < WAIT_TIMEOUT, "{output:?}");
+    ensure!(output.ok()? == "Untagged: some:1");
+    pool.wait_for_output("images -q some:1", "", DETECTION_TIMEOUT)?;
     is_back(lab, &pool, 1)?;
-    wait::until_true("the removal", BACK, || Ok(!has(lab.host(1), "some:1")?))?;
-    pool.says("images -q some:1", "")
+    wait::until_true("the removal", RECOVERY_TIMEOUT, || {
+        Ok(!has(lab.host(1), "some:1")?)
+    })?;
+    pool.assert_output("images -q some:1", "")
 }
 
-/// Checks that the answer came in time and names the failed node.
-fn is_partial(answer: &integration::wire::Answer, begun: Instant) -> Result<()> {
+/// Checks that the response came in time and names the failed node.
+fn is_partial(response: &integration::wire::RawResponse, started: Instant) -> Result<()> {
     ensure!(
-        (answer.status, answer.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
-        "{answer:?}"
+        (response.status, response.header("x-cluster-partial")) == (200, Some("host2=unreachable")),
+        "{response:?}"
     );
-    ensure!(begun.elapsed() < SOON, "{:?}", begun.elapsed());
+    ensure!(started.elapsed() < WAIT_TIMEOUT, "{:?}", started.elapsed());
     Ok(())
 }
 
 fn killed_in_prune(lab: &Lab) -> Result<()> {
-    let begun = Instant::now();
-    let (pool, answer, _) = killed_during(lab, &[1], "POST /images/prune", |pool| {
-        pool.ask("POST", "/images/prune", b"")
+    let started = Instant::now();
+    let (pool, response, _) = killed_during(lab, &[1], "POST /images/prune", |pool| {
+        pool.call("POST", "/images/prune", b"")
     })?;
-    is_partial(&answer, begun)?;
+    is_partial(&response, started)?;
     is_back(lab, &pool, 1)
 }
 
 fn killed_in_df(lab: &Lab) -> Result<()> {
-    let begun = Instant::now();
-    let (pool, answer, _) = killed_during(lab, &[1], "GET /system/df", |pool| {
-        pool.ask("GET", "/system/df", b"")
+    let started = Instant::now();
+    let (pool, response, _) = killed_during(lab, &[1], "GET /system/df", |pool| {
+        pool.call("GET", "/system/df", b"")
     })?;
-    is_partial(&answer, begun)?;
+    is_partial(&response, started)?;
     is_back(lab, &pool, 1)
 }
 
 fn killed_in_save(lab: &Lab) -> Result<()> {
-    images::make(lab.host(1), "it:1", 20 << 20)?;
-    let folder = tempfile::tempdir()?;
-    let line = format!("save -o {} it:1", folder.path().join("it.tar").display());
-    let (pool, said, _) = killed_during(lab, &[1], "GET /images/get", |pool| pool.run(&line))?;
-    ensure!(said.took < SOON && said.code != 0, "{said:?}");
-    contains(&said.stderr, "host2")?;
+    images::create(lab.host(1), "it:1", 20 << 20)?;
+    let dir = tempfile::tempdir()?;
+    let line = format!("save -o {} it:1", dir.path().join("it.tar").display());
+    let (pool, output, _) = killed_during(lab, &[1], "GET /images/get", |pool| pool.run(&line))?;
+    ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
+    contains(&output.stderr, "host2")?;
     is_back(lab, &pool, 1)?;
     pool.ok(&line)?;
     pool.ok("rmi it:1").map(drop)
@@ -498,36 +498,36 @@ fn killed_in_save(lab: &Lab) -> Result<()> {
 
 /// Gives two nodes the same image.
 fn on_two(lab: &Lab, name: &str) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar").display().to_string();
-    images::make(lab.host(0), name, 20 << 20)?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar").display().to_string();
+    images::create(lab.host(0), name, 20 << 20)?;
     lab.host(0).docker(&["save", "-o", &file, name])?;
     lab.host(1).docker(&["load", "-i", &file]).map(drop)
 }
 
 fn saved_elsewhere(lab: &Lab) -> Result<()> {
     on_two(lab, "it:1")?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar").display().to_string();
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar").display().to_string();
     let line = format!("save -o {file} it:1");
-    let (pool, said, dead) =
+    let (pool, output, dead) =
         killed_during(lab, &[0, 1], "GET /images/get", |pool| pool.run(&line))?;
-    ensure!(said.took < SOON, "{said:?}");
-    said.ok()?;
+    ensure!(output.took < WAIT_TIMEOUT, "{output:?}");
+    output.ok()?;
     lab.host(2).docker(&["load", "-i", &file])?;
     ensure!(has(lab.host(2), "it:1")?, "it was no whole image");
     lab.host(2).docker(&["rmi", "it:1"])?;
     is_back(lab, &pool, dead)?;
     drop(pool);
     // Older clients put the name into the path.
-    let (pool, answer, dead) = killed_during(lab, &[0, 1], "GET /images/it", |pool| {
-        pool.ask("GET", "/images/it:1/get", b"")
+    let (pool, response, dead) = killed_during(lab, &[0, 1], "GET /images/it", |pool| {
+        pool.call("GET", "/images/it:1/get", b"")
     })?;
     ensure!(
-        answer.status == 200 && answer.body.len() > 20 << 20,
+        response.status == 200 && response.body.len() > 20 << 20,
         "{} with {} bytes",
-        answer.status,
-        answer.body.len()
+        response.status,
+        response.body.len()
     );
     is_back(lab, &pool, dead)?;
     pool.ok("rmi it:1").map(drop)
@@ -535,16 +535,16 @@ fn saved_elsewhere(lab: &Lab) -> Result<()> {
 
 fn cut_short(lab: &Lab) -> Result<()> {
     on_two(lab, "it:1")?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("it.tar");
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("it.tar");
     let line = format!("save -o {} it:1", file.display());
-    let (pool, said, dead) =
+    let (pool, output, dead) =
         killed_at(lab, Moment::Returned, &[0, 1], "GET /images/get", |pool| {
             pool.run(&line)
         })?;
     // The client keeps the incomplete file, as with a single engine.
-    ensure!(said.took < SOON && said.code != 0, "{said:?}");
-    contains(&said.stderr, "unexpected EOF")?;
+    ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
+    contains(&output.stderr, "unexpected EOF")?;
     // The next request uses the other node.
     pool.ok(&line)?;
     is_back(lab, &pool, dead)?;
@@ -552,22 +552,19 @@ fn cut_short(lab: &Lab) -> Result<()> {
 }
 
 fn killed_in_build(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    std::fs::write(
-        folder.path().join("Dockerfile"),
-        "FROM busybox\nRUN sleep 1\n",
-    )?;
+    let dir = tempfile::tempdir()?;
+    std::fs::write(dir.path().join("Dockerfile"), "FROM busybox\nRUN sleep 1\n")?;
     let build = |pool: &Pool| {
         let mut command = pool.docker().command()?;
         command
             .env("DOCKER_BUILDKIT", "0")
             .args(["build", "-t", "it:1"])
-            .arg(folder.path());
+            .arg(dir.path());
         pool.docker().finish(&mut command, b"")
     };
-    let (pool, said, dead) = killed_during(lab, &[0, 1, 2], "POST /build", build)?;
-    ensure!(said.took < SOON && said.code != 0, "{said:?}");
-    contains(&said.stderr, lab.host(dead).name())?;
+    let (pool, output, dead) = killed_during(lab, &[0, 1, 2], "POST /build", build)?;
+    ensure!(output.took < WAIT_TIMEOUT && output.code != 0, "{output:?}");
+    contains(&output.stderr, lab.host(dead).name())?;
     // Another node now builds for this client.
     build(&pool)?.ok()?;
     pool.ok("run --rm it:1 true")?;
@@ -588,62 +585,68 @@ fn lost_building(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     let counters: Vec<_> = counters.collect::<Result<_>>()?;
     let engines: Vec<_> = counters.iter().map(Counter::endpoint).collect();
     let mut pool = Pool::of(&engines, &[])?;
-    let folder = tempfile::tempdir()?;
-    let dockerfile = folder.path().join("Dockerfile");
+    let dir = tempfile::tempdir()?;
+    let dockerfile = dir.path().join("Dockerfile");
     std::fs::write(&dockerfile, "FROM busybox\nRUN echo begun-it; sleep 600\n")?;
-    let build = |said: &Path| -> Result<Command> {
-        let said = std::fs::File::create(said)?;
+    let build = |output: &Path| -> Result<Command> {
+        let output = std::fs::File::create(output)?;
         let mut command = pool.docker().command()?;
         command
             .env("DOCKER_BUILDKIT", "1")
             .args(["build", "--progress=plain", "-t", "it:1"])
-            .arg(folder.path())
+            .arg(dir.path())
             .stdin(Stdio::null())
-            .stdout(said.try_clone()?)
-            .stderr(said);
+            .stdout(output.try_clone()?)
+            .stderr(output);
         Ok(command)
     };
     let builder = || {
-        let mut asked = counters.iter().map(Counter::take);
+        let mut sent = counters.iter().map(Counter::take);
         let is_of_buildkit = |request: &String| request == "POST /grpc";
-        asked.position(|requests| requests.iter().any(is_of_buildkit))
+        sent.position(|requests| requests.iter().any(is_of_buildkit))
     };
     let outside = tempfile::tempdir()?;
     let file = outside.path().join("said");
-    let said = || std::fs::read_to_string(&file).unwrap_or_default();
+    let output = || std::fs::read_to_string(&file).unwrap_or_default();
     let mut building = build(&file)?.spawn()?;
     let outcome = (|| {
-        wait::until_true("the build to be in its middle", SOON, || {
+        wait::until_true("the build to be in its middle", WAIT_TIMEOUT, || {
             // Do not match the line that prints the command.
-            Ok(said().lines().any(|line| line.ends_with(" begun-it")))
+            Ok(output().lines().any(|line| line.ends_with(" begun-it")))
         })?;
         let dead = builder().context("nobody builds")?;
         lose(lab.host(dead))?;
-        let status = wait::until("the client to end", BUILD_ENDS, || Ok(building.try_wait()?))?;
+        let status = wait::until("the client to end", BUILD_ABORT_TIMEOUT, || {
+            Ok(building.try_wait()?)
+        })?;
         ensure!(!status.success(), "it was told that all is well");
         Ok(dead)
     })();
-    // It has ended already if all is well.
+    // Normally the process has already exited.
     drop(building.kill());
     drop(building.wait());
-    let dead = outcome.with_context(said)?;
-    contains(&said(), "ERROR")?;
+    let dead = outcome.with_context(output)?;
+    contains(&output(), "ERROR")?;
     // Another node now builds for this client.
     std::fs::write(&dockerfile, "FROM busybox\nRUN echo done\n")?;
     let status = build(&file)?.status()?;
-    ensure!(status.success(), "{}", said());
+    ensure!(status.success(), "{}", output());
     ensure!(builder().is_some_and(|next| next != dead), "the same node");
     pool.ok("run --rm it:1 true")?;
     is_back(lab, &pool, dead)?;
-    // A client that meets the loss itself must also get the next node. If its connection failed without a reason, it
-    // would assume an engine without BuildKit.
+    // A client that is the first to hit the failure must also fail over to the next node. After an unexplained
+    // connection error it would assume that the engine lacks BuildKit.
     lose(lab.host(dead))?;
     pool.ok("builder prune -f")?;
     is_back(lab, &pool, dead)?;
     pool.ok("rmi it:1")?;
     // No remains of the build may delay the stop.
-    let begun = Instant::now();
+    let started = Instant::now();
     pool.manager.stop()?;
-    ensure!(begun.elapsed() < NOTICED, "{:?}", begun.elapsed());
+    ensure!(
+        started.elapsed() < DETECTION_TIMEOUT,
+        "{:?}",
+        started.elapsed()
+    );
     Ok(())
 }

@@ -1,11 +1,11 @@
-//! Labels that a container inherits from its image, or that a client forges, do not change what the cluster takes it for.
+//! Labels inherited from an image or forged by a client do not change how the cluster classifies a container.
 
 use anyhow::{Result, ensure};
 use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::pool::Pool;
 
-use crate::{SOON, contains, now};
+use crate::{WAIT_TIMEOUT, contains, now};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
@@ -29,18 +29,22 @@ fn of_an_image(lab: &Lab) -> Result<()> {
             format!("{name}:1"),
         );
         host.docker(&["commit", "-c", &label, "base", &image])?;
-        pool.comes_to_say(&format!("images --format {{{{.Tag}}}} {name}"), "1", SOON)?;
+        pool.wait_for_output(
+            &format!("images --format {{{{.Tag}}}} {name}"),
+            "1",
+            WAIT_TIMEOUT,
+        )?;
         let since = now();
         pool.ok(&format!("run -di --name={name} {image} cat"))?;
         let state = format!("ps -a --filter name={name} --format {{{{.State}}}}");
-        pool.says(&state, "running")?;
+        pool.assert_output(&state, "running")?;
         // The manager learns of this from the container's events alone.
         let node = pool.node_of(name)?;
         let engine = (0..pool.size())
             .map(|index| lab.host(index))
             .find(|it| it.name() == node);
         engine.unwrap_or(host).docker(&["kill", name])?;
-        pool.comes_to_say(&state, "exited", SOON)?;
+        pool.wait_for_output(&state, "exited", WAIT_TIMEOUT)?;
         let events = format!(
             "events --since {since} --until {} -f container={name}",
             now()
@@ -61,7 +65,7 @@ fn of_an_image(lab: &Lab) -> Result<()> {
         "-f",
         "label=com.flotilla.switch",
     ];
-    integration::wait::until_true("only the user's image", SOON, || {
+    integration::wait::until_true("only the user's image", WAIT_TIMEOUT, || {
         Ok(host.docker(&labelled)?.trim() == "switch")
     })
 }
@@ -75,7 +79,7 @@ fn of_a_task(lab: &Lab) -> Result<()> {
     let service = pool.ok("service inspect -f {{.ID}} web")?;
     let label = format!("com.docker.swarm.service.id={}", service.trim());
     let tasks = format!("ps --filter label={label} --format {{{{.State}}}}");
-    pool.comes_to_say(&tasks, "running", SOON)?;
+    pool.wait_for_output(&tasks, "running", WAIT_TIMEOUT)?;
     let task = pool.ok(&format!("ps -q --filter label={label}"))?;
     pool.ok(&format!(
         "commit -c 'LABEL com.flotilla.restart=always com.flotilla.strategy=binpack' {} copy:1",
@@ -87,7 +91,7 @@ fn of_a_task(lab: &Lab) -> Result<()> {
     contains(&forged.stderr, "reserved for the cluster")?;
     inherited.ok()?;
     forged.ok()?;
-    pool.says(&tasks, "running")?;
+    pool.assert_output(&tasks, "running")?;
     let node = pool.node_of("inherited")?;
     let format = r#"{{index .Config.Labels "com.flotilla.restart"}}"#;
     for host in (0..pool.size())

@@ -1,34 +1,33 @@
-//! The unmodified docker CLI against real engines behind one manager: everything a person does, and everything
-//! that goes wrong.
+//! Runs the stock docker CLI against real engines behind one manager, covering normal use and failures.
 
 #![expect(
     clippy::disallowed_methods,
     reason = "the lab runs real processes in real time"
 )]
 
+mod aggregation;
 mod bad_input;
 mod binds;
 mod catalogue;
 mod certificates;
 mod compose;
 mod containers;
-mod entry;
+mod corrupt_responses;
 mod faults;
-mod finding;
 mod http2;
 mod image_faults;
 mod images;
+mod ingress;
 mod inherited_labels;
-mod lies;
-mod midway;
+mod interrupted_operations;
+mod lookup;
 mod network_faults;
 mod networks;
 mod nodes;
 mod old_clients;
-mod placing;
-mod pool_of_one;
-mod pooled;
+mod placement;
 mod scheduling;
+mod single_engine;
 mod streams;
 mod volumes;
 
@@ -40,15 +39,15 @@ use integration::harness;
 use integration::images::noise;
 use integration::lab::Spec;
 
-/// Time limit for operations that normally finish at once, on a busy machine.
-const SOON: Duration = Duration::from_secs(20);
+/// Timeout for operations that normally finish at once, on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let cases = [
         containers::cases(),
         streams::cases(),
-        finding::cases(),
-        placing::cases(),
+        lookup::cases(),
+        placement::cases(),
         scheduling::cases(),
         nodes::cases(),
         images::cases(),
@@ -59,12 +58,12 @@ fn main() -> ExitCode {
         networks::cases(),
         network_faults::cases(),
         compose::cases(),
-        pooled::cases(),
-        pool_of_one::cases(),
-        entry::cases(),
+        aggregation::cases(),
+        single_engine::cases(),
+        ingress::cases(),
         faults::cases(),
-        midway::cases(),
-        lies::cases(),
+        interrupted_operations::cases(),
+        corrupt_responses::cases(),
         old_clients::cases(),
         bad_input::cases(),
         binds::cases(),
@@ -75,13 +74,13 @@ fn main() -> ExitCode {
 }
 
 /// Fails unless the text contains `wanted`.
-fn contains(text: &str, wanted: &str) -> Result<()> {
-    ensure!(text.contains(wanted), "{text:?} lacks {wanted:?}");
+fn contains(text: &str, expected: &str) -> Result<()> {
+    ensure!(text.contains(expected), "{text:?} lacks {expected:?}");
     Ok(())
 }
 
-/// The current Unix time in the form that the CLI accepts. The CLI would cut a duration such as `0s` to whole seconds
-/// and so miss events of the current second.
+/// Returns the current Unix time in the form that the CLI accepts. The CLI would cut a duration such as `0s` to whole
+/// seconds and so miss events of the current second.
 fn now() -> String {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = now.unwrap_or_default();

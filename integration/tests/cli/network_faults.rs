@@ -10,50 +10,41 @@ use integration::pool::Pool;
 use integration::{wait, wire};
 
 use crate::image_faults::{is_back, killed_at};
-use crate::networks::{comes_to_hold, comes_to_nothing, holders};
-use crate::{SOON, contains};
+use crate::networks::{comes_to_nothing, holders, wait_for_holders};
+use crate::{WAIT_TIMEOUT, contains};
 
-/// Time limit for an answer that needs no engine.
+/// Timeout for a response that needs no engine.
 const NO_WAIT: Duration = Duration::from_secs(3);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("networks_of_a_lost_node_go_when_it_is_back", lost),
-        case(
-            "a_container_of_a_lost_node_is_cut_off_when_it_is_back",
-            cut_off_later,
-        ),
-        case(
-            "a_node_killed_during_a_disconnect_does_it_later",
-            killed_in_disconnect,
-        ),
-        case(
-            "a_connect_that_a_hung_node_does_late_is_no_surprise",
-            connected_late,
-        ),
+        case("network_removal_on_a_lost_node_is_deferred", lost),
+        case("disconnect_on_a_lost_node_is_deferred", cut_off_later),
+        case("an_interrupted_disconnect_is_retried", killed_in_disconnect),
+        case("a_late_connect_on_a_hung_node_is_handled", connected_late),
         case(
             "an_unmanaged_container_on_a_hung_node_keeps_its_network",
             unmanaged_member,
         ),
         case(
-            "a_network_made_again_after_a_hang_is_no_strangers",
-            made_again,
+            "a_network_recreated_after_a_hang_stays_managed",
+            created_again,
         ),
         case(
-            "a_node_that_hangs_at_a_network_is_replaced",
+            "a_node_that_hangs_during_network_create_is_replaced",
             hung_at_network,
         ),
         case(
-            "a_subnet_silences_one_node_and_no_other",
+            "a_bad_subnet_disconnects_at_most_one_node",
             silenced_by_subnet,
         ),
-        case("a_node_killed_at_a_network_is_replaced", killed_at_network),
         case(
-            "a_network_stays_bound_to_a_node_that_is_not_heard_of",
-            unheard_of,
+            "a_node_killed_during_network_create_is_replaced",
+            killed_at_network,
         ),
+        case("a_network_stays_bound_to_an_unreachable_node", unheard_of),
         case(
-            "a_manager_killed_while_networks_are_made_leaves_nothing",
+            "a_manager_killed_during_network_create_leaks_nothing",
             killed,
         ),
     ]
@@ -65,16 +56,16 @@ fn lost(lab: &Lab) -> Result<()> {
     pool.ok("network create front")?;
     pool.ok("run -d --name=web --network front -e constraint:node==host2 busybox sleep 600")?;
     host.cut()?;
-    wait::until_true("the loss to be noticed", SOON, || {
+    wait::until_true("the loss to be noticed", WAIT_TIMEOUT, || {
         let status = pool.ok("ps -a --filter name=web --format {{.Status}}")?;
         Ok(status.starts_with("Host Down"))
     })?;
-    pool.refuses(
+    pool.assert_error(
         "run -d --network front busybox true",
         "network front, which is on host2",
     )?;
-    pool.refuses("network inspect front", "host2")?;
-    pool.refuses("network rm front", "network front has active endpoints")?;
+    pool.assert_error("network inspect front", "host2")?;
+    pool.assert_error("network rm front", "network front has active endpoints")?;
     pool.ok("rm -f web")?;
     // It can be recreated elsewhere, and removed, before the node is back.
     pool.ok("run -d --name=web --network front busybox sleep 600")?;
@@ -85,7 +76,7 @@ fn lost(lab: &Lab) -> Result<()> {
     host.heal()?;
     pool.wait_until_ready(3)?;
     comes_to_nothing(lab)?;
-    pool.says(
+    pool.assert_output(
         "network ls --filter type=custom --format {{.Name}}",
         "front",
     )?;
@@ -101,7 +92,7 @@ fn lost(lab: &Lab) -> Result<()> {
 }
 
 fn until_lost(pool: &Pool, container: &str) -> Result<()> {
-    wait::until_true("the loss to be noticed", SOON, || {
+    wait::until_true("the loss to be noticed", WAIT_TIMEOUT, || {
         let status = pool.ok(&format!(
             "ps -a --filter name={container} --format {{{{.Status}}}}"
         ))?;
@@ -126,23 +117,26 @@ fn cut_off_later(lab: &Lab) -> Result<()> {
     pool.ok("create --name=made --network front busybox true")?;
     host.power_off()?;
     until_lost(&pool, "web")?;
-    let said = pool.refusal("network disconnect front web")?;
-    contains(&said, "node host2 is not reachable")?;
-    contains(&said, "with force (-f) it is cut off when the node is back")?;
+    let output = pool.error_text("network disconnect front web")?;
+    contains(&output, "node host2 is not reachable")?;
     contains(
-        &pool.refusal("network disconnect -f bridge web")?,
+        &output,
+        "with force (-f) it is cut off when the node is back",
+    )?;
+    contains(
+        &pool.error_text("network disconnect -f bridge web")?,
         "only from networks of the cluster can it be cut off later",
     )?;
     for name in ["web", "made"] {
         let done = pool.run(&format!("network disconnect -f front {name}"))?;
         ensure!(done.code == 0 && done.took < NO_WAIT, "{done:?}");
         let again = format!("network disconnect -f front {name}");
-        pool.refuses(&again, "is not connected to network front")?;
+        pool.assert_error(&again, "is not connected to network front")?;
     }
-    pool.says("ps -aq --filter network=front", "")?;
-    pool.says("ps -a --filter network=kept --format {{.Names}}", "web")?;
-    pool.says("network inspect -f {{.Containers}} front", "map[]")?;
-    pool.says(
+    pool.assert_output("ps -aq --filter network=front", "")?;
+    pool.assert_output("ps -a --filter network=kept --format {{.Names}}", "web")?;
+    pool.assert_output("network inspect -f {{.Containers}} front", "map[]")?;
+    pool.assert_output(
         "network ls --filter dangling=true --filter name=front --format {{.Name}}",
         "front",
     )?;
@@ -150,7 +144,7 @@ fn cut_off_later(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=next --network front -e constraint:node==host1 busybox sleep 600")?;
     pool.ok("rm -f next")?;
     pool.ok("network rm front")?;
-    pool.refuses("network rm back", "network back has active endpoints")?;
+    pool.assert_error("network rm back", "network back has active endpoints")?;
     // A restarted manager, which has never seen the container, still knows the deferred job.
     pool.manager.kill()?;
     pool.manager.start_again()?;
@@ -160,16 +154,16 @@ fn cut_off_later(lab: &Lab) -> Result<()> {
     pool.manager.start_again()?;
     host.power_on()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the node to take work", SOON, || {
-        let made = pool.run("create --name=more -e constraint:node==host2 busybox true")?;
-        Ok(made.code == 0)
+    wait::until_true("the node to take work", WAIT_TIMEOUT, || {
+        let created = pool.run("create --name=more -e constraint:node==host2 busybox true")?;
+        Ok(created.code == 0)
     })?;
     // The deferred jobs are done before the node takes containers.
     ensure!(networks_of("web")? == "kept", "{}", networks_of("web")?);
     ensure!(networks_of("made")?.is_empty(), "{}", networks_of("made")?);
-    pool.says("ps -a --filter network=back --format {{.Names}}", "next")?;
-    pool.says("ps -a --filter network=kept --format {{.Names}}", "web")?;
-    wait::until_true("what is left over to go", SOON, || {
+    pool.assert_output("ps -a --filter network=back --format {{.Names}}", "next")?;
+    pool.assert_output("ps -a --filter network=kept --format {{.Names}}", "web")?;
+    wait::until_true("what is left over to go", WAIT_TIMEOUT, || {
         let front = holders(lab, "front")?;
         Ok(front.is_empty() && holders(lab, "back")? == ["host1"])
     })?;
@@ -193,16 +187,16 @@ fn connected_late(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=db -e constraint:node==host2 busybox sleep 600")?;
     host.hang()?;
     // The engine has received the request and carries it out once it resumes.
-    pool.refuses("network connect front db", "node host2 is not reachable")?;
+    pool.assert_error("network connect front db", "node host2 is not reachable")?;
     pool.ok("network disconnect -f front web")?;
-    pool.refuses("network rm front", "network front has active endpoints")?;
-    pool.says("network prune -f", "")?;
+    pool.assert_error("network rm front", "network front has active endpoints")?;
+    pool.assert_output("network prune -f", "")?;
     pool.ok("network disconnect -f front db")?;
     pool.ok("network rm front")?;
     host.resume()?;
     pool.wait_until_ready(3)?;
     comes_to_nothing(lab)?;
-    pool.says("ps --filter name=db --format {{.Networks}}", "bridge")?;
+    pool.assert_output("ps --filter name=db --format {{.Networks}}", "bridge")?;
     pool.ok("network create front")?;
     pool.ok("run -d --name=next --network front -e constraint:node==host2 busybox sleep 600")?;
     ensure!(
@@ -219,7 +213,7 @@ fn unmanaged_member(lab: &Lab) -> Result<()> {
     let mut pool = Pool::over(lab)?;
     let host = lab.host(1);
     host.docker(&["run", "-d", "--name=own", "busybox", "sleep", "600"])?;
-    wait::until_true("the container to be listed", SOON, || {
+    wait::until_true("the container to be listed", WAIT_TIMEOUT, || {
         Ok(!pool.ok("ps -q --filter name=own")?.is_empty())
     })?;
     pool.ok("network create front")?;
@@ -228,19 +222,19 @@ fn unmanaged_member(lab: &Lab) -> Result<()> {
     // After its restart, the manager has never seen the container.
     pool.manager.kill()?;
     pool.manager.start_again()?;
-    pool.refuses(
+    pool.assert_error(
         "network rm front",
         "network front may have active endpoints on node host2",
     )?;
     host.resume()?;
     pool.wait_until_ready(3)?;
-    pool.refuses("network rm front", "network front has active endpoints")?;
+    pool.assert_error("network rm front", "network front has active endpoints")?;
     pool.ok("rm -f own")?;
     pool.ok("network rm front")?;
     comes_to_nothing(lab)
 }
 
-fn made_again(lab: &Lab) -> Result<()> {
+fn created_again(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let host = lab.host(1);
     let there = "-e constraint:node==host2 --network front busybox";
@@ -254,12 +248,12 @@ fn made_again(lab: &Lab) -> Result<()> {
         pool.ok("rm -f web").map(drop)
     };
     let is_used_and_goes = || {
-        wait::until_true("the node to take work", SOON, || {
-            let made = pool.run(&format!("run -d --name=web {there} sleep 600"))?;
+        wait::until_true("the node to take work", WAIT_TIMEOUT, || {
+            let created = pool.run(&format!("run -d --name=web {there} sleep 600"))?;
             let not_yet = ["host2 is down", "host2 is still being counted"];
-            let is_early = not_yet.iter().any(|why| made.stderr.contains(why));
-            ensure!(made.code == 0 || is_early, "{made:?}");
-            Ok(made.code == 0)
+            let is_early = not_yet.iter().any(|why| created.stderr.contains(why));
+            ensure!(created.code == 0 || is_early, "{created:?}");
+            Ok(created.code == 0)
         })?;
         ensure!(
             holders(lab, "front")? == ["host2"],
@@ -282,20 +276,20 @@ fn made_again(lab: &Lab) -> Result<()> {
     removed_in_hang()?;
     pool.ok("network rm front")?;
     host.resume()?;
-    wait::until_true("the node to be reachable", SOON, || {
-        let made = pool.run("network create host2/front")?;
+    wait::until_true("the node to be reachable", WAIT_TIMEOUT, || {
+        let created = pool.run("network create host2/front")?;
         ensure!(
-            made.code == 0 || made.stderr.contains("node host2 is not reachable"),
-            "{made:?}"
+            created.code == 0 || created.stderr.contains("node host2 is not reachable"),
+            "{created:?}"
         );
-        Ok(made.code == 0)
+        Ok(created.code == 0)
     })?;
     pool.wait_until_ready(3)?;
     is_used_and_goes()
 }
 
 /// A container that prefers host2.
-const RATHER_THERE: &str =
+const PREFERS_HOST2: &str =
     "run -d --name=web --network front -e constraint:node==~host2 busybox sleep 600";
 
 fn hung_at_network(lab: &Lab) -> Result<()> {
@@ -304,17 +298,17 @@ fn hung_at_network(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=db -e constraint:node==host2 busybox sleep 600")?;
     pool.ok("network create front")?;
     host.hang()?;
-    pool.ok(RATHER_THERE)?;
+    pool.ok(PREFERS_HOST2)?;
     let node = pool.node_of("web")?;
     ensure!(node != "host2", "it is on a hung node");
     host.resume()?;
     // The resumed engine also creates the network, too late. The manager removes it.
     pool.wait_until_ready(3)?;
-    comes_to_hold(lab, "front", &[&node])?;
+    wait_for_holders(lab, "front", &[&node])?;
     pool.ok("rm -f web")?;
     comes_to_nothing(lab)?;
     pool.ok("run -d --name=web --network front -e constraint:node==host2 busybox sleep 600")?;
-    comes_to_hold(lab, "front", &["host2"])?;
+    wait_for_holders(lab, "front", &["host2"])?;
     pool.ok("rm -f web db")?;
     pool.ok("network rm front")?;
     comes_to_nothing(lab)
@@ -331,10 +325,10 @@ fn silenced_by_subnet(lab: &Lab) -> Result<()> {
         comes_to_nothing(lab)
     };
     host.hang()?;
-    let said = pool.refusal(RATHER_THERE)?;
-    contains(&said, "node host2 is not reachable (last seen ")?;
+    let output = pool.error_text(PREFERS_HOST2)?;
+    contains(&output, "node host2 is not reachable (last seen ")?;
     contains(
-        &said,
+        &output,
         "; it was to make network front, and no other node is asked to, because subnet 10.184.0.0/24 may hold an address that \
          nodes need: if so choose another subnet, else try again",
     )?;
@@ -343,19 +337,19 @@ fn silenced_by_subnet(lab: &Lab) -> Result<()> {
         ensure!(!all.contains("front"), "{} was asked too", other.name());
     }
     back()?;
-    // Only this node could be asked, so the error must not mention other nodes.
+    // Only this node was eligible, so the error must not mention others.
     for line in [
         "network connect front db",
         "network create --subnet 10.185.0.0/24 host2/back",
     ] {
         host.hang()?;
-        let said = pool.refusal(line)?;
-        contains(&said, "node host2 is not reachable (last seen ")?;
-        ensure!(!said.contains("other node"), "{said}");
+        let output = pool.error_text(line)?;
+        contains(&output, "node host2 is not reachable (last seen ")?;
+        ensure!(!output.contains("other node"), "{output}");
         back()?;
     }
-    pool.says("network ls -q --filter name=back", "")?;
-    pool.ok(RATHER_THERE)?;
+    pool.assert_output("network ls -q --filter name=back", "")?;
+    pool.ok(PREFERS_HOST2)?;
     pool.ok("rm -f web db")?;
     pool.ok("network rm front")?;
     comes_to_nothing(lab)
@@ -363,15 +357,15 @@ fn silenced_by_subnet(lab: &Lab) -> Result<()> {
 
 fn killed_at_network(lab: &Lab) -> Result<()> {
     let request = "POST /networks/create";
-    let (pool, said, dead) = killed_at(lab, Moment::Passed, &[0, 1, 2], request, |pool| {
+    let (pool, output, dead) = killed_at(lab, Moment::Passed, &[0, 1, 2], request, |pool| {
         pool.ok("network create --subnet 10.184.0.0/24 front")?;
         pool.run("run -d --name=web --network front busybox sleep 600")
     })?;
-    said.ok()?;
+    output.ok()?;
     let node = pool.node_of("web")?;
     ensure!(node != lab.host(dead).name(), "it is on a dead node");
     is_back(lab, &pool, dead)?;
-    comes_to_hold(lab, "front", &[&node])?;
+    wait_for_holders(lab, "front", &[&node])?;
     pool.ok("rm -f web")?;
     pool.ok("network rm front")?;
     comes_to_nothing(lab)
@@ -379,16 +373,16 @@ fn killed_at_network(lab: &Lab) -> Result<()> {
 
 fn killed_in_disconnect(lab: &Lab) -> Result<()> {
     let request = "POST /networks/*/disconnect";
-    let (pool, said, dead) = killed_at(lab, Moment::Arrived, &[0, 1, 2], request, |pool| {
+    let (pool, output, dead) = killed_at(lab, Moment::Arrived, &[0, 1, 2], request, |pool| {
         pool.ok("network create front")?;
         pool.ok("run -d --name=web --network front busybox sleep 600")?;
         pool.run("network disconnect -f front web")
     })?;
-    ensure!(said.took < SOON, "{said:?}");
-    said.ok()?;
-    pool.says("ps -aq --filter network=front", "")?;
+    ensure!(output.took < WAIT_TIMEOUT, "{output:?}");
+    output.ok()?;
+    pool.assert_output("ps -aq --filter network=front", "")?;
     is_back(lab, &pool, dead)?;
-    wait::until_true("the container to be cut off", SOON, || {
+    wait::until_true("the container to be cut off", WAIT_TIMEOUT, || {
         Ok(lab
             .host(dead)
             .docker(&["inspect", "-f", "{{len .NetworkSettings.Networks}}", "web"])?
@@ -411,17 +405,17 @@ fn unheard_of(lab: &Lab) -> Result<()> {
     pool.manager.kill()?;
     pool.manager.start_again()?;
     until_lost(&pool, "web")?;
-    pool.refuses("stop -t 0 web", "host2")?;
+    pool.assert_error("stop -t 0 web", "host2")?;
     // Reservations there are known, even if nothing else is.
-    pool.refuses("network inspect front", "node host2 is not reachable")?;
+    pool.assert_error("network inspect front", "node host2 is not reachable")?;
     for filter in ["network=front", "volume=data"] {
-        pool.says(
+        pool.assert_output(
             &format!("ps -a --filter {filter} --format {{{{.Names}}}}"),
             "web",
         )?;
     }
-    pool.says("rmi other:1", "Untagged: other:1")?;
-    pool.refuses(
+    pool.assert_output("rmi other:1", "Untagged: other:1")?;
+    pool.assert_error(
         "run -d --network front busybox true",
         "network front, which is on host2",
     )?;
@@ -439,23 +433,23 @@ fn killed(lab: &Lab) -> Result<()> {
         let endpoint = pool.manager.tcp();
         let body =
             br#"{"Image":"busybox","Cmd":["sleep","600"],"HostConfig":{"NetworkMode":"front"}}"#;
-        let made = std::thread::scope(|scope| {
+        let created = std::thread::scope(|scope| {
             let create =
-                scope.spawn(|| wire::ask(&endpoint, "POST", "/containers/create?name=web", body));
+                scope.spawn(|| wire::call(&endpoint, "POST", "/containers/create?name=web", body));
             // Kill the manager as soon as an engine has the network, before the manager can record it; then later and
             // later.
-            let seen = wait::until_true("an engine to have it", SOON, || {
+            let seen = wait::until_true("an engine to have it", WAIT_TIMEOUT, || {
                 Ok(!holders(lab, "front")?.is_empty())
             });
             std::thread::sleep(Duration::from_millis(round * 40));
             let killed = pool.manager.kill();
-            let made = create.join().expect("no panic");
-            seen.and(killed).map(|()| made)
+            let created = create.join().expect("no panic");
+            seen.and(killed).map(|()| created)
         })?;
         pool.manager.start_again()?;
         pool.wait_until_ready(3)?;
-        if made.is_ok_and(|answer| answer.status == 201) {
-            pool.says("ps -a --format {{.Names}}", "web")?;
+        if created.is_ok_and(|response| response.status == 201) {
+            pool.assert_output("ps -a --format {{.Names}}", "web")?;
         }
         let there = pool.ok("ps -aq")?;
         if there.is_empty() {

@@ -1,4 +1,4 @@
-//! Networks of the cluster: each is a network of one host, chosen when it is first used, and has the same id
+//! Networks of the cluster: each is a network of one host, chosen when it is first used, and has the same ID
 //! everywhere.
 
 use std::time::Duration;
@@ -12,34 +12,34 @@ use integration::pool::Pool;
 use integration::{wait, wire};
 use serde_json::Value;
 
-use crate::{SOON, contains, now};
+use crate::{WAIT_TIMEOUT, contains, now};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case(
-            "a_network_made_on_an_engine_is_joined_there",
-            behind_our_back,
-        ),
-        case("a_network_is_nowhere_until_a_container_joins_it", nowhere),
+        case("an_unmanaged_network_is_joined_on_its_node", out_of_band),
+        case("a_network_is_unbound_until_first_use", nowhere),
         case("a_bad_network_is_refused_as_an_engine_refuses_it", bad),
-        case("all_that_join_a_network_share_its_node_and_its_id", joined),
+        case("network_members_share_its_node_and_id", joined),
         case("a_network_leaves_its_node_with_its_last_container", leaves),
         case("a_network_can_be_given_a_node", pinned),
         case("containers_join_and_leave_networks", connected),
         case("a_network_in_use_stays", in_use),
-        case("what_does_not_run_lets_its_network_go", let_go),
-        case("another_node_has_the_addresses", elsewhere),
+        case("stopped_containers_do_not_hold_a_network", let_go),
+        case("a_network_goes_to_a_node_with_free_addresses", elsewhere),
         case("unused_networks_are_pruned", pruned),
-        case("strangers_keep_a_network_where_they_are", strangers),
+        case(
+            "unmanaged_containers_pin_a_network_to_their_node",
+            unmanaged_containers,
+        ),
         case("compose_brings_up_a_project_with_networks", compose),
         case("projects_with_networks_are_on_several_nodes", projects),
         case("services_without_a_common_network_share_a_node", apart),
         case("networks_are_the_same_after_a_restart", restarted),
-        case("joining_a_network_that_is_there_costs_nothing", costs),
+        case("joining_an_existing_network_needs_no_extra_requests", costs),
     ]
 }
 
-/// The user-defined networks of an engine.
+/// Returns the user-defined networks of an engine.
 fn on_engine(host: &Host) -> Result<String> {
     host.docker(&[
         "network",
@@ -51,7 +51,7 @@ fn on_engine(host: &Host) -> Result<String> {
     ])
 }
 
-/// The hosts whose engines have this network.
+/// Returns the hosts whose engines have this network.
 pub(crate) fn holders(lab: &Lab, name: &str) -> Result<Vec<String>> {
     let mut holders = Vec::new();
     for host in lab.hosts() {
@@ -62,12 +62,12 @@ pub(crate) fn holders(lab: &Lab, name: &str) -> Result<Vec<String>> {
     Ok(holders)
 }
 
-pub(crate) fn comes_to_hold(lab: &Lab, name: &str, expected: &[&str]) -> Result<()> {
+pub(crate) fn wait_for_holders(lab: &Lab, name: &str, expected: &[&str]) -> Result<()> {
     let what = format!("{name} to be on {expected:?}");
-    wait::until_true(&what, SOON, || Ok(holders(lab, name)? == expected))
+    wait::until_true(&what, WAIT_TIMEOUT, || Ok(holders(lab, name)? == expected))
 }
 
-fn nothing_is_left(lab: &Lab) -> Result<()> {
+fn assert_no_leftovers(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         let left = on_engine(host)?;
         ensure!(left.is_empty(), "{} has networks: {left}", host.name());
@@ -76,21 +76,21 @@ fn nothing_is_left(lab: &Lab) -> Result<()> {
 }
 
 pub(crate) fn comes_to_nothing(lab: &Lab) -> Result<()> {
-    wait::until_true("no network to be left", SOON, || {
-        Ok(nothing_is_left(lab).is_ok())
+    wait::until_true("no network to be left", WAIT_TIMEOUT, || {
+        Ok(assert_no_leftovers(lab).is_ok())
     })
-    .or_else(|error| nothing_is_left(lab).and(Err(error)))
+    .or_else(|error| assert_no_leftovers(lab).and(Err(error)))
 }
 
 fn nowhere(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let id = pool.ok("network create -d bridge --label a=b --subnet 10.177.0.0/24 front")?;
     ensure!(id.len() == 64, "{id}");
-    nothing_is_left(lab)?;
-    pool.says("network ls -q --no-trunc --filter name=front", &id)?;
-    pool.says("network ls -q --no-trunc --filter label=a=b", &id)?;
-    pool.says("network ls -q --no-trunc --filter dangling=true", &id)?;
-    pool.says(
+    assert_no_leftovers(lab)?;
+    pool.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
+    pool.assert_output("network ls -q --no-trunc --filter label=a=b", &id)?;
+    pool.assert_output("network ls -q --no-trunc --filter dangling=true", &id)?;
+    pool.assert_output(
         "network ls -q --filter dangling=false --filter type=custom",
         "",
     )?;
@@ -108,12 +108,12 @@ fn nowhere(lab: &Lab) -> Result<()> {
         );
         ensure!(shown["Containers"] == serde_json::json!({}), "{shown}");
     }
-    pool.refuses(
+    pool.assert_error(
         "network create front",
         "network with name front already exists",
     )?;
-    pool.says("network rm front", "front")?;
-    pool.refuses("network inspect front", "network front not found")?;
+    pool.assert_output("network rm front", "front")?;
+    pool.assert_error("network inspect front", "network front not found")?;
     pool.ok("network create front").map(drop)
 }
 
@@ -155,22 +155,25 @@ fn bad(lab: &Lab) -> Result<()> {
         r#"{"Name":"x","Driver":"ipvlan","Options":{"ipvlan_mode":"foo"}}"#,
         r#"{"Name":"x","Driver":"ipvlan","Options":{"ipvlan_flag":"foo"}}"#,
     ] {
-        let ours = pool.ask("POST", "/networks/create", body.as_bytes())?;
-        let theirs = wire::ask(
+        let actual = pool.call("POST", "/networks/create", body.as_bytes())?;
+        let reference = wire::call(
             &lab.host(0).tcp(),
             "POST",
             "/networks/create",
             body.as_bytes(),
         )?;
-        let (ours, theirs) = ((ours.status, ours.text()), (theirs.status, theirs.text()));
+        let (actual, reference) = (
+            (actual.status, actual.text()),
+            (reference.status, reference.text()),
+        );
         ensure!(
-            ours.0 >= 400 && ours.0 == theirs.0 && ours.1.trim() == theirs.1.trim(),
-            "{body}: {ours:?}, an engine: {theirs:?}"
+            actual.0 >= 400 && actual.0 == reference.0 && actual.1.trim() == reference.1.trim(),
+            "{body}: {actual:?}, an engine: {reference:?}"
         );
     }
-    pool.says("network ls -q --filter type=custom", "")?;
-    pool.refuses("network create -d overlay -o encrypted x", "encrypted")?;
-    pool.refuses(
+    pool.assert_output("network ls -q --filter type=custom", "")?;
+    pool.assert_error("network create -d overlay -o encrypted x", "encrypted")?;
+    pool.assert_error(
         "network create --config-only host1/x",
         "configuration networks are not supported on a cluster endpoint",
     )?;
@@ -179,7 +182,7 @@ fn bad(lab: &Lab) -> Result<()> {
     let address = endpoint.trim_start_matches("tcp://");
     let address = address.split(':').next().unwrap_or_default();
     for name in ["x", "host1/x"] {
-        pool.refuses(
+        pool.assert_error(
             &format!("network create --subnet {address}/32 {name}"),
             &format!("holds {address}, the address of node host2"),
         )?;
@@ -188,19 +191,19 @@ fn bad(lab: &Lab) -> Result<()> {
     pool.ok("network create --subnet 10.178.0.0/24 one")?;
     pool.ok("network create --subnet 10.178.0.0/24 two")?;
     pool.ok("run -d --name=c1 --network one -e constraint:node==host1 busybox sleep 600")?;
-    pool.refuses(
+    pool.assert_error(
         "run -d --name=c2 --network two -e constraint:node==host1 busybox sleep 600",
         "network two cannot be made on node host1: ",
     )?;
     pool.ok("run -d --name=c2 --network two -e constraint:node!=host1 busybox sleep 600")?;
     // A name that engines already have is taken, including one of an unmanaged network.
     lab.host(2).docker(&["network", "create", "theirs"])?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         "network ls -q --filter name=theirs --format {{.Name}}",
         "theirs",
-        SOON,
+        WAIT_TIMEOUT,
     )?;
-    pool.refuses(
+    pool.assert_error(
         "network create theirs",
         "network with name theirs already exists",
     )
@@ -230,7 +233,7 @@ fn joined(lab: &Lab) -> Result<()> {
         "{:?}",
         holders(lab, "front")?
     );
-    pool.says(&format!("network ls -q --no-trunc --filter id={id}"), &id)?;
+    pool.assert_output(&format!("network ls -q --no-trunc --filter id={id}"), &id)?;
     let shown = pool.inspect("front")?;
     ensure!(
         shown["Id"] == *id && shown["Labels"] == serde_json::json!({}),
@@ -244,7 +247,7 @@ fn joined(lab: &Lab) -> Result<()> {
         ))?;
         ensure!(names.lines().count() == 4, "{filter}: {names}");
     }
-    let list = pool.ask("GET", "/containers/json", b"")?.json()?;
+    let list = pool.call("GET", "/containers/json", b"")?.json()?;
     let ids = list.as_array().into_iter().flatten();
     for item in ids {
         ensure!(
@@ -265,7 +268,7 @@ fn joined(lab: &Lab) -> Result<()> {
         now()
     ))?;
     ensure!(all.lines().all(|actor| actor == id), "{all}");
-    pool.refuses(
+    pool.assert_error(
         "run -d --network front -e constraint:node!=HERE busybox true"
             .replace("HERE", &node)
             .as_str(),
@@ -288,27 +291,27 @@ fn leaves(lab: &Lab) -> Result<()> {
     pool.ok("start made")?;
     pool.ok("rm -f made")?;
     comes_to_nothing(lab)?;
-    pool.says("network ls -q --no-trunc --filter name=front", &id)?;
+    pool.assert_output("network ls -q --no-trunc --filter name=front", &id)?;
     pool.ok("run -d --name=web --network front -e constraint:node==host2 busybox sleep 600")?;
     ensure!(
         holders(lab, "front")? == ["host2"],
         "{:?}",
         holders(lab, "front")?
     );
-    pool.says(
+    pool.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} web",
         &id,
     )?;
     pool.ok("rm -f web")?;
     pool.ok("network rm front")?;
-    nothing_is_left(lab)?;
+    assert_no_leftovers(lab)?;
     // The same with containers that remove themselves.
     pool.ok("network create front")?;
     for _ in 0..3 {
         pool.ok("run --rm --network front busybox true")?;
     }
     pool.ok("network rm front")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 fn pinned(lab: &Lab) -> Result<()> {
@@ -319,20 +322,20 @@ fn pinned(lab: &Lab) -> Result<()> {
         "{:?}",
         holders(lab, "where")?
     );
-    pool.says("network inspect -f {{.Name}} where", "where")?;
-    pool.says("network inspect -f {{.Id}} host2/where", &id)?;
-    pool.says(
+    pool.assert_output("network inspect -f {{.Name}} where", "where")?;
+    pool.assert_output("network inspect -f {{.Id}} host2/where", &id)?;
+    pool.assert_output(
         "network ls -q --no-trunc --filter node=host2 --filter type=custom",
         &id,
     )?;
-    pool.says("network ls -q --filter node=host1 --filter type=custom", "")?;
+    pool.assert_output("network ls -q --filter node=host1 --filter type=custom", "")?;
     pool.ok("run -d --name=c1 --network where busybox sleep 600")?;
     pool.ok("run -d --name=c2 --network host2/where busybox sleep 600")?;
     ensure!(
         pool.node_of("c1")? == "host2" && pool.node_of("c2")? == "host2",
         "elsewhere"
     );
-    pool.refuses(
+    pool.assert_error(
         "run -d --network where -e constraint:node==host1 busybox true",
         "network where, which is on host2",
     )?;
@@ -342,20 +345,20 @@ fn pinned(lab: &Lab) -> Result<()> {
         "{:?}",
         holders(lab, "where")?
     );
-    pool.refuses(
+    pool.assert_error(
         "network create host1/where",
         "network with name where already exists",
     )?;
     // If a node is given, its engine refuses at once, and no record remains.
     pool.ok("network create --subnet 10.181.0.0/24 host1/one")?;
-    pool.refuses(
+    pool.assert_error(
         "network create --subnet 10.181.0.0/24 host1/two",
         "network two cannot be made on node host1: ",
     )?;
-    pool.says("network ls -q --filter name=two", "")?;
+    pool.assert_output("network ls -q --filter name=two", "")?;
     pool.ok("network rm one")?;
     pool.ok("network rm where")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 fn connected(lab: &Lab) -> Result<()> {
@@ -379,23 +382,23 @@ fn connected(lab: &Lab) -> Result<()> {
         "{endpoint}"
     );
     pool.ok("run --rm --network front busybox ping -c 1 -W 5 it")?;
-    pool.refuses(
+    pool.assert_error(
         "network connect front on-host2",
         "network front is on node host1, not on node host2",
     )?;
-    pool.refuses("network connect front nosuch", "No such container: nosuch")?;
-    pool.refuses(
+    pool.assert_error("network connect front nosuch", "No such container: nosuch")?;
+    pool.assert_error(
         "network connect nosuch on-host1",
         "network nosuch not found",
     )?;
-    pool.refuses("network rm front", "has active endpoints")?;
+    pool.assert_error("network rm front", "has active endpoints")?;
     // The engine refuses in the same way, and nothing changes.
-    pool.refuses(
+    pool.assert_error(
         "network connect front on-host1",
         "already exists in network",
     )?;
     for force in ["", "-f "] {
-        pool.refuses(
+        pool.assert_error(
             &format!("network disconnect {force}front on-host2"),
             "is not connected to",
         )?;
@@ -407,15 +410,15 @@ fn connected(lab: &Lab) -> Result<()> {
         pool.inspect("on-host1")?["Id"].as_str().unwrap_or_default()
     );
     for _ in 0..3 {
-        pool.refuses("network disconnect front on-host1", &apart)?;
-        pool.refuses("network disconnect -f front on-host1", &apart)?;
+        pool.assert_error("network disconnect front on-host1", &apart)?;
+        pool.assert_error("network disconnect -f front on-host1", &apart)?;
     }
     comes_to_nothing(lab)?;
-    pool.refuses(
+    pool.assert_error(
         "network disconnect -f front nosuch",
         "endpoint nosuch not found",
     )?;
-    pool.says(
+    pool.assert_output(
         "inspect -f '{{len .NetworkSettings.Networks}}' on-host1",
         "1",
     )?;
@@ -428,7 +431,7 @@ fn connected(lab: &Lab) -> Result<()> {
         holders(lab, "front")?
     );
     pool.ok("start on-host2")?;
-    pool.says(
+    pool.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} on-host2",
         &id,
     )?;
@@ -441,16 +444,16 @@ fn in_use(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("network create front")?;
     let id = pool.ok("run -d --name=web --network front busybox sleep 600")?;
-    pool.refuses(
+    pool.assert_error(
         "network rm front",
         &format!(
             "network front has active endpoints (name:\"web\" id:\"{}\")",
             &id[..12]
         ),
     )?;
-    let answer = pool.ask("DELETE", "/networks/front", b"")?;
-    ensure!(answer.status == 403, "{answer:?}");
-    pool.refuses(
+    let response = pool.call("DELETE", "/networks/front", b"")?;
+    ensure!(response.status == 403, "{response:?}");
+    pool.assert_error(
         "network rm bridge",
         "bridge is a pre-defined network and cannot be removed",
     )?;
@@ -458,7 +461,7 @@ fn in_use(lab: &Lab) -> Result<()> {
     let host = lab.host_named(&pool.node_of("web")?)?;
     host.docker(&["rm", "-f", "web"])?;
     pool.ok("network rm front")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 /// As with one engine, a stopped container does not keep its network, and cannot start without it.
@@ -468,12 +471,12 @@ fn let_go(lab: &Lab) -> Result<()> {
         let id = pool.ok("network create front")?;
         pool.ok("create --name=made --network front busybox sleep 600")?;
         pool.ok("run -d --name=ended --network front busybox true")?;
-        pool.comes_to_say("inspect -f {{.State.Status}} ended", "exited", SOON)?;
+        pool.wait_for_output("inspect -f {{.State.Status}} ended", "exited", WAIT_TIMEOUT)?;
         pool.ok(remove)?;
-        pool.says("network ls -q --filter type=custom", "")?;
-        nothing_is_left(lab)?;
+        pool.assert_output("network ls -q --filter type=custom", "")?;
+        assert_no_leftovers(lab)?;
         for name in ["made", "ended"] {
-            pool.refuses(&format!("start {name}"), "not found")?;
+            pool.assert_error(&format!("start {name}"), "not found")?;
         }
         // A new network of the same name is another one, and can be used freely.
         pool.ok("network create front")?;
@@ -481,15 +484,15 @@ fn let_go(lab: &Lab) -> Result<()> {
         pool.ok(&format!(
             "run -d --name=web --network front -e constraint:node=={node} busybox sleep 600"
         ))?;
-        pool.says("ps --filter network=front --format {{.Names}}", "web")?;
-        // The error names the id that clients know.
+        pool.assert_output("ps --filter network=front --format {{.Names}}", "web")?;
+        // The error names the ID that clients know.
         let gone = format!("network {id} not found");
-        pool.refuses("start ended", &gone)?;
+        pool.assert_error("start ended", &gone)?;
         contains(&pool.ok("inspect -f {{.State.Error}} ended")?, &gone)?;
         pool.ok("rm -f web made ended")?;
         pool.ok("network rm front")?;
     }
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 fn elsewhere(lab: &Lab) -> Result<()> {
@@ -504,23 +507,23 @@ fn elsewhere(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=c1 --network front busybox sleep 600")?;
     ensure!(pool.node_of("c1")? == "host3", "{}", pool.node_of("c1")?);
     pool.ok("rm -f c1")?;
-    comes_to_hold(lab, "front", &[])?;
+    wait_for_holders(lab, "front", &[])?;
     // The error comes from the chosen node, or from every node if none can create the network.
-    let said = |host: usize| {
+    let output = |host: usize| {
         format!(
             "node host{host}: invalid pool request: Pool overlaps with other one on this address space"
         )
     };
     let run = "run -d --network front";
-    pool.refuses(
+    pool.assert_error(
         &format!("{run} -e constraint:node==host2 busybox true"),
-        &format!("network front cannot be made on {}", said(2)),
+        &format!("network front cannot be made on {}", output(2)),
     )?;
     takes(lab.host(2))?;
     for host in 1..=3 {
-        pool.refuses(&format!("{run} busybox true"), &said(host))?;
+        pool.assert_error(&format!("{run} busybox true"), &output(host))?;
     }
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn pruned(lab: &Lab) -> Result<()> {
@@ -530,19 +533,19 @@ fn pruned(lab: &Lab) -> Result<()> {
     }
     pool.ok("run -d --name=web --network net-a busybox sleep 600")?;
     lab.host(0).docker(&["network", "create", "theirs"])?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         "network ls --filter name=theirs --format {{.Name}}",
         "theirs",
-        SOON,
+        WAIT_TIMEOUT,
     )?;
     contains(&pool.ok("network prune -f --filter label=n=b")?, "net-b")?;
-    pool.says("network ls --filter name=net-b --format {{.Name}}", "")?;
-    let said = pool.ok("network prune -f")?;
+    pool.assert_output("network ls --filter name=net-b --format {{.Name}}", "")?;
+    let output = pool.ok("network prune -f")?;
     ensure!(
-        said.contains("net-c") && said.contains("theirs") && !said.contains("net-a"),
-        "{said}"
+        output.contains("net-c") && output.contains("theirs") && !output.contains("net-a"),
+        "{output}"
     );
-    pool.says(
+    pool.assert_output(
         "network ls --filter type=custom --format {{.Name}}",
         "net-a",
     )?;
@@ -551,14 +554,14 @@ fn pruned(lab: &Lab) -> Result<()> {
     comes_to_nothing(lab)
 }
 
-fn strangers(lab: &Lab) -> Result<()> {
+fn unmanaged_containers(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     lab.host(1)
         .docker(&["run", "-d", "--name=theirs", "busybox", "sleep", "600"])?;
-    pool.comes_to_say("ps --format {{.Names}}", "theirs", SOON)?;
+    pool.wait_for_output("ps --format {{.Names}}", "theirs", WAIT_TIMEOUT)?;
     let id = pool.ok("network create front")?;
     pool.ok("network connect front theirs")?;
-    pool.says(
+    pool.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} theirs",
         &id,
     )?;
@@ -571,7 +574,7 @@ fn strangers(lab: &Lab) -> Result<()> {
         "{:?}",
         holders(lab, "front")?
     );
-    pool.refuses("network rm front", "has active endpoints (name:\"theirs\"")?;
+    pool.assert_error("network rm front", "has active endpoints (name:\"theirs\"")?;
     lab.host(1).docker(&["rm", "-f", "theirs"])?;
     comes_to_nothing(lab)?;
     pool.ok("network rm front").map(drop)
@@ -638,9 +641,9 @@ fn compose(lab: &Lab) -> Result<()> {
     project.ok("restart")?;
     project.ok("exec -T edge ping -c 1 -W 5 other")?;
     project.ok("down")?;
-    nothing_is_left(lab)?;
-    pool.says("network ls -q --filter type=custom", "")?;
-    pool.says("ps -aq", "")
+    assert_no_leftovers(lab)?;
+    pool.assert_output("network ls -q --filter type=custom", "")?;
+    pool.assert_output("ps -aq", "")
 }
 
 fn projects(lab: &Lab) -> Result<()> {
@@ -669,7 +672,7 @@ fn projects(lab: &Lab) -> Result<()> {
     for project in &projects {
         project.ok("down")?;
     }
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 /// Two services that share no network, and a third one that joins both of their networks.
@@ -694,7 +697,7 @@ networks: {a: {}, b: {}}
         project.ok(&format!("exec -T both ping -c 1 -W 5 {service}"))?;
     }
     project.ok("down")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 fn restarted(lab: &Lab) -> Result<()> {
@@ -708,10 +711,10 @@ fn restarted(lab: &Lab) -> Result<()> {
     pool.manager.kill()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
-    pool.says(format, &before)?;
+    pool.assert_output(format, &before)?;
     contains(&before, &format!("{front} front"))?;
     contains(&before, &format!("{back} back"))?;
-    pool.says(
+    pool.assert_output(
         "inspect -f {{.NetworkSettings.Networks.front.NetworkID}} web",
         &front,
     )?;
@@ -724,7 +727,7 @@ fn restarted(lab: &Lab) -> Result<()> {
     );
     pool.ok("rm -f web other")?;
     pool.ok("network rm front back")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 fn costs(lab: &Lab) -> Result<()> {
@@ -739,7 +742,7 @@ fn costs(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=first --network front busybox sleep 600")?;
     let quiet = || {
         let mut last = std::time::Instant::now();
-        wait::until_true("the engines to be left alone", SOON, || {
+        wait::until_true("the engines to be left alone", WAIT_TIMEOUT, || {
             if counters.iter().any(|counter| !counter.take().is_empty()) {
                 last = std::time::Instant::now();
             }
@@ -748,23 +751,23 @@ fn costs(lab: &Lab) -> Result<()> {
     };
     quiet()?;
     let body = br#"{"Image":"busybox","Cmd":["sleep","600"],"HostConfig":{"NetworkMode":"front"}}"#;
-    let made = pool.ask("POST", "/containers/create?name=second", body)?;
-    ensure!(made.status == 201, "{made:?}");
-    let started = pool.ask("POST", "/containers/second/start", b"")?;
+    let created = pool.call("POST", "/containers/create?name=second", body)?;
+    ensure!(created.status == 201, "{created:?}");
+    let started = pool.call("POST", "/containers/second/start", b"")?;
     ensure!(started.status == 204, "{started:?}");
     std::thread::sleep(Duration::from_millis(400));
-    let asked: Vec<String> = counters.iter().flat_map(Counter::take).collect();
-    ensure!(asked.len() == 4, "{asked:?}");
+    let requests: Vec<String> = counters.iter().flat_map(Counter::take).collect();
+    ensure!(requests.len() == 4, "{requests:?}");
     ensure!(
-        !asked.iter().any(|request| request.contains("/networks")),
-        "{asked:?}"
+        !requests.iter().any(|request| request.contains("/networks")),
+        "{requests:?}"
     );
     pool.ok("rm -f first second")?;
     pool.ok("network rm front")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
-fn behind_our_back(lab: &Lab) -> Result<()> {
+fn out_of_band(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     for host in lab.hosts() {
         host.docker(&["network", "create", "theirs"])?;
@@ -772,7 +775,7 @@ fn behind_our_back(lab: &Lab) -> Result<()> {
     for (number, host) in lab.hosts().iter().enumerate() {
         let reference = format!("{}/theirs", host.name());
         let name = format!("it-{number}");
-        wait::until_true("the network to be seen", SOON, || {
+        wait::until_true("the network to be seen", WAIT_TIMEOUT, || {
             Ok(pool.run(&format!("network inspect {reference}"))?.code == 0)
         })?;
         pool.ok(&format!(

@@ -9,20 +9,20 @@ use integration::pool::Pool;
 use integration::wait;
 use serde_json::Value;
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
-/// Time limit to notice a loss: the timeout, the interval of probes, and some time for a busy machine.
-const NOTICED: Duration = Duration::from_secs(12);
+/// Timeout for detecting a loss: the timeout, the interval of probes, and some time for a busy machine.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("nodes_are_added_listed_changed_and_removed", by_command),
         case("nodes_are_served_as_json", by_api),
-        case("what_is_asked_wrongly_is_said", asked_wrongly),
+        case("invalid_node_requests_are_explained", invalid_requests),
         case("paused_and_drained_nodes_take_no_new_work", paused),
         case("constraints_choose_the_node", constraints),
         case(
-            "a_bad_constraint_is_refused_with_what_is_right",
+            "an_invalid_constraint_error_shows_the_syntax",
             bad_constraints,
         ),
         case(
@@ -34,7 +34,7 @@ pub(crate) fn cases() -> Vec<Case> {
             removed_for_good,
         ),
         case(
-            "a_name_given_away_meanwhile_is_not_taken_back",
+            "a_rejoining_node_does_not_reclaim_a_reused_name",
             name_given_away,
         ),
         case("labels_and_availability_outlive_the_manager", restarted),
@@ -46,14 +46,14 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-/// A cluster of the first hosts of a lab.
+/// Returns a cluster of the first hosts of a lab.
 fn pool_of(lab: &Lab, hosts: usize) -> Result<Pool> {
     Pool::of(&lab.endpoints()[..hosts], &[])
 }
 
 fn node(pool: &Pool, name: &str) -> Result<Value> {
     let path = format!("/flotilla/v1/nodes/{name}");
-    pool.ask("GET", &path, b"")?.json()
+    pool.call("GET", &path, b"")?.json()
 }
 
 fn state(pool: &Pool, name: &str) -> Result<String> {
@@ -61,15 +61,17 @@ fn state(pool: &Pool, name: &str) -> Result<String> {
     Ok(state.as_str().unwrap_or_default().to_owned())
 }
 
-/// The memory that a node's containers use.
+/// Returns the memory that a node's containers use.
 fn node_used(pool: &Pool, name: &str) -> Result<Value> {
-    let nodes = pool.ask("GET", "/flotilla/v1/nodes?usage=1", b"")?.json()?;
+    let nodes = pool
+        .call("GET", "/flotilla/v1/nodes?usage=1", b"")?
+        .json()?;
     let mut nodes = nodes.as_array().into_iter().flatten();
     let node = nodes.find(|node| node["Spec"]["Name"] == name);
     Ok(node.context("no such node")?["UsedMemoryBytes"].clone())
 }
 
-/// The line of a table that contains `what`, with single spaces between its words.
+/// Returns the line of a table that contains `what`, with single spaces between its words.
 fn line_of(table: &str, what: &str) -> Result<String> {
     let line = table.lines().find(|line| line.contains(what));
     let line = line.with_context(|| format!("{what} is not in\n{table}"))?;
@@ -88,7 +90,7 @@ fn by_command(lab: &Lab) -> Result<()> {
         "node add {endpoint} --name third --label zone=b --label rack=7"
     ))?;
     ensure!(added.ok()? == "third");
-    // It takes work at once.
+    // The node is schedulable immediately.
     pool.ok(
         "run -d --name=on-third -e constraint:node==third -m 64m --cpus 0.5 busybox sleep 600",
     )?;
@@ -99,7 +101,7 @@ fn by_command(lab: &Lab) -> Result<()> {
     contains(&line, "1 (1 running) 0.5 / ")?;
     contains(&line, "64MiB / ")?;
     // A container runs there, so some memory is in use.
-    wait::until_true("a sample of the memory in use", SOON, || {
+    wait::until_true("a sample of the memory in use", WAIT_TIMEOUT, || {
         Ok(node_used(&pool, "third")?.as_u64() > Some(0))
     })?;
     contains(&line, "rack=7,zone=b")?;
@@ -118,7 +120,7 @@ fn by_command(lab: &Lab) -> Result<()> {
     );
     // Published ports show the new address at once.
     pool.ok("run -d --name=web -e constraint:node==third -p 8088:80 busybox sleep 600")?;
-    pool.says(
+    pool.assert_output(
         "ps --filter name=web --format {{.Ports}}",
         "192.0.2.7:8088->80/tcp",
     )?;
@@ -156,7 +158,7 @@ fn by_api(lab: &Lab) -> Result<()> {
     let pool = pool_of(lab, 2)?;
     let endpoint = lab.host(2).tcp();
     let body = format!(r#"{{"Endpoint":"{endpoint}","Labels":{{"zone":"b"}}}}"#);
-    let added = pool.ask("POST", "/flotilla/v1/nodes", body.as_bytes())?;
+    let added = pool.call("POST", "/flotilla/v1/nodes", body.as_bytes())?;
     ensure!(added.status == 201, "{added:?}");
     let added = added.json()?;
     ensure!(
@@ -165,9 +167,9 @@ fn by_api(lab: &Lab) -> Result<()> {
     );
     let id = added["ID"].as_str().context("no id")?;
     let body = br#"{"AddLabels":{"disk":"ssd"},"Availability":"pause"}"#;
-    let updated = pool.ask("POST", &format!("/flotilla/v1/nodes/{id}/update"), body)?;
+    let updated = pool.call("POST", &format!("/flotilla/v1/nodes/{id}/update"), body)?;
     ensure!(updated.status == 200, "{updated:?}");
-    let list = pool.ask("GET", "/flotilla/v1/nodes", b"")?;
+    let list = pool.call("GET", "/flotilla/v1/nodes", b"")?;
     ensure!(list.header("api-version").is_some(), "{list:?}");
     let list = list.json()?;
     ensure!(
@@ -181,38 +183,38 @@ fn by_api(lab: &Lab) -> Result<()> {
         "{last}"
     );
     ensure!(last["Spec"]["Labels"]["disk"] == "ssd", "{last}");
-    let removed = pool.ask("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
+    let removed = pool.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
     ensure!(removed.status == 204, "{removed:?}");
-    let again = pool.ask("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
+    let again = pool.call("DELETE", &format!("/flotilla/v1/nodes/{id}"), b"")?;
     ensure!(again.status == 404, "{again:?}");
     Ok(())
 }
 
-fn asked_wrongly(lab: &Lab) -> Result<()> {
+fn invalid_requests(lab: &Lab) -> Result<()> {
     let pool = pool_of(lab, 2)?;
     let free = lab.host(2).tcp();
     let taken = lab.host(0).tcp();
-    let ask = |method: &str, path: &str, body: &str, status: u16, said: &str| -> Result<()> {
+    let call = |method: &str, path: &str, body: &str, status: u16, output: &str| -> Result<()> {
         let path = format!("/flotilla/v1/{path}");
-        let answer = pool.ask(method, &path, body.as_bytes())?;
+        let response = pool.call(method, &path, body.as_bytes())?;
         ensure!(
-            answer.status == status,
-            "{method} {path} {body}: {answer:?}"
+            response.status == status,
+            "{method} {path} {body}: {response:?}"
         );
-        contains(&answer.message()?, said)
+        contains(&response.message()?, output)
     };
-    ask("GET", "nodes/nosuch", "", 404, "No such node: nosuch")?;
-    ask("GET", "nosuch", "", 404, "page not found")?;
-    ask("POST", "nodes", "", 400, "invalid JSON: EOF")?;
-    ask("POST", "nodes", "{}", 400, "missing field `Endpoint`")?;
-    ask(
+    call("GET", "nodes/nosuch", "", 404, "No such node: nosuch")?;
+    call("GET", "nosuch", "", 404, "page not found")?;
+    call("POST", "nodes", "", 400, "invalid JSON: EOF")?;
+    call("POST", "nodes", "{}", 400, "missing field `Endpoint`")?;
+    call(
         "POST",
         "nodes",
         r#"{"Endpont":"x"}"#,
         400,
         "unknown field `Endpont`, expected one of `Endpoint`",
     )?;
-    ask(
+    call(
         "POST",
         "nodes",
         r#"{"Endpoint":"host3"}"#,
@@ -220,35 +222,35 @@ fn asked_wrongly(lab: &Lab) -> Result<()> {
         "it must begin with unix://, tcp:// or ssh://",
     )?;
     let add = |more: &str| format!(r#"{{"Endpoint":"{free}"{more}}}"#);
-    ask(
+    call(
         "POST",
         "nodes",
         &add(r#","Name":"a/b""#),
         400,
         "`a/b` is not a node name",
     )?;
-    ask(
+    call(
         "POST",
         "nodes",
         &add(r#","Address":"host3""#),
         400,
         "`host3` is not an IP address",
     )?;
-    ask(
+    call(
         "POST",
         "nodes",
         &add(r#","Labels":{"a b":"c"}"#),
         400,
         "`a b` is not a label",
     )?;
-    ask(
+    call(
         "POST",
         "nodes",
         &add(r#","Name":"host1""#),
         409,
         "another node is called host1",
     )?;
-    ask(
+    call(
         "POST",
         "nodes",
         &format!(r#"{{"Endpoint":"{taken}"}}"#),
@@ -256,9 +258,9 @@ fn asked_wrongly(lab: &Lab) -> Result<()> {
         "it is node host1 already",
     )?;
     let itself = format!(r#"{{"Endpoint":"{}"}}"#, pool.manager.unix());
-    ask("POST", "nodes", &itself, 409, "it is this cluster itself")?;
+    call("POST", "nodes", &itself, 409, "it is this cluster itself")?;
     let nobody = r#"{"Endpoint":"tcp://127.0.0.1:1"}"#;
-    ask(
+    call(
         "POST",
         "nodes",
         nobody,
@@ -266,42 +268,42 @@ fn asked_wrongly(lab: &Lab) -> Result<()> {
         "the engine at tcp://127.0.0.1:1 cannot be reached: connection refused by 127.0.0.1:1: is the engine running",
     )?;
     let update = "nodes/host1/update";
-    ask(
+    call(
         "POST",
         update,
         r#"{"AddLables":{}}"#,
         400,
         "unknown field `AddLables`",
     )?;
-    ask(
+    call(
         "POST",
         update,
         r#"{"Availability":"off"}"#,
         400,
         "unknown variant `off`, expected one of `active`, `pause`, `drain`",
     )?;
-    ask(
+    call(
         "POST",
         update,
         r#"{"AddLabels":{"":"x"}}"#,
         400,
         "`` is not a label",
     )?;
-    ask(
+    call(
         "POST",
         update,
         r#"{"RemoveLabels":["x"]}"#,
         409,
         "node host1 has no label x",
     )?;
-    ask(
+    call(
         "POST",
         update,
         r#"{"AddLabels":{"x":""},"RemoveLabels":["x"]}"#,
         400,
         "label x is both",
     )?;
-    ask(
+    call(
         "POST",
         "nodes/nosuch/update",
         "{}",
@@ -310,7 +312,7 @@ fn asked_wrongly(lab: &Lab) -> Result<()> {
     )?;
     // A second endpoint for the same engine is refused.
     let other_way = format!(r#"{{"Endpoint":"{}"}}"#, lab.host(0).unix());
-    ask(
+    call(
         "POST",
         "nodes",
         &other_way,
@@ -323,10 +325,10 @@ fn asked_wrongly(lab: &Lab) -> Result<()> {
     );
     // A server that is not a manager gives another error than a manager that refuses.
     let refused = pool.flotilla(&format!("node ls -H {taken}"))?;
-    contains(&refused.refusal()?, "is no Flotilla manager")?;
+    contains(&refused.error_text()?, "is no Flotilla manager")?;
     let refused = pool.flotilla("node ls -H tcp://127.0.0.1:1")?;
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         "no manager answers at tcp://127.0.0.1:1: Connection refused",
     )
 }
@@ -342,9 +344,9 @@ fn paused(lab: &Lab) -> Result<()> {
         let name = pool.ok("run -d busybox sleep 600")?;
         ensure!(pool.node_of(&name)? == "host3");
     }
-    let refusal = pool.refusal("run -d -e constraint:node!=host3 busybox true")?;
+    let error_text = pool.error_text("run -d -e constraint:node!=host3 busybox true")?;
     contains(
-        &refusal,
+        &error_text,
         "host1 is paused; host2 is drained; host3 excluded by constraint node!=host3",
     )?;
     contains(
@@ -352,7 +354,7 @@ fn paused(lab: &Lab) -> Result<()> {
         "└ Status: Ready (paused: it takes no new containers)",
     )?;
     // Its containers stay, and can be stopped and started.
-    pool.says("exec stays echo hi", "hi")?;
+    pool.assert_output("exec stays echo hi", "hi")?;
     pool.ok("stop -t 0 stays")?;
     pool.ok("start stays")?;
     pool.flotilla("node update host1 --availability active")?
@@ -367,11 +369,14 @@ fn constraints(lab: &Lab) -> Result<()> {
         let line = format!("node update {name} --label-add zone={zone} --label-add own={name}");
         pool.flotilla(&line)?.ok()?;
     }
-    let lands = |flags: &str, wanted: &[&str]| -> Result<()> {
+    let lands = |flags: &str, expected: &[&str]| -> Result<()> {
         for _ in 0..2 {
             let id = pool.ok(&format!("run -d {flags} busybox sleep 600"))?;
             let node = pool.node_of(&id)?;
-            ensure!(wanted.contains(&node.as_str()), "{flags}: it is on {node}");
+            ensure!(
+                expected.contains(&node.as_str()),
+                "{flags}: it is on {node}"
+            );
         }
         Ok(())
     };
@@ -415,23 +420,23 @@ fn constraints(lab: &Lab) -> Result<()> {
         "{seen}"
     );
     ensure!(seen["Node"]["Labels"]["zone"] == "a", "{seen}");
-    let refusal = pool.refusal("run -d -e constraint:zone==c busybox true")?;
+    let error_text = pool.error_text("run -d -e constraint:zone==c busybox true")?;
     contains(
-        &refusal,
+        &error_text,
         "no node fits: host1, host2, host3 excluded by constraint zone==c (zone is a, b, b)",
     )?;
-    let refusal = pool.refusal("run -d -e constraint:disk==ssd busybox true")?;
+    let error_text = pool.error_text("run -d -e constraint:disk==ssd busybox true")?;
     contains(
-        &refusal,
+        &error_text,
         "host1, host2, host3 excluded by constraint disk==ssd (disk is unset)",
     )?;
     // Containers with the same published port are separated among the nodes that constraints allow.
-    for wanted in [["host2", "host3"], ["host2", "host3"]] {
+    for expected in [["host2", "host3"], ["host2", "host3"]] {
         let id = pool.ok("run -d -p 8089:80 -e constraint:zone==b busybox sleep 600")?;
         let node = pool.node_of(&id)?;
-        ensure!(wanted.contains(&node.as_str()));
+        ensure!(expected.contains(&node.as_str()));
     }
-    pool.refuses(
+    pool.assert_error(
         "run -d -p 8089:80 -e constraint:zone==b busybox sleep 600",
         "port is already allocated",
     )
@@ -439,7 +444,7 @@ fn constraints(lab: &Lab) -> Result<()> {
 
 fn bad_constraints(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    for (flags, said) in [
+    for (flags, output) in [
         (
             "-e constraint:zone=b",
             r#"invalid constraint "zone=b": it has neither == nor !=, as in zone==b"#,
@@ -455,15 +460,15 @@ fn bad_constraints(lab: &Lab) -> Result<()> {
             "must be a JSON array of texts",
         ),
     ] {
-        pool.refuses(&format!("create {flags} busybox true"), said)?;
+        pool.assert_error(&format!("create {flags} busybox true"), output)?;
     }
-    let answer = pool.ask(
+    let response = pool.call(
         "POST",
         "/containers/create",
         br#"{"Image":"busybox","Env":["constraint:zone"]}"#,
     )?;
-    ensure!(answer.status == 400, "{answer:?}");
-    pool.refuses(
+    ensure!(response.status == 400, "{response:?}");
+    pool.assert_error(
         "create -e affinity:container==x busybox true",
         "excluded by affinity container==x",
     )
@@ -491,25 +496,25 @@ fn removed_with_containers(lab: &Lab) -> Result<()> {
     let refused = pool.flotilla("node rm host3")?;
     ensure!(refused.code == 1, "{refused:?}");
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         "node host3 has 1 container of the cluster: remove it, or force it",
     )?;
     let following = pool.on_terminal("logs -f on-host3")?;
     pool.flotilla("node rm --force host3")?.ok()?;
     following
-        .finish(SOON)
+        .finish(WAIT_TIMEOUT)
         .context("`docker logs -f` on a node that left")?;
     ensure!(pool.flotilla("node ls -q")?.ok()? == "host1\nhost2");
     // Its container keeps running, but no longer belongs to the cluster.
     ensure!(engine_has(lab.host(2), "on-host3")?, "it was stopped");
-    pool.says("ps -a --filter name=on-host3 -q", "")?;
-    pool.refuses("inspect on-host3", "o such object: on-host3")?;
+    pool.assert_output("ps -a --filter name=on-host3 -q", "")?;
+    pool.assert_error("inspect on-host3", "o such object: on-host3")?;
     let info = pool.ok("info")?;
     ensure!(!info.contains("host3"), "{info}");
     // Its name is free.
     pool.ok("run -d --name=on-host3 busybox sleep 600")?;
     ensure!(pool.node_of("on-host3")? != "host3");
-    pool.says("exec on-host2 echo hi", "hi")
+    pool.assert_output("exec on-host2 echo hi", "hi")
 }
 
 fn removed_for_good(lab: &Lab) -> Result<()> {
@@ -530,20 +535,20 @@ fn removed_for_good(lab: &Lab) -> Result<()> {
     )?;
     ensure!(engine_has(lab.host(2), "on-host3")?, "it was stopped");
     ensure!(pool.flotilla(&format!("node add {endpoint}"))?.ok()? == "host3");
-    pool.says(
+    pool.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format {{.ID}}",
         &id,
     )?;
     ensure!(pool.node_of("on-host3")? == "host3");
     // The container belongs to the cluster again: its name is taken, and its resources count.
-    pool.refuses(
+    pool.assert_error(
         "create --name=on-host3 busybox true",
         "is already in use by container",
     )?;
     ensure!(node(&pool, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20);
     let refused = pool.flotilla("node rm host3")?;
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         "node host3 has 1 container of the cluster",
     )?;
     pool.ok("rm -f on-host3")?;
@@ -565,16 +570,16 @@ fn name_given_away(lab: &Lab) -> Result<()> {
         "container on-host3.superseded: on-host3 is on host1 now",
     )?;
     ensure!(added.ok()? == "host3");
-    pool.says("inspect -f {{.Id}} on-host3", &new)?;
-    pool.says("inspect -f {{.Id}} on-host3.superseded", &old)?;
-    let said = pool.flotilla("explain on-host3.superseded")?.refusal()?;
-    contains(&said, "another container took the place of on-host3")?;
+    pool.assert_output("inspect -f {{.Id}} on-host3", &new)?;
+    pool.assert_output("inspect -f {{.Id}} on-host3.superseded", &old)?;
+    let output = pool.flotilla("explain on-host3.superseded")?.error_text()?;
+    contains(&output, "another container took the place of on-host3")?;
     // A user may start it to look at it. Its resources count then.
     let running = "ps --filter label=com.flotilla.superseded --format {{.Names}}";
-    pool.comes_to_say(running, "", SOON)?;
+    pool.wait_for_output(running, "", WAIT_TIMEOUT)?;
     pool.ok("start on-host3.superseded")?;
-    pool.says(running, "on-host3.superseded")?;
-    wait::until_true("what it claims to be counted", SOON, || {
+    pool.assert_output(running, "on-host3.superseded")?;
+    wait::until_true("what it claims to be counted", WAIT_TIMEOUT, || {
         Ok(node(&pool, "host3")?["Reserved"]["MemoryBytes"] == 64 << 20)
     })?;
     // It does not prevent the node from being removed.
@@ -610,7 +615,7 @@ fn restarted(lab: &Lab) -> Result<()> {
     ensure!(node(&pool, "host1")?["Spec"]["Availability"] == "drain");
     let id = pool.ok("run -d -e constraint:zone==b busybox sleep 600")?;
     ensure!(pool.node_of(&id)? == "host2");
-    pool.refuses(
+    pool.assert_error(
         "run -d -e constraint:zone==a busybox true",
         "host1 is drained",
     )
@@ -623,7 +628,7 @@ fn down_at_the_start(lab: &Lab) -> Result<()> {
     pool.manager.kill()?;
     lab.host(2).stop_engine()?;
     pool.manager.start_again()?;
-    wait::until_true("the others to be ready", SOON, || {
+    wait::until_true("the others to be ready", WAIT_TIMEOUT, || {
         Ok(state(&pool, "host1")? == "ready" && state(&pool, "host2")? == "ready")
     })?;
     let shown = node(&pool, "host3")?;
@@ -637,31 +642,31 @@ fn down_at_the_start(lab: &Lab) -> Result<()> {
     contains(&line, " ago: ")?;
     contains(&line, "Down ")?;
     // Reservations there remain, and are shown as far as they are known.
-    pool.says(
+    pool.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format '{{.ID}} {{.Label \"com.flotilla.node\"}}'",
         &format!("{id} host3"),
     )?;
-    pool.refuses(
+    pool.assert_error(
         "create --name=on-host3 busybox true",
         &format!("is already in use by container \"{id}\""),
     )?;
-    pool.says("container inspect -f {{.State.Status}} on-host3", "dead")?;
-    pool.refuses("rm on-host3", "node host3 is not reachable")?;
+    pool.assert_output("container inspect -f {{.State.Status}} on-host3", "dead")?;
+    pool.assert_error("rm on-host3", "node host3 is not reachable")?;
     pool.ok("rm -f on-host3")?;
     let next = pool.ok("run -d --name=on-host3 busybox sleep 600")?;
     lab.host(2).start_engine()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the removal", SOON, || {
+    wait::until_true("the removal", WAIT_TIMEOUT, || {
         Ok(!lab
             .host(2)
             .docker(&["ps", "-aq", "--no-trunc"])?
             .contains(&id))
     })?;
-    pool.says(
+    pool.assert_output(
         "ps -a --no-trunc --filter name=on-host3 --format {{.ID}}",
         &next,
     )?;
-    pool.says(
+    pool.assert_output(
         "ps -a --filter name=on-host2 --format {{.State}}",
         "running",
     )
@@ -671,7 +676,7 @@ fn not_joined(lab: &Lab) -> Result<()> {
     let late = lab.host(2);
     late.stop_engine()?;
     let mut pool = Pool::begun(&lab.endpoints(), &[])?;
-    wait::until_true("the others to be ready", NOTICED, || {
+    wait::until_true("the others to be ready", DETECTION_TIMEOUT, || {
         Ok(state(&pool, "host1")? == "ready" && state(&pool, "host2")? == "ready")
     })?;
     let table = pool.flotilla("node ls")?.ok()?;
@@ -679,22 +684,22 @@ fn not_joined(lab: &Lab) -> Result<()> {
         &line_of(&table, &late.tcp())?,
         "Joining: connection refused by ",
     )?;
-    let list = pool.ask("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let list = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     ensure!(
         list[2]["Status"]["State"] == "joining" && list[2]["ID"].is_null(),
         "{list}"
     );
     let refused = pool.flotilla(&format!("node inspect {}", late.tcp()))?;
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         "is no node yet (connection refused by ",
     )?;
     let refused = pool.flotilla(&format!("node add {}", late.tcp()))?;
     contains(
-        &refused.refusal()?,
+        &refused.error_text()?,
         "cannot be reached: connection refused by",
     )?;
-    // An engine that was removed before it joined stays out, even when it answers, and after a restart.
+    // An engine that was removed before it joined stays out, even when it responds, and after a restart.
     pool.flotilla(&format!("node rm {}", late.tcp()))?.ok()?;
     late.start_engine()?;
     pool.manager.stop()?;
@@ -707,6 +712,6 @@ fn not_joined(lab: &Lab) -> Result<()> {
     let what_to_do = "the cluster has no nodes: add one with `flotilla node add ENDPOINT`";
     contains(&pool.flotilla("node ls")?.stderr, what_to_do)?;
     contains(&pool.run("info")?.stderr, what_to_do)?;
-    pool.refuses("run busybox true", what_to_do)?;
-    pool.refuses("pull busybox", what_to_do)
+    pool.assert_error("run busybox true", what_to_do)?;
+    pool.assert_error("pull busybox", what_to_do)
 }

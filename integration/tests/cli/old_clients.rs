@@ -12,8 +12,11 @@ pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("attach_works_without_upgrade_headers", attach),
         case("exec_works_without_upgrade_headers", exec),
-        case("a_raw_attach_to_nothing_is_an_answer", attach_nothing),
-        case("ping_answers_however_it_is_asked", ping),
+        case(
+            "raw_attach_to_a_missing_container_gets_a_response",
+            attach_nothing,
+        ),
+        case("ping_works_in_every_form", ping),
         case("the_oldest_version_is_served", oldest),
         case("versions_outside_the_window_are_refused", window),
         case("one_connection_serves_many_requests", keep_alive),
@@ -39,13 +42,16 @@ fn attach(lab: &Lab) -> Result<()> {
             "{head:?}"
         );
         wire.send(b"hello\n")?;
-        let came = wire.until(b"hello\n")?;
-        ensure!(frames(&came)? == [(1, "hello\n".to_owned())], "{came:?}");
+        let received = wire.until(b"hello\n")?;
+        ensure!(
+            frames(&received)? == [(1, "hello\n".to_owned())],
+            "{received:?}"
+        );
         wire.send(b"more\n")?;
         wire.end()?;
         let rest = wire.rest()?;
         ensure!(frames(&rest)? == [(1, "more\n".to_owned())], "{rest:?}");
-        pool.says(&format!("wait {name}"), "0")?;
+        pool.assert_output(&format!("wait {name}"), "0")?;
     }
     Ok(())
 }
@@ -54,8 +60,8 @@ fn exec(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=it busybox sleep 600")?;
     let order = br#"{"AttachStdin":true,"AttachStdout":true,"AttachStderr":true,"Cmd":["sh","-c","cat; echo bad >&2; exit 4"]}"#;
-    let made = pool.ask("POST", "/v1.24/containers/it/exec", order)?;
-    let id = made.json()?["Id"].clone();
+    let created = pool.call("POST", "/v1.24/containers/it/exec", order)?;
+    let id = created.json()?["Id"].clone();
     let id = id.as_str().unwrap_or_default();
     let mut wire = Wire::open(&pool.manager.tcp())?;
     wire.request(
@@ -76,24 +82,24 @@ fn exec(lab: &Lab) -> Result<()> {
         "{parts:?}"
     );
     let code = pool
-        .ask("GET", &format!("/v1.24/exec/{id}/json"), b"")?
+        .call("GET", &format!("/v1.24/exec/{id}/json"), b"")?
         .json()?["ExitCode"]
         .clone();
     ensure!(code == 4, "{code}");
     // A detached exec is an ordinary request.
-    let made = pool.ask(
+    let created = pool.call(
         "POST",
         "/v1.24/containers/it/exec",
         br#"{"Cmd":["touch","/detached"]}"#,
     )?;
-    let id = made.json()?["Id"].clone();
+    let id = created.json()?["Id"].clone();
     let path = format!("/v1.24/exec/{}/start", id.as_str().unwrap_or_default());
-    let started = pool.ask("POST", &path, br#"{"Detach":true}"#)?;
+    let started = pool.call("POST", &path, br#"{"Detach":true}"#)?;
     ensure!(
         started.status == 200 && started.body.is_empty(),
         "{started:?}"
     );
-    pool.comes_to_say("exec it ls /detached", "/detached", crate::SOON)
+    pool.wait_for_output("exec it ls /detached", "/detached", crate::WAIT_TIMEOUT)
 }
 
 fn attach_nothing(lab: &Lab) -> Result<()> {
@@ -104,9 +110,9 @@ fn attach_nothing(lab: &Lab) -> Result<()> {
     ] {
         let mut wire = Wire::open(&pool.manager.tcp())?;
         wire.request("POST", path, &[("Content-Type", "application/json")], b"{}")?;
-        let came = String::from_utf8_lossy(&wire.rest()?).into_owned();
-        ensure!(came.starts_with("HTTP/1.1 404 "), "{came}");
-        contains(&came, "nosuch")?;
+        let received = String::from_utf8_lossy(&wire.rest()?).into_owned();
+        ensure!(received.starts_with("HTTP/1.1 404 "), "{received}");
+        contains(&received, "nosuch")?;
     }
     Ok(())
 }
@@ -115,13 +121,19 @@ fn ping(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     for path in ["/_ping", "/v1.24/_ping", "/v1.51/_ping"] {
         for method in ["HEAD", "GET"] {
-            let answer = pool.ask(method, path, b"")?;
-            ensure!(answer.status == 200, "{method} {path}: {answer:?}");
-            ensure!(answer.header("api-version") == Some("1.51"), "{answer:?}");
-            ensure!(answer.header("ostype") == Some("linux"), "{answer:?}");
-            ensure!(answer.header("builder-version") == Some("2"), "{answer:?}");
+            let response = pool.call(method, path, b"")?;
+            ensure!(response.status == 200, "{method} {path}: {response:?}");
+            ensure!(
+                response.header("api-version") == Some("1.51"),
+                "{response:?}"
+            );
+            ensure!(response.header("ostype") == Some("linux"), "{response:?}");
+            ensure!(
+                response.header("builder-version") == Some("2"),
+                "{response:?}"
+            );
             let body = if method == "GET" { "OK" } else { "" };
-            ensure!(answer.text() == body, "{method} {path}: {answer:?}");
+            ensure!(response.text() == body, "{method} {path}: {response:?}");
         }
     }
     Ok(())
@@ -130,25 +142,25 @@ fn ping(lab: &Lab) -> Result<()> {
 fn oldest(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=it busybox sleep 600")?;
-    let list = pool.ask("GET", "/v1.24/containers/json", b"")?.json()?;
+    let list = pool.call("GET", "/v1.24/containers/json", b"")?.json()?;
     ensure!(list[0]["Names"][0] == "/it", "{list}");
     ensure!(list[0].get("ImageManifestDescriptor").is_none(), "{list}");
-    let made = pool.ask(
+    let created = pool.call(
         "POST",
         "/v1.24/containers/create?name=old",
         br#"{"Image":"busybox","Cmd":["sleep","600"]}"#,
     )?;
-    ensure!(made.status == 201, "{made:?}");
-    for (path, wanted) in [
+    ensure!(created.status == 201, "{created:?}");
+    for (path, expected) in [
         ("start", 204),
         ("start", 304),
         ("stop?t=0", 204),
         ("stop?t=0", 304),
     ] {
-        let answer = pool.ask("POST", &format!("/v1.24/containers/old/{path}"), b"")?;
-        ensure!(answer.status == wanted, "{path}: {answer:?}");
+        let response = pool.call("POST", &format!("/v1.24/containers/old/{path}"), b"")?;
+        ensure!(response.status == expected, "{path}: {response:?}");
     }
-    let removed = pool.ask("DELETE", "/v1.24/containers/old", b"")?;
+    let removed = pool.call("DELETE", "/v1.24/containers/old", b"")?;
     ensure!(removed.status == 204, "{removed:?}");
     let mut command = pool.docker().command()?;
     command
@@ -169,12 +181,12 @@ fn window(lab: &Lab) -> Result<()> {
         "/v2/info",
         "/v0/info",
     ] {
-        let ours = pool.ask("GET", path, b"")?;
-        let theirs = integration::wire::ask(&host, "GET", path, b"")?;
-        ensure!(ours.status == 400, "{path}: {ours:?}");
+        let actual = pool.call("GET", path, b"")?;
+        let reference = integration::wire::call(&host, "GET", path, b"")?;
+        ensure!(actual.status == 400, "{path}: {actual:?}");
         ensure!(
-            (ours.status, ours.text()) == (theirs.status, theirs.text()),
-            "{path}: {ours:?}, {theirs:?}"
+            (actual.status, actual.text()) == (reference.status, reference.text()),
+            "{path}: {actual:?}, {reference:?}"
         );
     }
     Ok(())
@@ -191,8 +203,8 @@ fn keep_alive(lab: &Lab) -> Result<()> {
             ("/nosuch", 404),
         ] {
             wire.request("GET", path, &[], b"")?;
-            let answer = wire.answer(false)?;
-            ensure!(answer.status == status, "{path}: {answer:?}");
+            let response = wire.answer(false)?;
+            ensure!(response.status == status, "{path}: {response:?}");
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The choice among nodes that fit, the wishes of users, and the explanations that they get.
+//! Scheduling strategies, placement preferences, and explanations of decisions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use integration::pool::Pool;
 
 use crate::contains;
 
-/// Number of containers that end one after the other; `ENDS` overrides it.
+/// Number of containers that end sequentially; `ENDS` overrides it.
 const ENDS: u64 = 16;
-/// Time limit until an image has a copy on a second node.
-const COPIED: Duration = Duration::from_secs(40);
+/// Maximum time until an image has a copy on a second node.
+const COPY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Number of clients that create containers at the same time.
 const CLIENTS: usize = 16;
 /// Number of containers; `CREATES` overrides it.
@@ -21,22 +21,31 @@ const CREATES: u64 = 96;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("a_pool_packs_if_it_is_told_to", strategies),
-        case("containers_join_and_part_as_their_users_wish", affinities),
-        case("replicas_that_part_do_so_at_once_too", parting_at_once),
-        case("a_wish_that_cannot_be_read_is_refused", bad_wishes),
-        case("a_label_without_effect_is_not_swallowed", in_vain),
+        case("binpack_can_be_configured", strategies),
+        case("affinity_and_anti_affinity_are_honoured", affinities),
+        case(
+            "anti_affinity_holds_for_concurrent_creates",
+            parting_at_once,
+        ),
+        case(
+            "malformed_placement_rules_are_rejected",
+            invalid_preferences,
+        ),
+        case("an_ineffective_label_is_reported", in_vain),
         case("a_node_takes_no_more_than_its_slots", slots),
         case("a_decision_is_explained_and_planned", explained),
         case("planned_creates_go_where_real_ones_would", planned),
-        case("what_a_lost_node_runs_is_told_apart", lost),
-        case("what_a_create_said_outlives_a_manager", lost_unseen),
-        case("a_decision_is_told_of_its_own_container", told_apart),
-        case("what_is_kept_for_the_system_is_not_promised", reserved),
-        case("more_may_be_promised_but_not_to_one", beyond_the_machine),
-        case("a_pool_can_lose_a_node_if_it_is_told_to", survivable),
-        case("many_creates_at_once_never_overbook", never_overbooked),
-        case("there_is_room_as_soon_as_one_has_ended", one_by_one),
+        case("a_node_loss_plan_classifies_containers", lost),
+        case("create_options_survive_a_manager_restart", lost_unseen),
+        case("an_explanation_belongs_to_its_container", told_apart),
+        case("system_reserves_are_not_allocated", reserved),
+        case(
+            "overcommit_does_not_apply_to_a_single_container",
+            beyond_the_machine,
+        ),
+        case("capacity_can_be_reserved_for_a_node_loss", survivable),
+        case("concurrent_creates_never_overbook", never_overbooked),
+        case("capacity_is_freed_on_exit", one_by_one),
     ]
 }
 
@@ -52,7 +61,7 @@ fn strategies(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=b1 -l com.flotilla.strategy=spread busybox sleep 600")?;
     ensure!(!nodes.contains(&pool.node_of("b1")?), "it was packed too");
     pool.ok("run -d --name=c1 -l com.flotilla.strategy=random busybox sleep 600")?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -l com.flotilla.strategy=most busybox true",
         "label com.flotilla.strategy: `most` is no strategy: it is spread, binpack or random",
     )?;
@@ -60,7 +69,7 @@ fn strategies(lab: &Lab) -> Result<()> {
     let mut rows = settings.lines().map(|row| row.split_whitespace());
     ensure!(rows.any(|row| row.eq(["slots", "9"])), "{settings}");
     contains(&pool.ok("info")?, " Strategy: spread\n")?;
-    let refused = pool.flotilla("settings slots=0")?.refusal()?;
+    let refused = pool.flotilla("settings slots=0")?.error_text()?;
     contains(&refused, "slots: `0` must be a number of containers")
 }
 
@@ -69,13 +78,13 @@ fn affinities(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=db -l tier=back busybox sleep 600")?;
     let home = pool.node_of("db")?;
     let id = pool.ok("inspect -f {{.Id}} db")?;
-    let same = |wish: &str, expected: bool| {
-        pool.ok(&format!("run -d --name=it {wish} busybox sleep 600"))?;
+    let same = |preference: &str, expected: bool| {
+        pool.ok(&format!("run -d --name=it {preference} busybox sleep 600"))?;
         let node = pool.node_of("it")?;
         pool.ok("rm -f it")?;
         ensure!(
             (node == home) == expected,
-            "{wish}: it is on {node}, db on {home}"
+            "{preference}: it is on {node}, db on {home}"
         );
         Ok(())
     };
@@ -98,7 +107,7 @@ fn affinities(lab: &Lab) -> Result<()> {
     same(&format!("-e constraint:node!={home}"), false)?;
     // A soft affinity is ignored if no node satisfies it, a hard one is not.
     pool.ok("run -d --name=x1 -e affinity:container==~nosuch busybox sleep 600")?;
-    pool.refuses(
+    pool.assert_error(
         "run -d -e affinity:container==nosuch busybox true",
         "no node fits: host1, host2, host3 excluded by affinity container==nosuch (have nothing of the kind)",
     )?;
@@ -108,13 +117,13 @@ fn affinities(lab: &Lab) -> Result<()> {
         let output = pool.run("create --name=z1 -e affinity:image==only busybox true")?;
         Ok(output.code == 0)
     };
-    let seen = integration::wait::until_true("the tag is seen", crate::SOON, probe);
+    let seen = integration::wait::until_true("the tag is seen", crate::WAIT_TIMEOUT, probe);
     lab.host(1).docker(&["rmi", "only:there"])?;
     seen?;
     ensure!(pool.node_of("z1")? == "host2", "it is on another node");
     let output = pool.run("create --name=r1 -e reschedule:on-node-failure busybox true")?;
     ensure!(output.stderr.is_empty(), "{output:?}");
-    // The wish becomes a label, and is not in the container's environment.
+    // The affinity becomes a label and is removed from the container's environment.
     pool.ok("run -d --name=y1 -e affinity:container==db busybox sleep 600")?;
     let labels = pool.ok("inspect -f '{{json .Config.Labels}} {{json .Config.Env}}' y1")?;
     contains(
@@ -140,12 +149,12 @@ fn parting_at_once(lab: &Lab) -> Result<()> {
     let nodes = pool.ok("ps -f label=app=web --format '{{.Label \"com.flotilla.node\"}}'")?;
     let nodes: BTreeSet<&str> = nodes.lines().collect();
     ensure!(nodes.len() == 3, "they are on {nodes:?}");
-    pool.refuses(line, "excluded by affinity app!=web (have it)")
+    pool.assert_error(line, "excluded by affinity app!=web (have it)")
 }
 
-fn bad_wishes(lab: &Lab) -> Result<()> {
+fn invalid_preferences(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    for (wish, expected) in [
+    for (preference, expected) in [
         (
             "-e affinity:container=web",
             "invalid affinity \"container=web\": it has neither == nor !=, as in container==web",
@@ -166,17 +175,17 @@ fn bad_wishes(lab: &Lab) -> Result<()> {
             "must be a JSON array of texts, as in [\"container==web\"]",
         ),
     ] {
-        pool.refuses(&format!("create {wish} busybox true"), expected)?;
+        pool.assert_error(&format!("create {preference} busybox true"), expected)?;
     }
     let body = br#"{"Image":"busybox","Env":["affinity:a=b"]}"#;
-    let answer = pool.ask("POST", "/containers/create", body)?;
-    ensure!(answer.status == 400, "{answer:?}");
+    let response = pool.call("POST", "/containers/create", body)?;
+    ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
 fn in_vain(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.refuses(
+    pool.assert_error(
         "create -l com.flotilla.constraints=zone==b busybox true",
         "the label com.flotilla.constraints would have no effect on a container: did you mean com.flotilla.constraint?",
     )?;
@@ -188,9 +197,9 @@ fn in_vain(lab: &Lab) -> Result<()> {
         let constraint = format!("node=={node}");
         let labels = serde_json::json!({(label): "1", "com.flotilla.constraint": constraint});
         let body = serde_json::json!({"Image": "busybox", "Labels": labels});
-        let answer = pool.ask("POST", "/containers/create", body.to_string().as_bytes())?;
-        ensure!(answer.status == 201, "{answer:?}");
-        Ok::<_, anyhow::Error>(answer.json()?["Warnings"].to_string())
+        let response = pool.call("POST", "/containers/create", body.to_string().as_bytes())?;
+        ensure!(response.status == 201, "{response:?}");
+        Ok::<_, anyhow::Error>(response.json()?["Warnings"].to_string())
     };
     let tpu = "com.flotilla.resource.tpu";
     contains(
@@ -207,13 +216,13 @@ fn in_vain(lab: &Lab) -> Result<()> {
     pool.flotilla(&format!("node update host2 --label-add {tpu}=1"))?
         .ok()?;
     let all_taken = format!("create -l {tpu}=1 -e constraint:node!=host3 busybox true");
-    pool.refuses(
+    pool.assert_error(
         &all_taken,
         "no node fits: host1, host2 lack tpu (need 1; 0, 0 free of 1); host3 excluded by constraint node!=host3",
     )?;
     let arguments = "%7B%22constraint%3Anode%22%3A%22%3Dhost2%22%7D";
-    let answer = pool.ask("POST", &format!("/build?buildargs={arguments}"), b"")?;
-    ensure!(answer.status == 400, "{answer:?}");
+    let response = pool.call("POST", &format!("/build?buildargs={arguments}"), b"")?;
+    ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
@@ -224,22 +233,22 @@ fn slots(lab: &Lab) -> Result<()> {
     for _ in 0..5 {
         pool.ok("run -d busybox sleep 600")?;
     }
-    pool.refuses(
+    pool.assert_error(
         "run -d busybox true",
         "no node fits: host1 has all of its 1 slots taken; host2, host3 have all of their 2 slots taken",
     )?;
     // Classic Swarm's label has the same effect.
     pool.flotilla("node update host1 --label-rm com.flotilla.slots --label-add containerslots=0")?
         .ok()?;
-    pool.refuses(
+    pool.assert_error(
         "run -d busybox true",
         "no node fits: host1 has all of its 0 slots taken; host2",
     )?;
-    let refusal = pool
+    let error_text = pool
         .flotilla("node update host1 --label-add com.flotilla.slots=few")?
-        .refusal()?;
+        .error_text()?;
     contains(
-        &refusal,
+        &error_text,
         "how many containers a node takes at most, and \"few\" is no number",
     )
 }
@@ -249,65 +258,71 @@ fn explained(lab: &Lab) -> Result<()> {
     pool.flotilla("node update host2 --label-add zone=b")?
         .ok()?;
     pool.ok("run -d --name=web -m 64m --restart=always -e constraint:zone==b busybox sleep 600")?;
-    let said = pool.flotilla("explain web")?.ok()?;
-    contains(&said, "web goes to host2")?;
+    let output = pool.flotilla("explain web")?.ok()?;
+    contains(&output, "web goes to host2")?;
     contains(
-        &said,
+        &output,
         "host1, host3 excluded by constraint zone==b (zone is unset)",
     )?;
-    pool.refusal("run -d --name=big -m 999g busybox true")?;
-    let said = pool.flotilla("explain big")?.ok()?;
-    contains(&said, "big fits nowhere")?;
-    contains(&said, "lack memory (need 999GiB")?;
-    let refusal = pool.flotilla("explain nosuch")?.refusal()?;
-    contains(&refusal, "no decision about nosuch is remembered")?;
-    let json = pool.ask("GET", "/flotilla/v1/decisions/web", b"")?.json()?;
+    pool.error_text("run -d --name=big -m 999g busybox true")?;
+    let output = pool.flotilla("explain big")?.ok()?;
+    contains(&output, "big fits nowhere")?;
+    contains(&output, "lack memory (need 999GiB")?;
+    let error_text = pool.flotilla("explain nosuch")?.error_text()?;
+    contains(&error_text, "no decision about nosuch is remembered")?;
+    let json = pool
+        .call("GET", "/flotilla/v1/decisions/web", b"")?
+        .json()?;
     ensure!(json["Node"] == "host2" && json["Fit"] == 1, "{json}");
 
     let before = pool.ok("ps -aq")?;
-    let said = pool
+    let output = pool
         .flotilla("plan --count 2 --memory 1m --constraint zone==b")?
         .ok()?;
-    contains(&said, "2 of 2 would fit: host2 2")?;
+    contains(&output, "2 of 2 would fit: host2 2")?;
     // Every container of the plan is placed at random.
-    let said = pool.flotilla("plan --count 40 --strategy random")?.ok()?;
+    let output = pool.flotilla("plan --count 40 --strategy random")?.ok()?;
     for node in ["40 of 40 would fit: host1", "host2", "host3"] {
-        contains(said.lines().next().unwrap_or_default(), node)?;
+        contains(output.lines().next().unwrap_or_default(), node)?;
     }
-    let said = pool.flotilla("plan --memory 999g")?.ok()?;
-    contains(&said, "0 of 1 would fit")?;
-    contains(&said, "lack memory")?;
+    let output = pool.flotilla("plan --memory 999g")?.ok()?;
+    contains(&output, "0 of 1 would fit")?;
+    contains(&output, "lack memory")?;
     let options = "--restart=always --label x=y -e constraint:node==host2";
     pool.ok(&format!("run -d --name=free {options} busybox sleep 600"))?;
-    let said = pool.flotilla("plan --lose host2")?.ok()?;
+    let output = pool.flotilla("plan --lose host2")?.ok()?;
     contains(
-        &said,
+        &output,
         "Without host2, 0 of its 2 containers could run elsewhere",
     )?;
     contains(
-        &said,
+        &output,
         "web: no node fits: host1, host3 excluded by constraint zone==b",
     )?;
     contains(
-        &said,
+        &output,
         "free: no node fits: host1, host3 excluded by constraint node==host2",
     )?;
     pool.ok("rm -f free")?;
     // Containers that are planned for the node are lost with it.
-    let said = pool
+    let output = pool
         .flotilla("plan --memory 1m --constraint zone==b --lose host2")?
         .ok()?;
-    contains(&said, "0 of its 2 containers could run elsewhere")?;
+    contains(&output, "0 of its 2 containers could run elsewhere")?;
     contains(
-        &said,
+        &output,
         "(planned): no node fits: host1, host3 excluded by constraint zone==b",
     )?;
-    pool.says("ps -aq", &before)?;
+    pool.assert_output("ps -aq", &before)?;
     lab.host(0)
         .docker(&["create", "--name=own", "busybox", "true"])?;
-    pool.comes_to_say("ps -a -f name=own --format {{.Names}}", "own", crate::SOON)?;
+    pool.wait_for_output(
+        "ps -a -f name=own --format {{.Names}}",
+        "own",
+        crate::WAIT_TIMEOUT,
+    )?;
     contains(
-        &pool.flotilla("explain own")?.refusal()?,
+        &pool.flotilla("explain own")?.error_text()?,
         "nothing was decided about own: it was made on node host1 itself",
     )
 }
@@ -316,9 +331,9 @@ fn planned(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let placed = |count: usize, create: serde_json::Value| {
         let body = serde_json::json!({ "Create": create, "Count": count }).to_string();
-        let answer = pool.ask("POST", "/flotilla/v1/plan", body.as_bytes())?;
-        ensure!(answer.status == 200, "{}", answer.text());
-        let plan = answer.json()?;
+        let response = pool.call("POST", "/flotilla/v1/plan", body.as_bytes())?;
+        ensure!(response.status == 200, "{}", response.text());
+        let plan = response.json()?;
         let placed = plan["Placed"].as_array().context("nothing is placed")?;
         let nodes: BTreeSet<String> = placed.iter().map(ToString::to_string).collect();
         ensure!(placed.len() == count, "{plan}");
@@ -345,16 +360,19 @@ fn planned(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The plan's result for a container of the lost node: `on NODE`, or the reason why it could not run.
-fn fate(said: &str, container: &str) -> Result<String> {
-    let lines = said.lines().map(str::trim_start);
+/// Returns the plan's result for a container of the lost node: `on NODE`, or the reason why it could not run.
+fn planned_outcome(output: &str, container: &str) -> Result<String> {
+    let lines = output.lines().map(str::trim_start);
     let found = lines.filter_map(|line| line.strip_prefix(container));
     let mut found = found.map(|rest| rest.trim_start_matches([':', ' ']));
-    let fate = found
+    let planned_outcome = found
         .next()
-        .with_context(|| format!("{container} is not in: {said}"))?;
-    ensure!(found.next().is_none(), "{container} is there twice: {said}");
-    Ok(fate.to_owned())
+        .with_context(|| format!("{container} is not in: {output}"))?;
+    ensure!(
+        found.next().is_none(),
+        "{container} is there twice: {output}"
+    );
+    Ok(planned_outcome.to_owned())
 }
 
 fn lost(lab: &Lab) -> Result<()> {
@@ -394,17 +412,21 @@ fn lost(lab: &Lab) -> Result<()> {
         pool.ok(&format!("run -d {options} busybox sleep 600"))?;
     }
     let image = || Ok(pool.run("image inspect labelled")?.code == 0);
-    integration::wait::until_true("the image is seen", crate::SOON, image)?;
+    integration::wait::until_true("the image is seen", crate::WAIT_TIMEOUT, image)?;
     let options = "--restart=always -e constraint:node==~host1";
     pool.ok(&format!(
         "run -d --name=wanted {options} labelled sleep 600"
     ))?;
     // Its image is copied to a second node before long.
-    integration::wait::until_true("the image to have a second copy", COPIED, || {
-        Ok(fate(&lose()?, "wanted")?.starts_with("on host"))
+    integration::wait::until_true("the image to have a second copy", COPY_TIMEOUT, || {
+        Ok(planned_outcome(&lose()?, "wanted")?.starts_with("on host"))
     })?;
-    pool.comes_to_say("ps -f name=own --format {{.Names}}", "own", crate::SOON)?;
-    let said = lose()?;
+    pool.wait_for_output(
+        "ps -f name=own --format {{.Names}}",
+        "own",
+        crate::WAIT_TIMEOUT,
+    )?;
+    let output = lose()?;
     for (container, expected) in [
         ("anon", "an anonymous volume is on that node only"),
         ("from", "an anonymous volume is on that node only"),
@@ -413,20 +435,35 @@ fn lost(lab: &Lab) -> Result<()> {
         ("own", "it was made on that node itself"),
         ("job", "it has no restart policy"),
     ] {
-        let fate = fate(&said, container)?;
-        ensure!(fate.starts_with(expected), "{container}: {fate}");
+        let planned_outcome = planned_outcome(&output, container)?;
+        ensure!(
+            planned_outcome.starts_with(expected),
+            "{container}: {planned_outcome}"
+        );
     }
     for container in ["web", "side", "peek", "near", "hint", "wanted"] {
-        let fate = fate(&said, container)?;
-        ensure!(fate.starts_with("on host"), "{container}: {fate}");
+        let planned_outcome = planned_outcome(&output, container)?;
+        ensure!(
+            planned_outcome.starts_with("on host"),
+            "{container}: {planned_outcome}"
+        );
     }
-    ensure!(fate(&said, "idle").is_err(), "what does not run is lost");
+    ensure!(
+        planned_outcome(&output, "idle").is_err(),
+        "what does not run is lost"
+    );
     for beside in ["side", "peek", "near"] {
-        ensure!(fate(&said, beside)? == fate(&said, "web")?, "{said}");
+        ensure!(
+            planned_outcome(&output, beside)? == planned_outcome(&output, "web")?,
+            "{output}"
+        );
     }
     pool.ok("stop -t 0 web")?;
-    let fate = fate(&lose()?, "side")?;
-    ensure!(fate == "it needs web, which does not run", "{fate}");
+    let planned_outcome = planned_outcome(&lose()?, "side")?;
+    ensure!(
+        planned_outcome == "it needs web, which does not run",
+        "{planned_outcome}"
+    );
     own.docker(&["rm", "-f", "own"])?;
     pool.ok("rm -f wanted")?;
     own.docker(&["rmi", "labelled"])?;
@@ -435,8 +472,8 @@ fn lost(lab: &Lab) -> Result<()> {
     let alone = Pool::of(&[lab.host(1).tcp()], &[])?;
     alone.ok("run -d --restart=always --name=web busybox sleep 600")?;
     let name = alone.node_of("web")?;
-    let said = alone.flotilla(&format!("plan --lose {name}"))?.ok()?;
-    contains(&said, "web: no node would be left")
+    let output = alone.flotilla(&format!("plan --lose {name}"))?.ok()?;
+    contains(&output, "web: no node would be left")
 }
 
 fn lost_unseen(lab: &Lab) -> Result<()> {
@@ -451,12 +488,12 @@ fn lost_unseen(lab: &Lab) -> Result<()> {
     pool.manager.stop()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(2)?;
-    let said = pool.flotilla("plan --lose host1")?.ok()?;
+    let output = pool.flotilla("plan --lose host1")?.ok()?;
     contains(
-        &said,
+        &output,
         "pinned: no node fits: host2, host3 excluded by constraint node==host1",
     )?;
-    contains(&said, "anon: an anonymous volume is on that node only")?;
+    contains(&output, "anon: an anonymous volume is on that node only")?;
     lab.host(0).power_on()?;
     pool.wait_until_ready(3)
 }
@@ -468,9 +505,13 @@ fn told_apart(lab: &Lab) -> Result<()> {
     contains(&pool.flotilla("explain web")?.ok()?, "web goes to host2")?;
     lab.host(0)
         .docker(&["create", "--name=web", "busybox", "true"])?;
-    pool.comes_to_say("ps -a -f name=web --format {{.Names}}", "web", crate::SOON)?;
+    pool.wait_for_output(
+        "ps -a -f name=web --format {{.Names}}",
+        "web",
+        crate::WAIT_TIMEOUT,
+    )?;
     contains(
-        &pool.flotilla("explain web")?.refusal()?,
+        &pool.flotilla("explain web")?.error_text()?,
         "nothing was decided about web: it was made on node host1 itself",
     )?;
     // Ports exposed on the host's network are only hints, so no container is refused for them.
@@ -478,13 +519,13 @@ fn told_apart(lab: &Lab) -> Result<()> {
         let options = "--network=host --expose=9071";
         pool.ok(&format!("run -d --name={name} {options} busybox sleep 600"))?;
     }
-    let said = pool.flotilla("explain h4")?.ok()?;
+    let output = pool.flotilla("explain h4")?.ok()?;
     contains(
-        &said,
+        &output,
         "it runs there all the same, for what is exposed is a hint",
     )?;
-    ensure!(!said.contains("has to wait"), "{said}");
-    let json = pool.ask("GET", "/flotilla/v1/decisions/h4", b"")?.json()?;
+    ensure!(!output.contains("has to wait"), "{output}");
+    let json = pool.call("GET", "/flotilla/v1/decisions/h4", b"")?.json()?;
     ensure!(
         json["ExposedTaken"].is_string() && json["PortsTaken"].is_null(),
         "{json}"
@@ -495,7 +536,7 @@ fn told_apart(lab: &Lab) -> Result<()> {
 fn reserved(lab: &Lab) -> Result<()> {
     let memory = {
         let pool = Pool::over(lab)?;
-        pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
+        pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
     };
     // On each node 200 MiB remain, and containers may reserve half as much again.
     let keep = (memory.unwrap_or_default() / 3)
@@ -513,11 +554,11 @@ fn reserved(lab: &Lab) -> Result<()> {
     for name in ["a1", "a2", "a3", "a4", "a5", "a6"] {
         pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
     }
-    pool.refuses(
+    pool.assert_error(
         "run -d busybox true",
         "lack memory (need 140MiB; 20MiB, 20MiB, 20MiB free of 300MiB)",
     )?;
-    pool.refuses(
+    pool.assert_error(
         "update -m 170m --memory-swap 400m a1",
         "lacks memory for container a1 to claim 170MiB (need 30MiB more, 20MiB free of 300MiB)",
     )?;
@@ -535,13 +576,13 @@ fn reserved(lab: &Lab) -> Result<()> {
     reserved("170")?;
     // The same for a change on the node itself, which the manager cannot refuse.
     let host = lab.host_named(&pool.node_of("b6")?)?;
-    for (amount, wanted) in [("40m", "180"), ("80m", "220")] {
+    for (amount, expected) in [("40m", "180"), ("80m", "220")] {
         host.docker(&["update", "--memory-reservation", amount, "b6"])?;
-        integration::wait::until_true("the update is counted", crate::SOON, || {
-            Ok(reserved(wanted).is_ok())
+        integration::wait::until_true("the update is counted", crate::WAIT_TIMEOUT, || {
+            Ok(reserved(expected).is_ok())
         })?;
     }
-    pool.refuses("run -d busybox true", "lack memory (need 140MiB; ")?;
+    pool.assert_error("run -d busybox true", "lack memory (need 140MiB; ")?;
     pool.ok("rm -f b6")?;
     pool.ok("run -d --name=a6 busybox sleep 600")?;
     // Unmanaged containers count too, also when a stopped container starts again.
@@ -559,33 +600,35 @@ fn reserved(lab: &Lab) -> Result<()> {
         "600",
     ])?;
     let started = || Ok(pool.run("start a1")?.code != 0);
-    integration::wait::until_true("the stranger is counted", crate::SOON, || {
+    integration::wait::until_true("the stranger is counted", crate::WAIT_TIMEOUT, || {
         pool.ok("stop -t 0 a1")?;
         started()
     })?;
-    pool.refuses(
+    pool.assert_error(
         "start a1",
         &format!("node {node} lacks memory (need 140MiB, 60MiB free of 300MiB)"),
     )?;
     host.docker(&["rm", "-f", "stranger"])?;
-    integration::wait::until_true("the stranger is gone", crate::SOON, || Ok(!started()?))
+    integration::wait::until_true("the stranger is gone", crate::WAIT_TIMEOUT, || {
+        Ok(!started()?)
+    })
 }
 
-/// A cluster with room for one container, and a client that creates the next one as soon as the last one has ended.
+/// A cluster with capacity for one container, and a client that creates the next one as soon as the last one has ended.
 fn beyond_the_machine(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--overcommit", "1"])?;
-    let memory = pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let machine = memory.unwrap_or_default() / 3;
     pool.ok(&format!(
         "run -d --name=it -m {} --memory-swap -1 busybox sleep 600",
         machine - (1 << 20)
     ))?;
     let larger = machine + (1 << 20);
-    pool.refuses(
+    pool.assert_error(
         &format!("run -d -m {larger} busybox true"),
         "no node fits: host1, host2, host3 lack memory",
     )?;
-    pool.refuses(
+    pool.assert_error(
         &format!("update -m {larger} --memory-swap -1 it"),
         "lacks memory for container it to claim ",
     )?;
@@ -593,12 +636,12 @@ fn beyond_the_machine(lab: &Lab) -> Result<()> {
     // The same when it acquires its resources again.
     pool.ok("stop -t 0 it")?;
     pool.ok(&format!("update -m {larger} --memory-swap -1 it"))?;
-    pool.refuses("start it", " lacks memory (need ")
+    pool.assert_error("start it", " lacks memory (need ")
 }
 
 fn one_by_one(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&[lab.host(0).tcp()], &[])?;
-    let memory = pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let more_than_half = memory.context("no memory")? / 100 * 60;
     for round in 0..harness::number("ENDS", ENDS)? {
         let (end, seconds) = if round % 2 == 0 {
@@ -609,12 +652,12 @@ fn one_by_one(lab: &Lab) -> Result<()> {
         let body = serde_json::json!({
             "Image": "busybox", "Cmd": ["sleep", seconds], "HostConfig": { "Memory": more_than_half },
         });
-        let made = pool.ask("POST", "/containers/create", body.to_string().as_bytes())?;
-        ensure!(made.status == 201, "round {round}: {}", made.text());
-        let id = made.json()?["Id"].as_str().context("no id")?.to_owned();
+        let created = pool.call("POST", "/containers/create", body.to_string().as_bytes())?;
+        ensure!(created.status == 201, "round {round}: {}", created.text());
+        let id = created.json()?["Id"].as_str().context("no id")?.to_owned();
         for change in ["start", end] {
-            let answer = pool.ask("POST", &format!("/containers/{id}/{change}"), b"")?;
-            ensure!(answer.status < 300, "round {round}: {}", answer.text());
+            let response = pool.call("POST", &format!("/containers/{id}/{change}"), b"")?;
+            ensure!(response.status < 300, "round {round}: {}", response.text());
         }
     }
     Ok(())
@@ -623,7 +666,7 @@ fn one_by_one(lab: &Lab) -> Result<()> {
 fn survivable(lab: &Lab) -> Result<()> {
     let memory = {
         let pool = Pool::over(lab)?;
-        pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
+        pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64()
     };
     // Each node has 200 MiB for containers. If one node may be lost, two nodes' worth can be used.
     let keep = (memory.unwrap_or_default() / 3)
@@ -637,26 +680,26 @@ fn survivable(lab: &Lab) -> Result<()> {
     };
     {
         let pool = begin("refuse")?;
-        let said = pool.flotilla("plan --count 6 --memory 100m")?.ok()?;
-        contains(&said, "4 of 6 would fit")?;
-        contains(&said, "The next one would not: with this container on host")?;
+        let text = pool.flotilla("plan --count 6 --memory 100m")?.ok()?;
+        contains(&text, "4 of 6 would fit")?;
+        contains(&text, "The next one would not: with this container on host")?;
         for name in ["a1", "a2", "a3", "a4"] {
             pool.ok(&format!(
                 "run -d --restart=always --name={name} -m 100m busybox sleep 600"
             ))?;
         }
-        let refusal = pool.refusal("run -d -m 100m busybox true")?;
+        let error_text = pool.error_text("run -d -m 100m busybox true")?;
         contains(
-            &refusal,
+            &error_text,
             "would find no room elsewhere if that node was lost (on host",
         )?;
-        contains(&refusal, "this container")?;
-        contains(&refusal, "survive-node-loss=refuse forbids that")?;
-        let said = pool.flotilla("plan --memory 100m")?.ok()?;
-        contains(&said, "0 of 1 would fit\nThe next one would not: ")?;
-        contains(&said, "survive-node-loss=refuse forbids that")?;
+        contains(&error_text, "this container")?;
+        contains(&error_text, "survive-node-loss=refuse forbids that")?;
+        let text = pool.flotilla("plan --memory 100m")?.ok()?;
+        contains(&text, "0 of 1 would fit\nThe next one would not: ")?;
+        contains(&text, "survive-node-loss=refuse forbids that")?;
         pool.ok("run -d --restart=always --name=b1 busybox sleep 600")?;
-        // Updates and starts are checked too. Here a container is alone on its node, which has room.
+        // Updates and starts are checked too. Here a container is alone on its node, which has capacity.
         let homes = ["a1", "a2", "a3", "a4"].into_iter();
         let homes = homes.map(|name| Ok((name, pool.node_of(name)?)));
         let homes: Vec<(&str, String)> = homes.collect::<Result<_>>()?;
@@ -666,21 +709,21 @@ fn survivable(lab: &Lab) -> Result<()> {
         });
         let (alone, home) = alone.context("no container is alone")?;
         let update = |amount: &str| format!("update -m {amount} --memory-swap {amount} {alone}");
-        let no_room = "would find no room elsewhere if that node was lost";
-        pool.refuses(&update("150m"), no_room)?;
+        let no_capacity = "would find no room elsewhere if that node was lost";
+        pool.assert_error(&update("150m"), no_capacity)?;
         pool.ok(&update("90m"))?;
         pool.ok(&update("100m"))?;
         pool.ok(&format!("stop -t 0 {alone}"))?;
         pool.ok(&format!(
             "run -d --name=a5 -m 100m -e constraint:node=={home} busybox sleep 600"
         ))?;
-        pool.refuses(&format!("start {alone}"), no_room)?;
+        pool.assert_error(&format!("start {alone}"), no_capacity)?;
         pool.ok("rm -f a5")?;
         pool.ok(&format!("start {alone}"))?;
-        let said = pool.flotilla("plan --lose host1")?.ok()?;
-        ensure!(!said.contains("could no longer run"), "{said}");
+        let text = pool.flotilla("plan --lose host1")?.ok()?;
+        ensure!(!text.contains("could no longer run"), "{text}");
         pool.ok("rm -f a1 a2 a3 a4 b1")?;
-        // On the empty node, the third container would leave no room for the second one. Next to the first one it
+        // On the empty node, the third container would leave no capacity for the second one. Next to the first one it
         // does.
         for (name, claim) in [("s1", 100), ("s2", 110), ("s3", 100)] {
             pool.ok(&format!(
@@ -688,7 +731,7 @@ fn survivable(lab: &Lab) -> Result<()> {
             ))?;
         }
         ensure!(pool.node_of("s3")? == pool.node_of("s1")?);
-        pool.refuses(
+        pool.assert_error(
             "run -d --name=s4 -m 100m busybox true",
             "would find no room elsewhere",
         )?;
@@ -704,20 +747,20 @@ fn survivable(lab: &Lab) -> Result<()> {
         }
         let gpu = "-l com.flotilla.resource.gpu=1 busybox sleep 600";
         pool.ok(&format!("run -d --name=g1 {gpu}"))?;
-        pool.refuses(
+        pool.assert_error(
             &format!("run -d {gpu}"),
             "would find no room elsewhere if that node was lost",
         )?;
         pool.ok("rm -f g1")?;
-        // A container with a volume on its node cannot move, so it needs no room elsewhere.
+        // A container with a volume on its node cannot move, so it needs no capacity elsewhere.
         for name in ["v1", "v2", "v3"] {
             pool.ok(&format!(
                 "run -d --name={name} -m 150m -v /data busybox sleep 600"
             ))?;
         }
         pool.ok("run -d --name=v4 -m 40m busybox sleep 600")?;
-        let said = pool.flotilla("plan --lose host1")?.ok()?;
-        contains(&said, "an anonymous volume is on that node only")?;
+        let text = pool.flotilla("plan --lose host1")?.ok()?;
+        contains(&text, "an anonymous volume is on that node only")?;
         pool.ok("rm -f v1 v2 v3 v4")?;
     }
     let pool = begin("warn")?;
@@ -728,8 +771,8 @@ fn survivable(lab: &Lab) -> Result<()> {
             "{output:?}"
         );
     }
-    let said = pool.flotilla("plan --memory 100m")?.ok()?;
-    contains(&said, "\nWith a warning: with this container on host")?;
+    let text = pool.flotilla("plan --memory 100m")?.ok()?;
+    contains(&text, "\nWith a warning: with this container on host")?;
     let output = pool.run("run -d --name=a5 -m 100m busybox sleep 600")?;
     ensure!(output.code == 0, "{output:?}");
     contains(
@@ -740,7 +783,7 @@ fn survivable(lab: &Lab) -> Result<()> {
 
 fn never_overbooked(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let memory = pool.ask("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
+    let memory = pool.call("GET", "/info", b"")?.json()?["MemTotal"].as_u64();
     let creates = usize::try_from(harness::number("CREATES", CREATES)?)?.next_multiple_of(CLIENTS);
     // Two thirds of them fit.
     let each = memory.unwrap_or_default() / u64::try_from(creates * 2 / 3)?;
@@ -749,12 +792,12 @@ fn never_overbooked(lab: &Lab) -> Result<()> {
     );
     let statuses = std::thread::scope(|scope| {
         let client = || {
-            let asked = (0..creates / CLIENTS)
-                .map(|_| pool.ask("POST", "/containers/create", body.as_bytes()));
-            let answers = asked.collect::<Result<Vec<_>>>()?;
-            Ok(answers
+            let requests = (0..creates / CLIENTS)
+                .map(|_| pool.call("POST", "/containers/create", body.as_bytes()));
+            let responses = requests.collect::<Result<Vec<_>>>()?;
+            Ok(responses
                 .iter()
-                .map(|answer| answer.status)
+                .map(|response| response.status)
                 .collect::<Vec<_>>())
         };
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(client)).collect();
@@ -764,26 +807,26 @@ fn never_overbooked(lab: &Lab) -> Result<()> {
         ended.collect::<Result<Vec<_>>>()
     })?
     .concat();
-    let made = statuses.iter().filter(|status| **status == 201).count();
+    let created = statuses.iter().filter(|status| **status == 201).count();
     let refused = statuses.iter().filter(|status| **status == 409).count();
-    ensure!(made + refused == creates && refused > 0, "{statuses:?}");
-    let nodes = pool.ask("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    ensure!(created + refused == creates && refused > 0, "{statuses:?}");
+    let nodes = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     let mut reserved = 0;
     for node in nodes.as_array().into_iter().flatten() {
-        let promised = node["Reserved"]["MemoryBytes"].as_u64().unwrap_or(u64::MAX);
+        let reservations = node["Reserved"]["MemoryBytes"].as_u64().unwrap_or(u64::MAX);
         let has = node["Description"]["Resources"]["MemoryBytes"]
             .as_u64()
             .unwrap_or_default();
-        ensure!(promised <= has, "overbooked: {node}");
+        ensure!(reservations <= has, "overbooked: {node}");
         ensure!(
-            has - promised < each,
+            has - reservations < each,
             "it could have taken one more: {node}"
         );
-        reserved += promised;
+        reserved += reservations;
     }
     ensure!(
-        reserved == each * u64::try_from(made)?,
-        "{made} were made, {reserved} is reserved"
+        reserved == each * u64::try_from(created)?,
+        "{created} were made, {reserved} is reserved"
     );
     Ok(())
 }

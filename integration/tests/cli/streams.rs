@@ -5,18 +5,18 @@ use integration::harness::{Case, case};
 use integration::lab::Lab;
 use integration::pool::Pool;
 
-use crate::{SOON, contains, noise};
+use crate::{WAIT_TIMEOUT, contains, noise};
 
-/// More than all buffers on the way can hold.
-const MUCH: usize = 20 << 20;
+/// Larger than all buffers along the path combined.
+const PAYLOAD_BYTES: usize = 20 << 20;
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("a_shell_on_a_terminal_works_and_ends", shell),
         case("a_terminals_size_is_kept_and_changes", resize),
-        case("much_input_comes_back_unchanged_from_run", through_run),
-        case("much_input_comes_back_unchanged_from_exec", through_exec),
-        case("input_that_ends_ends_the_command", input_ends),
+        case("large_input_round_trips_through_run", through_run),
+        case("large_input_round_trips_through_exec", through_exec),
+        case("stdin_eof_ends_the_command", input_ends),
         case("attach_gives_output_and_exit_code", attach),
         case("detach_keys_leave_the_container_running", detach),
         case("many_short_runs_lose_no_output", short_runs),
@@ -26,21 +26,27 @@ pub(crate) fn cases() -> Vec<Case> {
 fn shell(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let mut shell = pool.on_terminal("run -it --rm --name=it busybox sh")?;
-    shell.expect("/ # ", SOON)?;
+    shell.expect("/ # ", WAIT_TIMEOUT)?;
     shell.send("echo $((6*7))\n")?;
-    shell.expect("42", SOON)?;
+    shell.expect("42", WAIT_TIMEOUT)?;
     let mut inner = pool.on_terminal("exec -it it sh")?;
-    inner.expect("/ # ", SOON)?;
+    inner.expect("/ # ", WAIT_TIMEOUT)?;
     inner.send("exit 4\n")?;
-    ensure!(inner.finish(SOON)?.code == 4, "exec lost the exit code");
+    ensure!(
+        inner.finish(WAIT_TIMEOUT)?.code == 4,
+        "exec lost the exit code"
+    );
     // Ctrl-C goes to the command, not to the CLI.
     shell.send("sleep 600\n")?;
-    integration::wait::until_true("the sleep", SOON, || {
+    integration::wait::until_true("the sleep", WAIT_TIMEOUT, || {
         Ok(pool.ok("top it")?.contains("sleep 600"))
     })?;
     shell.send("\x03")?;
     shell.send("exit 3\n")?;
-    ensure!(shell.finish(SOON)?.code == 3, "run lost the exit code");
+    ensure!(
+        shell.finish(WAIT_TIMEOUT)?.code == 3,
+        "run lost the exit code"
+    );
     Ok(())
 }
 
@@ -49,19 +55,19 @@ fn resize(lab: &Lab) -> Result<()> {
     for line in ["run -it --rm --name=it busybox sh", "exec -it other sh"] {
         pool.ok("run -d --name=other busybox sleep 600")?;
         let mut shell = pool.on_terminal(line)?;
-        shell.expect("/ # ", SOON)?;
+        shell.expect("/ # ", WAIT_TIMEOUT)?;
         shell.send("stty size\n")?;
-        shell.expect("40 120", SOON)?;
+        shell.expect("40 120", WAIT_TIMEOUT)?;
         // The CLI sets the first size and only then begins to follow changes. A change in between is lost on a bare
         // engine too, so the window goes on changing.
-        integration::wait::until_true("the new size", SOON, || {
+        integration::wait::until_true("the new size", WAIT_TIMEOUT, || {
             shell.resize(30, 97)?;
             shell.resize(31, 97)?;
             shell.send("stty size\n")?;
             Ok(shell.screen().contains("31 97"))
         })?;
         shell.send("exit\n")?;
-        shell.finish(SOON)?;
+        shell.finish(WAIT_TIMEOUT)?;
         pool.ok("rm -f other")?;
     }
     Ok(())
@@ -79,7 +85,7 @@ fn through_exec(lab: &Lab) -> Result<()> {
 }
 
 fn same(pool: &Pool, line: &str) -> Result<()> {
-    let bytes = noise(MUCH);
+    let bytes = noise(PAYLOAD_BYTES);
     let output = pool.run_with(line, &bytes)?;
     ensure!(
         output.code == 0,
@@ -87,17 +93,17 @@ fn same(pool: &Pool, line: &str) -> Result<()> {
         output.code,
         output.stderr
     );
-    let came = output.stdout.as_bytes();
+    let received = output.stdout.as_bytes();
     ensure!(
-        came.len() == bytes.len(),
+        received.len() == bytes.len(),
         "{} of {} bytes came back",
-        came.len(),
+        received.len(),
         bytes.len()
     );
-    let first = came
+    let first = received
         .iter()
         .zip(&bytes)
-        .position(|(came, sent)| came != sent);
+        .position(|(received, sent)| received != sent);
     ensure!(first.is_none(), "byte {first:?} is another");
     Ok(())
 }
@@ -133,43 +139,46 @@ fn attach(lab: &Lab) -> Result<()> {
         ) == (3, "got hello\n", "bad\n"),
         "{attached:?}"
     );
-    pool.refuses("attach it", "cannot attach to a stopped container")?;
+    pool.assert_error("attach it", "cannot attach to a stopped container")?;
     pool.ok("create -i --name=ready busybox sh -c 'read line; echo got $line'")?;
     let started = pool.run_with("start -ai ready", b"more\n")?;
     ensure!(started.stdout == "got more\n", "{started:?}");
     // The CLI forwards a signal to the container.
     pool.ok("run -d --name=trap busybox sh -c 'trap \"exit 8\" INT; while :; do echo tick; sleep 0.1; done'")?;
     let mut watching = pool.on_terminal("attach --no-stdin trap")?;
-    watching.expect("tick", SOON)?;
+    watching.expect("tick", WAIT_TIMEOUT)?;
     watching.send("\x03")?;
-    ensure!(watching.finish(SOON)?.code == 8, "another exit code");
-    pool.says("wait trap", "8")
+    ensure!(
+        watching.finish(WAIT_TIMEOUT)?.code == 8,
+        "another exit code"
+    );
+    pool.assert_output("wait trap", "8")
 }
 
 fn detach(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let mut shell = pool.on_terminal("run -it --name=it busybox sh")?;
-    shell.expect("/ # ", SOON)?;
+    shell.expect("/ # ", WAIT_TIMEOUT)?;
     shell.send("\x10\x11")?;
-    shell.finish(SOON)?;
-    pool.says("ps --format '{{.Names}} {{.State}}'", "it running")?;
+    shell.finish(WAIT_TIMEOUT)?;
+    pool.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")?;
     let mut again = pool.on_terminal("attach --detach-keys=ctrl-x,y it")?;
     again.send("echo $((6*7))\n")?;
-    again.expect("42", SOON)?;
+    again.expect("42", WAIT_TIMEOUT)?;
     again.send("\x18y")?;
-    let said = again.finish(SOON)?.stdout;
-    contains(&said, "read escape sequence")?;
-    pool.says("ps --format '{{.Names}} {{.State}}'", "it running")
+    let output = again.finish(WAIT_TIMEOUT)?.stdout;
+    contains(&output, "read escape sequence")?;
+    pool.assert_output("ps --format '{{.Names}} {{.State}}'", "it running")
 }
 
 fn short_runs(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    for turn in 0..12 {
-        let line = format!("run --rm busybox sh -c 'echo {turn}; exit {turn}'");
+    for round in 0..12 {
+        let line = format!("run --rm busybox sh -c 'echo {round}; exit {round}'");
         let output = pool.run(&line)?;
         ensure!(
-            (output.code, output.stdout.trim()) == (turn, turn.to_string().as_str()),
-            "turn {turn}: {output:?}"
+            (output.code, output.stdout.trim()) == (round, round.to_string().as_str()),
+            "turn {round}: {output:?}"
         );
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Eight clients that create, start, rename and remove containers with few names, and record the answers.
+//! Eight clients that create, start, rename and remove containers with few names, and record the responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,20 +16,20 @@ pub(crate) const CLIENTS: u64 = 8;
 const NAMES: u64 = 6;
 /// The body of a create. The container may move after a loss, so the manager also keeps its specification.
 const CREATE: &str = r#"{"Image":"busybox","Cmd":["sleep","600"],"HostConfig":{"Memory":16777216,"RestartPolicy":{"Name":"always"}}}"#;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A global order for the begin and end of all operations.
+/// A global order for the start and end of all operations.
 #[derive(Debug, Default)]
 pub(crate) struct Order(AtomicU64);
 
 impl Order {
-    /// The next number.
+    /// Returns the next number.
     pub(crate) fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::SeqCst)
     }
 }
 
-/// The clients at work.
+/// The running clients.
 pub(crate) struct Load {
     clients: Vec<JoinHandle<Vec<Operation>>>,
     over: Arc<AtomicBool>,
@@ -43,7 +43,7 @@ impl Load {
             .map(|number| {
                 let client = Client {
                     endpoint: endpoint.to_owned(),
-                    dice: Dice::new(seed * CLIENTS + number),
+                    rng: Dice::new(seed * CLIENTS + number),
                     mine: Vec::new(),
                     done: Vec::new(),
                     order: Arc::clone(order),
@@ -68,7 +68,7 @@ impl Load {
 
 struct Client {
     endpoint: String,
-    dice: Dice,
+    rng: Dice,
     /// The containers that it created and has not removed.
     mine: Vec<String>,
     done: Vec<Operation>,
@@ -76,7 +76,7 @@ struct Client {
 }
 
 /// The next operation of a client.
-enum Wish {
+enum NextOperation {
     Create { name: String },
     Remove { id: String },
     Rename { id: String, name: String },
@@ -86,17 +86,17 @@ enum Wish {
 impl Client {
     fn work(mut self, over: &AtomicBool) -> Vec<Operation> {
         while !over.load(Ordering::Relaxed) {
-            let wish = self.choose();
+            let preference = self.choose();
             let begun = self.order.next();
-            let outcome = self.ask(&wish);
+            let outcome = self.call(&preference);
             let ended = self.order.next();
             // The manager is gone, so the client ends, as a CLI would.
             let is_over = outcome == Outcome::Unknown;
-            self.remember(&wish, &outcome);
+            self.remember(&preference, &outcome);
             self.done.push(Operation {
                 begun,
                 ended: if is_over { u64::MAX } else { ended },
-                action: action(wish),
+                action: action(preference),
                 outcome,
             });
             if is_over {
@@ -106,33 +106,35 @@ impl Client {
         self.done
     }
 
-    fn choose(&mut self) -> Wish {
-        let name = format!("fought-for-{}", self.dice.below(NAMES));
+    fn choose(&mut self) -> NextOperation {
+        let name = format!("fought-for-{}", self.rng.below(NAMES));
         let id = match self.mine.len() as u64 {
             0 => None,
             count => {
-                let index = usize::try_from(self.dice.below(count)).unwrap_or_default();
+                let index = usize::try_from(self.rng.below(count)).unwrap_or_default();
                 self.mine.get(index).cloned()
             }
         };
-        match (self.dice.below(10), id) {
-            (0..=1, Some(id)) => Wish::Rename { id, name },
-            (2, Some(id)) => Wish::Start { id },
-            (3..=5, Some(id)) => Wish::Remove { id },
-            _ => Wish::Create { name },
+        match (self.rng.below(10), id) {
+            (0..=1, Some(id)) => NextOperation::Rename { id, name },
+            (2, Some(id)) => NextOperation::Start { id },
+            (3..=5, Some(id)) => NextOperation::Remove { id },
+            _ => NextOperation::Create { name },
         }
     }
 
-    fn ask(&self, wish: &Wish) -> Outcome {
-        let (method, path, body) = match wish {
-            Wish::Create { name } => ("POST", format!("/containers/create?name={name}"), CREATE),
-            Wish::Remove { id } => ("DELETE", format!("/containers/{id}?force=1"), ""),
-            Wish::Rename { id, name } => {
+    fn call(&self, preference: &NextOperation) -> Outcome {
+        let (method, path, body) = match preference {
+            NextOperation::Create { name } => {
+                ("POST", format!("/containers/create?name={name}"), CREATE)
+            }
+            NextOperation::Remove { id } => ("DELETE", format!("/containers/{id}?force=1"), ""),
+            NextOperation::Rename { id, name } => {
                 ("POST", format!("/containers/{id}/rename?name={name}"), "")
             }
-            Wish::Start { id } => ("POST", format!("/containers/{id}/start"), ""),
+            NextOperation::Start { id } => ("POST", format!("/containers/{id}/start"), ""),
         };
-        let Ok(reply) = http::request(&self.endpoint, method, &path, body.as_bytes(), PATIENCE)
+        let Ok(reply) = http::request(&self.endpoint, method, &path, body.as_bytes(), TIMEOUT)
         else {
             return Outcome::Unknown;
         };
@@ -151,27 +153,31 @@ impl Client {
         }
     }
 
-    fn remember(&mut self, wish: &Wish, outcome: &Outcome) {
-        match (wish, outcome) {
-            (Wish::Create { .. }, Outcome::Done { made }) => self.mine.extend(made.clone()),
-            (Wish::Remove { id }, Outcome::Done { .. }) => self.mine.retain(|mine| mine != id),
+    fn remember(&mut self, preference: &NextOperation, outcome: &Outcome) {
+        match (preference, outcome) {
+            (NextOperation::Create { .. }, Outcome::Done { made }) => {
+                self.mine.extend(made.clone())
+            }
+            (NextOperation::Remove { id }, Outcome::Done { .. }) => {
+                self.mine.retain(|mine| mine != id)
+            }
             _ => {}
         }
     }
 }
 
-fn action(wish: Wish) -> Action {
-    match wish {
-        Wish::Create { name } => Action::Create {
+fn action(preference: NextOperation) -> Action {
+    match preference {
+        NextOperation::Create { name } => Action::Create {
             name: Some(name),
             auto_remove: false,
             with: With::default(),
         },
-        Wish::Remove { id } => Action::Remove { container: id },
-        Wish::Rename { id, name } => Action::Rename {
+        NextOperation::Remove { id } => Action::Remove { container: id },
+        NextOperation::Rename { id, name } => Action::Rename {
             container: id,
             new_name: name,
         },
-        Wish::Start { .. } => Action::Other,
+        NextOperation::Start { .. } => Action::Other,
     }
 }

@@ -1,5 +1,5 @@
-//! Kills the manager again and again under load, at chosen steps: nothing is lost or duplicated, no name is stuck,
-//! and every container is accounted for.
+//! Kills the manager repeatedly under load, at chosen steps: nothing is lost or duplicated, no name is stuck, and every
+//! container is accounted for.
 //!
 //! `KILLS` is the number of kills (default 26, twice at each step). `SEED` is the first seed.
 
@@ -32,9 +32,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use load::{Load, Order};
 
 const HOSTS: usize = 3;
-const SOON: Duration = Duration::from_secs(30);
-/// Time limit for a step. If it does not occur, the manager is killed anyway.
-const STEP_COMES: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a step. If it does not occur, the manager is killed anyway.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
     harness::main(Spec::hosts(HOSTS), cases())
@@ -56,16 +56,16 @@ type Step = Option<(&'static str, &'static str, Moment)>;
 const STEPS: [Step; 13] = [
     Some(("POST /containers/create", "", Moment::Arrived)),
     Some(("POST /containers/create", "", Moment::Passed)),
-    Some(("POST /containers/create", "", Moment::Answered)),
+    Some(("POST /containers/create", "", Moment::Responded)),
     Some(("POST /containers/create", "", Moment::Returned)),
     Some(("POST /containers/", "/rename", Moment::Arrived)),
     Some(("POST /containers/", "/rename", Moment::Passed)),
-    Some(("POST /containers/", "/rename", Moment::Answered)),
+    Some(("POST /containers/", "/rename", Moment::Responded)),
     Some(("DELETE /containers/", "", Moment::Arrived)),
-    Some(("DELETE /containers/", "", Moment::Answered)),
+    Some(("DELETE /containers/", "", Moment::Responded)),
     Some(("DELETE /containers/", "", Moment::Returned)),
     Some(("POST /containers/", "/start", Moment::Arrived)),
-    Some(("POST /containers/", "/start", Moment::Answered)),
+    Some(("POST /containers/", "/start", Moment::Responded)),
     None,
 ];
 
@@ -75,17 +75,17 @@ struct Trap {
     step: Step,
     /// Number of times that the step may pass first.
     skip: u64,
-    /// The manager's process id while the trap is set.
+    /// The manager's process ID while the trap is set.
     pid: Option<u32>,
 }
 
 impl Trap {
     /// Returns true if the request continues.
     fn passes(&mut self, moment: Moment, request: &str) -> bool {
-        let is_meant = self.step.is_some_and(|(begin, end, at)| {
+        let is_target = self.step.is_some_and(|(begin, end, at)| {
             at == moment && request.starts_with(begin) && request.ends_with(end)
         });
-        if !is_meant {
+        if !is_target {
             return true;
         }
         if self.skip > 0 {
@@ -100,7 +100,7 @@ impl Trap {
     }
 }
 
-/// Kills the manager. It is our child and was not waited for yet, so its process id cannot be reused.
+/// Kills the manager. It is our child and was not waited for yet, so its process ID cannot be reused.
 fn kill(pid: u32) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         // It may be dead already, which is fine.
@@ -127,26 +127,26 @@ fn killed(lab: &Lab) -> Result<()> {
     let mut done = Vec::new();
     let mut sprung = 0;
     for (seed, step) in (first..first + kills).zip(STEPS.into_iter().cycle()) {
-        let mut dice = Dice::new(seed);
+        let mut rng = Dice::new(seed);
         let load = Load::begin(&pool.manager.unix(), seed, &order);
         let pid = pool.manager.pid().context("the manager does not run")?;
-        sprung += u64::from(kill_at(&trap, step, pid, &mut dice));
+        sprung += u64::from(kill_at(&trap, step, pid, &mut rng));
         done.extend(load.end()?);
         pool.manager.kill()?;
         pool.manager.start_again()?;
         pool.wait_until_ready(HOSTS)?;
-        add_up(&mut pool, lab, &done)
+        wait_until_consistent(&mut pool, lab, &done)
             .with_context(|| format!("killed at {step:?}; again with SEED={seed} KILLS=1"))?;
         done.extend(clear(&pool, &order)?);
     }
-    add_up(&mut pool, lab, &done)?;
-    let came = |is: fn(&Outcome) -> bool| done.iter().filter(|done| is(&done.outcome)).count();
+    wait_until_consistent(&mut pool, lab, &done)?;
+    let count = |is: fn(&Outcome) -> bool| done.iter().filter(|done| is(&done.outcome)).count();
     println!(
         "{kills} kills, {sprung} of them at their very step; of {} requests {} were done, {} refused, and {} never answered",
         done.len(),
-        came(|outcome| matches!(outcome, Outcome::Done { .. })),
-        came(|outcome| matches!(outcome, Outcome::Refused { .. })),
-        came(|outcome| *outcome == Outcome::Unknown),
+        count(|outcome| matches!(outcome, Outcome::Done { .. })),
+        count(|outcome| matches!(outcome, Outcome::Refused { .. })),
+        count(|outcome| *outcome == Outcome::Unknown),
     );
     ensure!(
         sprung * 2 >= kills,
@@ -156,17 +156,17 @@ fn killed(lab: &Lab) -> Result<()> {
 }
 
 /// Kills the manager at the step, or anywhere if the step does not occur. Returns true if it occurred.
-fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, dice: &mut Dice) -> bool {
+fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, rng: &mut Dice) -> bool {
     *lock(trap) = Trap {
         step,
-        skip: dice.below(6),
+        skip: rng.below(6),
         pid: Some(pid),
     };
-    let patience = match step {
-        Some(_) => STEP_COMES,
-        None => Duration::from_millis(dice.below(1500)),
+    let timeout = match step {
+        Some(_) => STEP_TIMEOUT,
+        None => Duration::from_millis(rng.below(1500)),
     };
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     while lock(trap).pid.is_some() && Instant::now() < deadline {
         thread::sleep(Duration::from_micros(200));
     }
@@ -177,17 +177,17 @@ fn kill_at(trap: &Mutex<Trap>, step: Step, pid: u32, dice: &mut Dice) -> bool {
     left.is_none() || step.is_none()
 }
 
-/// Waits until the clients' answers, the reservations and the engines agree. This may take a while, because engines
+/// Waits until the clients' responses, the reservations and the engines agree. This may take a while, because engines
 /// finish the requests of a dead manager.
-fn add_up(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Result<()> {
-    let deadline = Instant::now() + SOON;
+fn wait_until_consistent(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Result<()> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         pool.manager.stop()?;
-        let promised = promised(&pool.manager.data())?;
+        let reservations = reservations(&pool.manager.data())?;
         let there = there(lab)?;
         pool.manager.start_again()?;
         pool.wait_until_ready(HOSTS)?;
-        let wrong = check(done, &promised, &there);
+        let wrong = check(done, &reservations, &there);
         if wrong.is_empty() {
             return Ok(());
         }
@@ -205,7 +205,7 @@ fn add_up(pool: &mut Pool, lab: &Lab, done: &[Operation]) -> Result<()> {
 }
 
 /// Reads the reservations from the log of a stopped manager, and audits the log.
-fn promised(data: &std::path::Path) -> Result<Vec<Placed>> {
+fn reservations(data: &std::path::Path) -> Result<Vec<Placed>> {
     let data = Data::open(data)?;
     let cluster = data.store.view();
     let broken: Vec<_> = audit(&cluster).iter().map(ToString::to_string).collect();
@@ -219,7 +219,7 @@ fn promised(data: &std::path::Path) -> Result<Vec<Placed>> {
             .node(id)
             .map_or_else(String::new, |node| node.name.to_string())
     };
-    let promised = cluster
+    let reservations = cluster
         .placements()
         .map(|placement| Placed {
             request: placement.request.to_string(),
@@ -234,23 +234,23 @@ fn promised(data: &std::path::Path) -> Result<Vec<Placed>> {
         .enable_time()
         .build()?;
     runtime.block_on(data.store.shutdown());
-    Ok(promised)
+    Ok(reservations)
 }
 
-/// The contents of all engines.
+/// Returns the contents of all engines.
 fn there(lab: &Lab) -> Result<Vec<Contents>> {
     lab.hosts().iter().map(contents::of).collect()
 }
 
 /// Removes all containers through the manager, which shows that none of their names is stuck.
 fn clear(pool: &Pool, order: &Order) -> Result<Vec<Operation>> {
-    let list = http::get(&pool.manager.unix(), "/containers/json?all=1", SOON)?.json()?;
+    let list = http::get(&pool.manager.unix(), "/containers/json?all=1", WAIT_TIMEOUT)?.json()?;
     let mut done = Vec::new();
     for item in list.as_array().context("no list of containers")? {
         let id = item["Id"].as_str().context("no id")?.to_owned();
         let path = format!("/containers/{id}?force=1");
         let begun = order.next();
-        let reply = http::request(&pool.manager.unix(), "DELETE", &path, b"", SOON)?;
+        let reply = http::request(&pool.manager.unix(), "DELETE", &path, b"", WAIT_TIMEOUT)?;
         ensure!(
             reply.status == 204,
             "{id} cannot be removed: {}",
@@ -266,7 +266,8 @@ fn clear(pool: &Pool, order: &Order) -> Result<Vec<Operation>> {
     Ok(done)
 }
 
-/// Of many creates with one name, a single one succeeds. The others are told who has the name, in the engine's words.
+/// Exactly one of many creates with the same name succeeds. The others get the engine's conflict message, which names
+/// the owner.
 fn one_name(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let endpoint = pool.manager.unix();
@@ -275,7 +276,13 @@ fn one_name(lab: &Lab) -> Result<()> {
             let endpoint = endpoint.clone();
             thread::spawn(move || {
                 let body = br#"{"Image":"busybox"}"#;
-                http::request(&endpoint, "POST", "/containers/create?name=one", body, SOON)
+                http::request(
+                    &endpoint,
+                    "POST",
+                    "/containers/create?name=one",
+                    body,
+                    WAIT_TIMEOUT,
+                )
             })
         })
         .collect();
@@ -306,7 +313,7 @@ fn one_name(lab: &Lab) -> Result<()> {
         refusals.iter().all(|text| *text == expected),
         "{refusals:?}"
     );
-    wait::until_true("the winner to be listed", SOON, || {
+    wait::until_true("the winner to be listed", WAIT_TIMEOUT, || {
         Ok(pool
             .run("ps -aq --no-trunc --filter name=one")?
             .ok()?
@@ -315,12 +322,12 @@ fn one_name(lab: &Lab) -> Result<()> {
     })
 }
 
-/// On a full disk, no container is accepted that cannot be recorded. Earlier ones are kept, and everything works
-/// again once there is room.
+/// On a full disk, creates that cannot be recorded are rejected. Existing containers are kept, and the manager recovers
+/// once space is freed.
 fn full_disk(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let disk = SmallDisk::at(folder.path())?;
-    let mut manager = Flotilla::start_on(folder.path(), &lab.endpoints())?;
+    let dir = tempfile::tempdir()?;
+    let disk = SmallDisk::at(dir.path())?;
+    let mut manager = Flotilla::start_on(dir.path(), &lab.endpoints())?;
     let create = |manager: &Flotilla, name: &str| {
         let path = format!("/containers/create?name={name}");
         http::request(
@@ -328,42 +335,51 @@ fn full_disk(lab: &Lab) -> Result<()> {
             "POST",
             &path,
             br#"{"Image":"busybox"}"#,
-            SOON,
+            WAIT_TIMEOUT,
         )
     };
     let kept = create(&manager, "kept")?;
     ensure!(kept.status == 201, "{}", kept.text());
     disk.fill()?;
-    let mut made = vec!["kept".to_owned()];
-    let refusal = loop {
-        // The log file has some free room before it must grow.
-        let name = format!("more-{}", made.len());
+    let mut created = vec!["kept".to_owned()];
+    let error_text = loop {
+        // The log file has some free space before it must grow.
+        let name = format!("more-{}", created.len());
         let reply = create(&manager, &name)?;
         match reply.status {
-            201 => made.push(name),
+            201 => created.push(name),
             _ => break reply,
         }
-        ensure!(made.len() < 20_000, "the disk is never full");
+        ensure!(created.len() < 20_000, "the disk is never full");
     };
     ensure!(
-        refusal.status == 503 && refusal.text().contains("the disk of this manager is full"),
+        error_text.status == 503
+            && error_text
+                .text()
+                .contains("the disk of this manager is full"),
         "{} {}",
-        refusal.status,
-        refusal.text()
+        error_text.status,
+        error_text.text()
     );
-    let list = http::get(&manager.unix(), "/containers/json?all=1", SOON)?;
+    let list = http::get(&manager.unix(), "/containers/json?all=1", WAIT_TIMEOUT)?;
     let listed = list.json()?.as_array().map_or(0, Vec::len);
-    ensure!(listed == made.len(), "{listed} listed, {} made", made.len());
-    disk.make_room()?;
-    wait::until_true("room to be found", SOON, || {
+    ensure!(
+        listed == created.len(),
+        "{listed} listed, {} made",
+        created.len()
+    );
+    disk.free_space()?;
+    wait::until_true("room to be found", WAIT_TIMEOUT, || {
         let reply = create(&manager, "after")?;
         Ok(reply.status == 201 || reply.text().contains("already in use"))
     })?;
     manager.kill()?;
-    let promised = promised(folder.path())?;
-    for name in made.iter().map(String::as_str).chain(["after"]) {
+    let reservations = reservations(dir.path())?;
+    for name in created.iter().map(String::as_str).chain(["after"]) {
         ensure!(
-            promised.iter().any(|promise| promise.name == name),
+            reservations
+                .iter()
+                .any(|reservation| reservation.name == name),
             "{name} is lost"
         );
     }
@@ -371,7 +387,7 @@ fn full_disk(lab: &Lab) -> Result<()> {
     manager.stop()
 }
 
-/// The manager refuses to start on a truncated or altered log, and says what to do. It starts again when the log is
+/// The manager refuses to start on a truncated or altered log, and explains what to do. It starts again when the log is
 /// restored, or moved away as the message says.
 fn damaged_log(lab: &Lab) -> Result<()> {
     let mut pool = Pool::over(lab)?;
@@ -390,22 +406,22 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     for at in copies {
         flipped[at + 1] ^= 1;
     }
-    let mut recipe = String::new();
+    let mut advice = String::new();
     for damaged in [&whole[..whole.len() / 2], &flipped] {
         std::fs::write(&log, damaged)?;
-        let said = match pool.manager.start_again() {
+        let output = match pool.manager.start_again() {
             Ok(()) => bail!("the manager started on a damaged log"),
             Err(error) => format!("{error:#}"),
         };
         ensure!(
-            said.contains("is damaged") && said.contains("restore"),
-            "{said}"
+            output.contains("is damaged") && output.contains("restore"),
+            "{output}"
         );
         ensure!(
             std::fs::read(&log)? == damaged,
             "the damaged log was changed"
         );
-        recipe = said;
+        advice = output;
     }
     std::fs::write(&log, &whole)?;
     pool.manager.start_again()?;
@@ -414,15 +430,15 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     ensure!(listed.trim() == "kept", "{listed}");
     // Continue without a backup.
     pool.manager.stop()?;
-    let command = recipe.split('`').find(|words| words.starts_with("mv "));
+    let command = advice.split('`').find(|words| words.starts_with("mv "));
     let done = std::process::Command::new("sh")
         .args(["-c", command.context("no command is given")?])
         .status()?;
-    ensure!(done.success() && !log.exists(), "{recipe}");
+    ensure!(done.success() && !log.exists(), "{advice}");
     pool.manager.start_again()?;
     pool.wait_until_ready(HOSTS)?;
     let node = pool.node_of("kept")?;
-    let refused = pool.flotilla(&format!("node rm {node}"))?.refusal()?;
+    let refused = pool.flotilla(&format!("node rm {node}"))?.error_text()?;
     ensure!(
         refused.contains("has 1 container of the cluster"),
         "{refused}"

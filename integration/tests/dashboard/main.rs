@@ -1,7 +1,7 @@
-//! The dashboard in headless Chromium, over real engines.
+//! Tests the dashboard in headless Chromium, on real engines.
 //!
-//! The flows are JavaScript, beside this file. They ask for what only the lab can do by lines on their standard output.
-//! `UPDATE=1` makes the picture of the README.
+//! The flows are JavaScript files in this directory. They request lab actions by printing lines to standard output.
+//! `UPDATE=1` regenerates the README's screenshot.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -17,12 +17,13 @@ use serde_json::json;
 
 fn main() -> ExitCode {
     let host = || HostSpec::default().memory_mib(2048);
-    // Each lab has a network of its own then. Chromium drops its requests whenever another test adds an interface to its network.
+    // This gives each lab its own network namespace. Chromium aborts requests whenever another test adds an interface
+    // to its namespace.
     harness::side_by_side(
         2,
         Spec::hosts(0).and(host()).and(host()).and(host()),
         vec![
-            case("links_let_in_and_nothing_else_does", links),
+            case("only_login_links_grant_access", links),
             case("a_proxy_is_known_by_its_certificate", proxy),
             case("flows_with_scripts", |lab| {
                 run(lab, &[], "flows.mjs", &["scripts"])
@@ -41,8 +42,8 @@ fn links(lab: &Lab) -> Result<()> {
 }
 
 fn proxy(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (files, authority) = (folder.path(), lab.authority());
+    let dir = tempfile::tempdir()?;
+    let (files, authority) = (dir.path(), lab.authority());
     authority.write_server(&files.join("manager"), &["127.0.0.1"])?;
     authority.write_client(&files.join("proxy"))?;
     authority.write_client(&files.join("other"))?;
@@ -88,12 +89,12 @@ fn run(lab: &Lab, settings: &[&str], program: &str, arguments: &[&str]) -> Resul
     served
 }
 
-/// Does what the program asks for, until it ends. It has a time limit of its own.
+/// Executes the program's lab requests until it exits. The program enforces its own timeout.
 fn serve(node: &mut Child, lab: &Lab, pool: &mut Pool) -> Result<()> {
-    let mut answers = node.stdin.take().context("no input")?;
+    let mut responses = node.stdin.take().context("no input")?;
     for line in BufReader::new(node.stdout.take().context("no output")?).lines() {
         let outcome = perform(&line?, lab, pool).map_err(|error| format!("{error:#}"));
-        writeln!(answers, "{}", json!(outcome))?;
+        writeln!(responses, "{}", json!(outcome))?;
     }
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use anyhow::{Context, Result, ensure};
 use integration::lab::Lab;
-use integration::wire::{self, Answer, Wire};
+use integration::wire::{self, RawResponse, Wire};
 
-use crate::compare::{Asked, Verdict};
+use crate::compare::{TestRequest, Verdict};
 use crate::first_host;
 use crate::reads::encode;
 
@@ -13,7 +13,7 @@ use crate::reads::encode;
 const AT_THE_ENGINE: &str = "pair-a";
 const THROUGH_THE_POOL: &str = "pair-b";
 
-/// The state of the container `{c}` (its id: `{id}`), and the request.
+/// The state of the container `{c}` (its ID: `{id}`), and the request.
 const CHANGES: &[(&str, &str)] = &[
     // Start.
     ("created", "POST /containers/{c}/start"),
@@ -546,7 +546,7 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         .docker(&["create", "--name=other", "busybox", "true"])?;
     let mut verdict = Verdict::default();
     for (state, line) in CHANGES {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for (name, endpoint) in [
             (AT_THE_ENGINE, engine.clone()),
             (THROUGH_THE_POOL, pool.manager.tcp()),
@@ -554,32 +554,32 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
             let side = prepare(name, endpoint, &engine, state)
                 .with_context(|| format!("{state}: {line}"))?;
             let line = line.replace("{c}", side.name).replace("{id}", &side.id);
-            let asked = Asked::parse(&line, None);
-            let kind = if asked.body.is_empty() {
+            let test_request = TestRequest::parse(&line, None);
+            let kind = if test_request.body.is_empty() {
                 &[][..]
             } else {
                 &[(
                     "Content-Type",
-                    if asked.path.contains("/archive") {
+                    if test_request.path.contains("/archive") {
                         "application/x-tar"
                     } else {
                         "application/json"
                     },
                 )][..]
             };
-            let target = encode(&asked.target());
-            let answer = wire::ask_with(
+            let target = encode(&test_request.target());
+            let response = wire::call_with(
                 &side.endpoint,
-                &asked.method,
+                &test_request.method,
                 &target,
                 kind,
-                asked.body.as_bytes(),
+                test_request.body.as_bytes(),
             )?;
-            answers.push(in_common_words(answer, &side));
+            responses.push(normalize_names(response, &side));
             clean(&engine, name)?;
         }
-        let asked = Asked::parse(line, None);
-        verdict.judge(&asked, &answers[1], &answers[..1]);
+        let test_request = TestRequest::parse(line, None);
+        verdict.judge(&test_request, &responses[1], &responses[..1]);
     }
     verdict.finish(&[])
 }
@@ -606,32 +606,35 @@ fn prepare<'a>(name: &'a str, endpoint: String, engine: &str, state: &str) -> Re
     };
     let body =
         format!(r#"{{"Image":"busybox","StopTimeout":0,"Labels":{{"pair":"{name}"}},{rest}}}"#);
-    let made = wire::ask(
+    let created = wire::call(
         &endpoint,
         "POST",
         &format!("/containers/create?name={name}"),
         body.as_bytes(),
     )?;
-    let id = made.json()?["Id"].as_str().unwrap_or_default().to_owned();
-    ensure!(made.status == 201, "{made:?}");
+    let id = created.json()?["Id"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
+    ensure!(created.status == 201, "{created:?}");
     let steps: &[&str] = match state {
         "created" | "bad command" | "bad network" => &[],
         "paused" => &["start", "pause"],
         _ => &["start"],
     };
     for step in steps {
-        let done = wire::ask(engine, "POST", &format!("/containers/{id}/{step}"), b"")?;
+        let done = wire::call(engine, "POST", &format!("/containers/{id}/{step}"), b"")?;
         ensure!(done.status == 204, "{step}: {done:?}");
     }
     if state == "exited" {
-        wire::ask(engine, "POST", &format!("/containers/{id}/wait"), b"")?;
+        wire::call(engine, "POST", &format!("/containers/{id}/wait"), b"")?;
     }
     Ok(Side { name, endpoint, id })
 }
 
 /// Removes everything whose name begins with `name`.
 fn clean(engine: &str, name: &str) -> Result<()> {
-    for container in wire::ask(engine, "GET", "/containers/json?all=1", b"")?
+    for container in wire::call(engine, "GET", "/containers/json?all=1", b"")?
         .json()?
         .as_array()
         .into_iter()
@@ -639,7 +642,7 @@ fn clean(engine: &str, name: &str) -> Result<()> {
     {
         let (id, names) = (&container["Id"], container["Names"].to_string());
         if !names.contains("\"/other\"") {
-            wire::ask(
+            wire::call(
                 engine,
                 "DELETE",
                 &format!(
@@ -652,14 +655,14 @@ fn clean(engine: &str, name: &str) -> Result<()> {
     }
     for kind in ["networks", "volumes"] {
         for suffix in ["-net", "-data"] {
-            wire::ask(engine, "DELETE", &format!("/{kind}/{name}{suffix}"), b"")?;
+            wire::call(engine, "DELETE", &format!("/{kind}/{name}{suffix}"), b"")?;
         }
     }
-    wire::ask(engine, "DELETE", &format!("/images/{name}:1"), b"").map(drop)
+    wire::call(engine, "DELETE", &format!("/images/{name}:1"), b"").map(drop)
 }
 
-/// Replaces the container's name and id with common words. Ids of related objects are removed.
-fn in_common_words(mut answer: Answer, side: &Side<'_>) -> Answer {
+/// Replaces the container's name and ID with placeholders, and removes the IDs of related objects.
+fn normalize_names(mut response: RawResponse, side: &Side<'_>) -> RawResponse {
     let common = |text: &str| {
         let mut text = text.replace(side.name, "it");
         if !side.id.is_empty() {
@@ -669,16 +672,16 @@ fn in_common_words(mut answer: Answer, side: &Side<'_>) -> Answer {
         }
         without_ids(&text)
     };
-    for (_, value) in &mut answer.headers {
+    for (_, value) in &mut response.headers {
         *value = common(value);
     }
-    if let Ok(text) = std::str::from_utf8(&answer.body) {
-        answer.body = common(text).into_bytes();
+    if let Ok(text) = std::str::from_utf8(&response.body) {
+        response.body = common(text).into_bytes();
     }
-    answer
+    response
 }
 
-/// Replaces every run of 64 hexadecimal digits with one word. Does the same with a container's short id, because an
+/// Replaces every run of 64 hexadecimal digits with one word. Does the same with a container's short ID, because an
 /// engine names any one of several that use an image.
 fn without_ids(text: &str) -> String {
     let mut out = String::new();
@@ -756,7 +759,7 @@ pub(crate) fn streams_agree(lab: &Lab) -> Result<()> {
     let upgrade = [("Connection", "Upgrade"), ("Upgrade", "tcp")];
     for (state, line) in STREAMS {
         for headers in [&upgrade[..], &[]] {
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for (name, endpoint) in [
                 (AT_THE_ENGINE, engine.clone()),
                 (THROUGH_THE_POOL, pool.manager.tcp()),
@@ -769,19 +772,21 @@ pub(crate) fn streams_agree(lab: &Lab) -> Result<()> {
                 let side = prepare(name, endpoint, &engine, container)?;
                 let exec = exec(&side, &engine, state)?;
                 let line = line.replace("{c}", side.name).replace("{exec}", &exec);
-                let asked = Asked::parse(&line, None);
-                let answer = exchange(&side, state, &asked, headers)
-                    .with_context(|| format!("{} {} {headers:?}", side.endpoint, asked.path))?;
-                answers.push(in_common_words(answer, &side));
+                let test_request = TestRequest::parse(&line, None);
+                let response =
+                    exchange(&side, state, &test_request, headers).with_context(|| {
+                        format!("{} {} {headers:?}", side.endpoint, test_request.path)
+                    })?;
+                responses.push(normalize_names(response, &side));
                 clean(&engine, name)?;
             }
-            let mut asked = Asked::parse(line, None);
-            asked.body += if headers.is_empty() {
+            let mut test_request = TestRequest::parse(line, None);
+            test_request.body += if headers.is_empty() {
                 " (raw)"
             } else {
                 " (upgrade)"
             };
-            verdict.judge(&asked, &answers[1], &answers[..1]);
+            verdict.judge(&test_request, &responses[1], &responses[..1]);
         }
     }
     verdict.finish(&["a raw stream's error has the id"])
@@ -800,30 +805,33 @@ fn exec(side: &Side<'_>, engine: &str, state: &str) -> Result<String> {
         _ => return Ok(String::new()),
     };
     let path = format!("/containers/{}/exec", side.id);
-    let made = wire::ask(&side.endpoint, "POST", &path, body.as_bytes())?;
-    let id = made.json()?["Id"].as_str().unwrap_or_default().to_owned();
+    let created = wire::call(&side.endpoint, "POST", &path, body.as_bytes())?;
+    let id = created.json()?["Id"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     if state == "exec done" {
-        wire::ask(
+        wire::call(
             engine,
             "POST",
             &format!("/exec/{id}/start"),
             br#"{"Detach":true}"#,
         )?;
-        integration::wait::until_true("the end of the exec", wire::PATIENCE, || {
+        integration::wait::until_true("the end of the exec", wire::TIMEOUT, || {
             Ok(
-                wire::ask(engine, "GET", &format!("/exec/{id}/json"), b"")?.json()?["Running"]
+                wire::call(engine, "GET", &format!("/exec/{id}/json"), b"")?.json()?["Running"]
                     == false,
             )
         })?;
     }
     if state == "exec gone" {
-        wire::ask(
+        wire::call(
             engine,
             "POST",
             &format!("/containers/{}/kill", side.id),
             b"",
         )?;
-        wire::ask(
+        wire::call(
             engine,
             "POST",
             &format!("/containers/{}/wait", side.id),
@@ -837,16 +845,16 @@ fn exec(side: &Side<'_>, engine: &str, state: &str) -> Result<String> {
 fn exchange(
     side: &Side<'_>,
     state: &str,
-    asked: &Asked,
+    test_request: &TestRequest,
     headers: &[(&str, &str)],
-) -> Result<Answer> {
+) -> Result<RawResponse> {
     let mut wire = Wire::open(&side.endpoint)?;
     let headers = [headers, &[("Content-Type", "application/json")]].concat();
     wire.request(
-        &asked.method,
-        &encode(&asked.target()),
+        &test_request.method,
+        &encode(&test_request.target()),
         &headers,
-        asked.body.as_bytes(),
+        test_request.body.as_bytes(),
     )?;
     let mut head = wire.head()?;
     let is_stream =

@@ -1,16 +1,16 @@
-//! Compares two answers.
+//! Compares two responses.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use integration::wire::{Answer, frames};
+use integration::wire::{RawResponse, frames};
 use serde_json::value::RawValue;
 
-use crate::allowed::{self, Allowance};
+use crate::allowances::{self, Allowance};
 
 /// A request, for the report of differences and for the allowances.
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct TestRequest {
     pub(crate) method: String,
     /// The path without the version, with the query.
     pub(crate) path: String,
@@ -18,7 +18,7 @@ pub(crate) struct Asked {
     pub(crate) body: String,
 }
 
-impl Asked {
+impl TestRequest {
     /// Reads `METHOD path body`.
     pub(crate) fn parse(line: &str, version: Option<(u32, u32)>) -> Self {
         let mut words = line.splitn(3, ' ');
@@ -48,13 +48,18 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    /// Compares our answer with those of the engine before and after. It may agree with either.
-    pub(crate) fn judge(&mut self, asked: &Asked, ours: &Answer, theirs: &[Answer]) {
+    /// Compares our response with those of the engine before and after. It may agree with either.
+    pub(crate) fn judge(
+        &mut self,
+        test_request: &TestRequest,
+        actual: &RawResponse,
+        reference: &[RawResponse],
+    ) {
         self.compared += 1;
         let mut first = None;
-        for theirs in theirs {
-            let (mut one, mut other) = (ours.clone(), theirs.clone());
-            let needed = level(asked, &mut one, &mut other);
+        for reference in reference {
+            let (mut one, mut other) = (actual.clone(), reference.clone());
+            let needed = level(test_request, &mut one, &mut other);
             match difference(&one, &other) {
                 None => {
                     for name in needed {
@@ -68,9 +73,9 @@ impl Verdict {
         let what = first.unwrap_or_default();
         self.differences.push(format!(
             "{} {} {}\n{what}",
-            asked.method,
-            asked.target(),
-            asked.body
+            test_request.method,
+            test_request.target(),
+            test_request.body
         ));
     }
 
@@ -99,74 +104,78 @@ impl Verdict {
     }
 }
 
-/// Applies every allowance to both answers. Returns those that had an effect.
-fn level(asked: &Asked, ours: &mut Answer, theirs: &mut Answer) -> Vec<&'static str> {
-    for answer in [&mut *ours, &mut *theirs] {
-        always(asked, answer);
+/// Applies every allowance to both responses. Returns those that had an effect.
+fn level(
+    test_request: &TestRequest,
+    actual: &mut RawResponse,
+    reference: &mut RawResponse,
+) -> Vec<&'static str> {
+    for response in [&mut *actual, &mut *reference] {
+        always(test_request, response);
     }
     let mut needed = Vec::new();
-    for Allowance { name, apply, .. } in allowed::LIST {
-        let before = (ours.clone(), theirs.clone());
-        apply(asked, ours, theirs);
-        if before != (ours.clone(), theirs.clone()) {
+    for Allowance { name, apply, .. } in allowances::LIST {
+        let before = (actual.clone(), reference.clone());
+        apply(test_request, actual, reference);
+        if before != (actual.clone(), reference.clone()) {
             needed.push(*name);
         }
     }
     needed
 }
 
-/// Removes what differs even between two answers of one engine.
-fn always(asked: &Asked, answer: &mut Answer) {
+/// Removes what differs even between two responses of one engine.
+fn always(test_request: &TestRequest, response: &mut RawResponse) {
     // Engines list these in random order.
-    if asked.path.ends_with("/changes") || asked.path.starts_with("/networks") {
-        sort_items(answer);
+    if test_request.path.ends_with("/changes") || test_request.path.starts_with("/networks") {
+        sort_items(response);
     }
     // Output and error output are two streams, so the order of their lines is random.
-    if let Ok(mut parts) = frames(&answer.body)
+    if let Ok(mut parts) = frames(&response.body)
         && parts.iter().any(|(stream, _)| *stream == 2)
     {
         parts.sort_by_key(|(stream, _)| *stream);
-        answer.body = format!("{parts:?}").into_bytes();
+        response.body = format!("{parts:?}").into_bytes();
     }
     // The error of a failed DNS lookup contains its random source port.
-    if let Ok(text) = std::str::from_utf8(&answer.body)
+    if let Ok(text) = std::str::from_utf8(&response.body)
         && let Some(at) = text.find(": read udp ")
         && let Some(end) = text[at..].find("->")
     {
         let text = format!("{}{}", &text[..at], &text[at + end..]);
-        answer.body = text.into_bytes();
+        response.body = text.into_bytes();
     }
-    answer.headers.retain(|(name, _)| name != "date");
+    response.headers.retain(|(name, _)| name != "date");
     // The framing of a body concerns only one connection. Both bodies were read to the end.
-    answer.headers.retain(|(name, _)| {
+    response.headers.retain(|(name, _)| {
         !matches!(
             name.as_str(),
             "content-length" | "transfer-encoding" | "connection"
         )
     });
-    answer.headers.sort();
+    response.headers.sort();
 }
 
 /// Sorts the items of a list without changing them.
-fn sort_items(answer: &mut Answer) {
-    let items: Result<Vec<Box<RawValue>>, _> = serde_json::from_slice(&answer.body);
+fn sort_items(response: &mut RawResponse) {
+    let items: Result<Vec<Box<RawValue>>, _> = serde_json::from_slice(&response.body);
     if let Ok(items) = items {
         let mut items: Vec<&str> = items.iter().map(|item| item.get()).collect();
         items.sort_unstable();
-        answer.body = items.join(",").into_bytes();
+        response.body = items.join(",").into_bytes();
     }
 }
 
-fn difference(ours: &Answer, theirs: &Answer) -> Option<String> {
+fn difference(actual: &RawResponse, reference: &RawResponse) -> Option<String> {
     let mut parts = Vec::new();
-    if (ours.status, &ours.reason) != (theirs.status, &theirs.reason) {
+    if (actual.status, &actual.reason) != (reference.status, &reference.reason) {
         parts.push(format!(
             "  ours:   {} {}\n  engine: {} {}",
-            ours.status, ours.reason, theirs.status, theirs.reason
+            actual.status, actual.reason, reference.status, reference.reason
         ));
     }
-    if ours.headers != theirs.headers {
-        let only = |some: &Answer, other: &Answer| {
+    if actual.headers != reference.headers {
+        let only = |some: &RawResponse, other: &RawResponse| {
             let headers = some
                 .headers
                 .iter()
@@ -177,15 +186,15 @@ fn difference(ours: &Answer, theirs: &Answer) -> Option<String> {
         };
         parts.push(format!(
             "  ours only:   {:?}\n  engine only: {:?}",
-            only(ours, theirs),
-            only(theirs, ours)
+            only(actual, reference),
+            only(reference, actual)
         ));
     }
-    if ours.body != theirs.body {
-        let at = ours
+    if actual.body != reference.body {
+        let at = actual
             .body
             .iter()
-            .zip(&theirs.body)
+            .zip(&reference.body)
             .take_while(|(one, other)| one == other)
             .count();
         let around = |body: &[u8]| {
@@ -194,10 +203,10 @@ fn difference(ours: &Answer, theirs: &Answer) -> Option<String> {
         };
         parts.push(format!(
             "  from byte {at} of {} and {}\n  ours:   {:?}\n  engine: {:?}",
-            ours.body.len(),
-            theirs.body.len(),
-            around(&ours.body),
-            around(&theirs.body)
+            actual.body.len(),
+            reference.body.len(),
+            around(&actual.body),
+            around(&reference.body)
         ));
     }
     (!parts.is_empty()).then(|| parts.join("\n"))

@@ -1,12 +1,12 @@
 //! Sends the same request to an engine and to a cluster of that one engine: status, headers and body must agree, byte
 //! for byte.
 //!
-//! `allowed` lists the accepted differences with their reasons. The test fails on any other difference, and on an
+//! `allowances` lists the accepted differences with their reasons. The test fails on any other difference, and on an
 //! entry that is no longer needed.
 //!
 //! `swarm` compares services and stacks with a real swarm on the second host.
 
-mod allowed;
+mod allowances;
 mod changes;
 mod compare;
 mod reads;
@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     harness::main(
         Spec::hosts(2),
         vec![
-            case("reads_and_refusals_agree", reads::agree),
+            case("reads_and_their_errors_agree", reads::agree),
             case("changes_and_their_errors_agree", changes::agree),
             case("streams_agree", changes::streams_agree),
             case("services_and_stacks_agree_with_a_real_swarm", swarm::agrees),
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     )
 }
 
-/// A cluster of the lab's first host.
+/// Returns a cluster of the lab's first host.
 fn first_host(lab: &Lab) -> Result<Pool> {
     Pool::of(&lab.endpoints()[..1], &[])
 }

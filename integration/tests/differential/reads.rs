@@ -2,15 +2,15 @@
 
 use anyhow::{Result, ensure};
 use integration::lab::Lab;
-use integration::wire::{self, Answer};
+use integration::wire::{self, RawResponse};
 
-use crate::compare::{Asked, Verdict};
+use crate::compare::{TestRequest, Verdict};
 use crate::first_host;
 
 /// The most attempts to get two responses of the engine between which at most one container has aged.
 const SAMPLES: usize = 20;
 
-/// The API versions at which answers changed; `None` is the newest.
+/// The API versions at which responses changed; `None` is the newest.
 const VERSIONS: &[Option<(u32, u32)>] = &[
     None,
     Some((1, 24)),
@@ -19,7 +19,7 @@ const VERSIONS: &[Option<(u32, u32)>] = &[
     Some((1, 51)),
 ];
 
-/// Requests that are sent in every version. `{id}` is the full id of the container `up`, `{image}` that of its image,
+/// Requests that are sent in every version. `{id}` is the full ID of the container `up`, `{image}` that of its image,
 /// `{net}` that of the network `net`, `{exec}` an exec instance that has ended.
 const IN_ALL_VERSIONS: &[&str] = &[
     "GET /_ping",
@@ -284,8 +284,8 @@ const ONCE: &[&str] = &[
 
 pub(crate) fn agree(lab: &Lab) -> Result<()> {
     let (host, engine) = (lab.host(0), lab.host(0).tcp());
-    let begun =
-        integration::http::get(&engine, "/info", wire::PATIENCE)?.json()?["SystemTime"].clone();
+    let started =
+        integration::http::get(&engine, "/info", wire::TIMEOUT)?.json()?["SystemTime"].clone();
     for line in [
         "tag busybox some:1",
         "volume create --label a=b data",
@@ -307,8 +307,8 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
             == 3
     );
     let pool = first_host(lab)?;
-    let inspect = |path: &str| wire::ask(&engine, "GET", path, b"")?.json();
-    let exec = wire::ask(
+    let inspect = |path: &str| wire::call(&engine, "GET", path, b"")?.json();
+    let exec = wire::call(
         &engine,
         "POST",
         "/containers/up/exec",
@@ -316,13 +316,13 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
     )?
     .json()?;
     let exec = exec["Id"].as_str().unwrap_or_default().to_owned();
-    wire::ask(
+    wire::call(
         &engine,
         "POST",
         &format!("/exec/{exec}/start"),
         br#"{"Detach":true}"#,
     )?;
-    integration::wait::until_true("the end of the exec", wire::PATIENCE, || {
+    integration::wait::until_true("the end of the exec", wire::TIMEOUT, || {
         Ok(inspect(&format!("/exec/{exec}/json"))?["Running"] == false)
     })?;
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
@@ -339,14 +339,14 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         ("{net12}", net[..12].to_owned()),
         ("{net}", net),
         ("{exec}", exec),
-        ("{begun}", seconds(&text(&begun))?),
+        ("{begun}", seconds(&text(&started))?),
         ("{now}", seconds(&now)?),
     ];
     // The manager learns of the containers through events, a moment later.
-    let lists = |endpoint: &str| wire::ask(endpoint, "GET", "/containers/json?all=1", b"")?.json();
-    integration::wait::until_true("the pool to know all containers", wire::PATIENCE, || {
-        let (ours, theirs) = (lists(&pool.manager.tcp())?, lists(&engine)?);
-        Ok(ours.as_array().map(Vec::len) == theirs.as_array().map(Vec::len))
+    let lists = |endpoint: &str| wire::call(endpoint, "GET", "/containers/json?all=1", b"")?.json();
+    integration::wait::until_true("the pool to know all containers", wire::TIMEOUT, || {
+        let (actual, reference) = (lists(&pool.manager.tcp())?, lists(&engine)?);
+        Ok(actual.as_array().map(Vec::len) == reference.as_array().map(Vec::len))
     })?;
     let mut verdict = Verdict::default();
     let in_all = IN_ALL_VERSIONS
@@ -357,15 +357,16 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
         for (word, value) in &words {
             line = line.replace(word, value);
         }
-        let asked = Asked::parse(&line, version);
-        let target = encode(&asked.target());
-        let ask =
-            |endpoint: &str| -> Result<Answer> { wire::ask(endpoint, &asked.method, &target, b"") };
-        let sample = || anyhow::Ok([ask(&engine)?, ask(&pool.manager.tcp())?, ask(&engine)?]);
+        let test_request = TestRequest::parse(&line, version);
+        let target = encode(&test_request.target());
+        let call = |endpoint: &str| -> Result<RawResponse> {
+            wire::call(endpoint, &test_request.method, &target, b"")
+        };
+        let sample = || anyhow::Ok([call(&engine)?, call(&pool.manager.tcp())?, call(&engine)?]);
         // Each container's age ticks at its own moment. The engine's responses are a reference only if at most one did.
-        let mut answers = sample()?;
+        let mut responses = sample()?;
         for _ in 0..SAMPLES {
-            let [before, _, after] = &answers;
+            let [before, _, after] = &responses;
             if ages(before)
                 .iter()
                 .zip(ages(after))
@@ -375,10 +376,10 @@ pub(crate) fn agree(lab: &Lab) -> Result<()> {
             {
                 break;
             }
-            answers = sample()?;
+            responses = sample()?;
         }
-        let [before, ours, after] = answers;
-        verdict.judge(&asked, &ours, &[before, after]);
+        let [before, actual, after] = responses;
+        verdict.judge(&test_request, &actual, &[before, after]);
     }
     direct(host.client(), "rmi some:1").ok();
     verdict.finish(&[
@@ -422,9 +423,9 @@ pub(crate) fn encode(path: &str) -> String {
     letters.collect()
 }
 
-/// The `Status` of each container in a response, such as "Up 3 seconds".
-fn ages(answer: &Answer) -> Vec<String> {
-    let text = answer.text();
+/// Returns the `Status` of each container in a response, such as "Up 3 seconds".
+fn ages(response: &RawResponse) -> Vec<String> {
+    let text = response.text();
     let rests = text.split(r#""Status":""#).skip(1);
     rests
         .filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()))

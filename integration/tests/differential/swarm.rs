@@ -14,7 +14,7 @@ use crate::transcript::Step::{
 };
 
 /// Prints what a task's process sees of its spec.
-const SURROUNDINGS: &str = "hostname; id; pwd; env | sort; grep locks /proc/1/limits; grep db /etc/hosts; \
+const PRINT_ENVIRONMENT: &str = "hostname; id; pwd; env | sort; grep locks /proc/1/limits; grep db /etc/hosts; \
      stat -Lc '%n %a %u:%g' /run/secrets/key /etc/app.conf; cat /run/secrets/key /etc/app.conf";
 
 /// Which updates replace tasks, and what tasks see.
@@ -32,7 +32,7 @@ const UPDATES: &[Step] = &[
     ),
     Tasks("web"),
     Inspect("web"),
-    Exec("web", SURROUNDINGS),
+    Exec("web", PRINT_ENVIRONMENT),
     Run("secret rm key"),
     Run("config rm conf"),
     SendBack("web", ""),
@@ -86,7 +86,7 @@ const SPECS: &[Step] = &[
     Run("service rm lower bare"),
 ];
 
-/// What removals refuse while a service has no task.
+/// Removals that are rejected even while a service has no task.
 const NETWORKS: &[Step] = &[
     Run("network create -d overlay --subnet 10.77.0.1/24 bad"),
     Run("network create -d overlay used"),
@@ -170,30 +170,32 @@ pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     engine
         .run(&["swarm", "init", "--advertise-addr", "127.0.0.1"])?
         .ok()?;
-    let (ours, theirs) = thread::scope(|scope| {
-        let theirs = scope.spawn(|| Side::record(engine, &steps));
-        (Side::record(pool.docker(), &steps), theirs.join())
+    let (actual, reference) = thread::scope(|scope| {
+        let reference = scope.spawn(|| Side::record(engine, &steps));
+        (Side::record(pool.docker(), &steps), reference.join())
     });
     engine.run(&["swarm", "leave", "--force"])?.ok()?;
-    let theirs = theirs.map_err(|_| anyhow!("the script panicked"))?;
-    let (theirs, ours) = (theirs.context("real swarm")?, ours.context("cluster")?);
+    let reference = reference.map_err(|_| anyhow!("the script panicked"))?;
+    let (reference, actual) = (reference.context("real swarm")?, actual.context("cluster")?);
     let differences: Vec<_> = steps
         .iter()
-        .zip(ours.iter().zip(&theirs))
-        .filter(|(_, (ours, theirs))| ours != theirs)
-        .map(|(step, (ours, theirs))| difference(step, ours, theirs))
+        .zip(actual.iter().zip(&reference))
+        .filter(|(_, (actual, reference))| actual != reference)
+        .map(|(step, (actual, reference))| difference(step, actual, reference))
         .collect();
     ensure!(differences.is_empty(), "{}", differences.join("\n\n"));
     Ok(())
 }
 
 /// Shows both observations from the first line in which they differ.
-fn difference(step: &Step, ours: &str, theirs: &str) -> String {
-    let pairs = ours.lines().zip(theirs.lines());
-    let same = pairs.take_while(|(ours, theirs)| ours == theirs).count();
-    let [ours, theirs] = [ours, theirs].map(|text| {
+fn difference(step: &Step, actual: &str, reference: &str) -> String {
+    let pairs = actual.lines().zip(reference.lines());
+    let same = pairs
+        .take_while(|(actual, reference)| actual == reference)
+        .count();
+    let [actual, reference] = [actual, reference].map(|text| {
         let lines: Vec<_> = text.lines().skip(same.saturating_sub(2)).take(12).collect();
         lines.join("\n")
     });
-    format!("{step:?}\n--- cluster\n{ours}\n--- real swarm\n{theirs}")
+    format!("{step:?}\n--- cluster\n{actual}\n--- real swarm\n{reference}")
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::reads::encode;
 
-/// Time limit for a request, and for the tasks of a service to match its spec.
+/// Timeout for a request, and for the tasks of a service to match its spec.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The length of the shortest IDs, which are swarm mode's.
@@ -80,8 +80,8 @@ impl<'a> Side<'a> {
                 Ok(format!("{}\n{}{errors}", output.code, output.stdout))
             }
             Step::Refused(line, text) => {
-                let refusal = self.cli(line, "")?.refusal()?;
-                ensure!(refusal.contains(text), "{refusal}");
+                let error_text = self.cli(line, "")?.error_text()?;
+                ensure!(error_text.contains(text), "{error_text}");
                 Ok(String::new())
             }
             Step::Create(body) => self.post("/services/create", body),
@@ -153,34 +153,34 @@ impl<'a> Side<'a> {
     }
 
     fn get(&self, path: &str) -> Result<Value> {
-        let answer = http::get(self.docker.endpoint(), path, TIMEOUT)?;
-        ensure!(answer.status == 200, "GET {path}: {}", answer.text());
-        answer.json()
+        let response = http::get(self.docker.endpoint(), path, TIMEOUT)?;
+        ensure!(response.status == 200, "GET {path}: {}", response.text());
+        response.json()
     }
 
     fn post(&self, path: &str, body: &str) -> Result<String> {
-        let answer = http::request(
+        let response = http::request(
             self.docker.endpoint(),
             "POST",
             path,
             body.as_bytes(),
             TIMEOUT,
         )?;
-        ensure!(answer.status < 300, "POST {path}: {}", answer.text());
-        Ok(answer.status.to_string())
+        ensure!(response.status < 300, "POST {path}: {}", response.text());
+        Ok(response.status.to_string())
     }
 }
 
 fn without_ids(text: &str) -> String {
     let is_separator = |letter: char| !letter.is_ascii_alphanumeric();
-    let pieces = text.split_inclusive(is_separator).map(|piece| {
-        let word = piece.trim_end_matches(is_separator);
+    let chunks = text.split_inclusive(is_separator).map(|chunk| {
+        let word = chunk.trim_end_matches(is_separator);
         match word.len() >= ID_LENGTH {
-            true => piece.replace(word, "ID"),
-            false => piece.to_owned(),
+            true => chunk.replace(word, "ID"),
+            false => chunk.to_owned(),
         }
     });
-    pieces.collect()
+    chunks.collect()
 }
 
 /// Removes `rpc error: code = … desc = `, which only swarm mode puts before its messages.

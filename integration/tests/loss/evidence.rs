@@ -11,14 +11,14 @@ use integration::outage::Snapshot;
 use integration::pool::Pool;
 use integration::wait;
 
-use super::SETTLED;
+use super::SETTLE_TIMEOUT;
 
 /// Long enough for a silent host's containers to be rescheduled several times over.
 const WATCHED: Duration = Duration::from_secs(6);
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
-        case("a_host_that_its_peers_hear_keeps_its_containers", peers),
+        case("a_host_reachable_by_peers_keeps_its_containers", peers),
         case("a_host_behind_a_jump_host_keeps_its_containers", jump_host),
     ]
 }
@@ -29,9 +29,11 @@ fn peers(lab: &Lab) -> Result<()> {
     pool.ok("network create -d overlay shared")?;
     run(&pool, "witness", lab.host(0), "--network shared")?;
     run(&pool, "worker", host, "--network shared")?;
-    wait::until("the switches to know both containers", SETTLED, || {
-        pool.ok("exec witness ping -c 1 -W 2 worker").map(Some)
-    })?;
+    wait::until(
+        "the switches to know both containers",
+        SETTLE_TIMEOUT,
+        || pool.ok("exec witness ping -c 1 -W 2 worker").map(Some),
+    )?;
     let cut = lab.block(&Traffic::between(&[machine.ip()], &[host.ip()]))?;
     stays_until_the_power_is_lost(lab, &pool, host, || {
         pool.ok("exec witness ping -c 1 -w 10 worker").map(drop)
@@ -72,7 +74,8 @@ fn run(pool: &Pool, name: &str, host: &Host, options: &str) -> Result<String> {
     ))
 }
 
-/// The engine of `host` does not answer. Its container `worker` stays, and `check` passes, until the host really fails.
+/// The engine of `host` does not respond. Its container `worker` stays, and `check` passes, until the host really
+/// fails.
 fn stays_until_the_power_is_lost(
     lab: &Lab,
     pool: &Pool,
@@ -81,7 +84,7 @@ fn stays_until_the_power_is_lost(
 ) -> Result<()> {
     let others = &lab.hosts()[..2];
     let is_rescheduled = || Ok(Snapshot::of(others)?.named("worker").is_some());
-    wait::until_true("the host to be reported as running", SETTLED, || {
+    wait::until_true("the host to be reported as running", SETTLE_TIMEOUT, || {
         let nodes = pool.flotilla("node ls")?.ok()?;
         ensure!(nodes.contains("its host is still running"), "{nodes}");
         Ok(true)
@@ -90,5 +93,9 @@ fn stays_until_the_power_is_lost(
     ensure!(!is_rescheduled()?, "a healthy container was rescheduled");
     check()?;
     host.power_off()?;
-    wait::until_true("the container to run elsewhere", SETTLED, is_rescheduled)
+    wait::until_true(
+        "the container to run elsewhere",
+        SETTLE_TIMEOUT,
+        is_rescheduled,
+    )
 }

@@ -1,11 +1,13 @@
-//! Containers of many kinds on one host that is lost: which of them move, which wait, and what frees them.
+//! Loss of a host with many kinds of containers: which are rescheduled, which are blocked, and what unblocks them.
 
 use anyhow::{Context, Result, ensure};
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use super::{MOVED, WHO, answers, not_kept, only_on, runs_elsewhere, undrain_all};
+use super::{
+    HOSTNAME_SERVER, MOVE_TIMEOUT, answers, not_kept, only_on, runs_elsewhere, undrain_all,
+};
 
 const SLEEPS: &str = "busybox sleep 6000";
 
@@ -28,7 +30,7 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
         pool.ok(&format!("run -d --name {name} {options} {SLEEPS}"))?;
     }
     pool.ok(&format!(
-        "run -d --name draft --hostname web --restart always -p 80 {WHO}"
+        "run -d --name draft --hostname web --restart always -p 80 {HOSTNAME_SERVER}"
     ))?;
     pool.ok("rename draft web")?;
     pool.ok("exec labelled touch /cache/old")?;
@@ -40,25 +42,25 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     }
     ensure!(port_of(&pool, "web")? == port, "it has another port");
     answers(port, "web")?;
-    pool.refusal("inspect draft")?;
+    pool.error_text("inspect draft")?;
     ensure!(pool.node_of("borrower")? == pool.node_of("clock")?);
     pool.ok("exec borrower ls /etc/localtime")?;
-    pool.says("exec labelled ls /cache", "")?;
+    pool.assert_output("exec labelled ls /cache", "")?;
     host.power_on()?;
     pool.wait_until_ready(3)?;
     wait::until_true(
         "the old containers to be stopped and renamed",
-        MOVED,
+        MOVE_TIMEOUT,
         || Ok(not_kept(host)?.is_empty()),
     )?;
-    let old = host.folder().join("data/volumes/cache/_data/old");
+    let old = host.dir().join("data/volumes/cache/_data/old");
     ensure!(old.exists(), "the old data is gone");
     Ok(())
 }
 
 fn port_of(pool: &Pool, container: &str) -> Result<u16> {
-    let said = pool.ok(&format!("port {container} 80"))?;
-    Ok(said.rsplit(':').next().context("no port")?.parse()?)
+    let output = pool.ok(&format!("port {container} 80"))?;
+    Ok(output.rsplit(':').next().context("no port")?.parse()?)
 }
 
 pub(super) fn held(lab: &Lab) -> Result<()> {
@@ -76,7 +78,7 @@ pub(super) fn held(lab: &Lab) -> Result<()> {
         ))
     };
     run("copied", "copied sleep 6000")?;
-    wait::until_true("a second copy of the image", MOVED, || {
+    wait::until_true("a second copy of the image", MOVE_TIMEOUT, || {
         Ok(others
             .iter()
             .any(|other| other.docker(&["image", "inspect", "copied"]).is_ok()))
@@ -106,12 +108,12 @@ pub(super) fn held(lab: &Lab) -> Result<()> {
     host.power_on()?;
     for name in ["bound", "anonymous"] {
         let line = format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {name}");
-        pool.comes_to_say(&line, &format!("true {}", host.name()), MOVED)?;
+        pool.wait_for_output(&line, &format!("true {}", host.name()), MOVE_TIMEOUT)?;
     }
     Ok(())
 }
 
-/// Makes an image that only this host has.
+/// Creates an image on this host only.
 fn own_image(host: &Host, name: &str) -> Result<()> {
     host.docker(&["create", "--name", name, "busybox", name])?;
     host.docker(&["commit", name, name])?;
@@ -119,14 +121,18 @@ fn own_image(host: &Host, name: &str) -> Result<()> {
 }
 
 fn waits(pool: &Pool, container: &str, why: &str) -> Result<()> {
-    wait::until_true(&format!("{container} to say why it waits"), MOVED, || {
-        let status = pool.ok(&format!(
-            "ps -a --filter name={container} --format {{{{.Status}}}}"
-        ))?;
-        ensure!(
-            status.starts_with("Host Down") && status.contains(why),
-            "{status}"
-        );
-        Ok(true)
-    })
+    wait::until_true(
+        &format!("{container} to say why it waits"),
+        MOVE_TIMEOUT,
+        || {
+            let status = pool.ok(&format!(
+                "ps -a --filter name={container} --format {{{{.Status}}}}"
+            ))?;
+            ensure!(
+                status.starts_with("Host Down") && status.contains(why),
+                "{status}"
+            );
+            Ok(true)
+        },
+    )
 }

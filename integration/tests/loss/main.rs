@@ -1,13 +1,13 @@
-//! Hosts that are lost and come back, while the stock CLI works on the cluster: what may run elsewhere does, the rest says
-//! why it does not, and nothing runs twice.
+//! Host loss and recovery under the stock CLI: eligible containers are rescheduled, the others report why not, and
+//! nothing runs twice.
 
-mod again;
 mod evidence;
 mod kinds;
 mod outages;
-mod planned;
-mod replaced;
-mod told;
+mod planned_moves;
+mod repeated_faults;
+mod replaced_containers;
+mod reporting;
 mod volumes;
 
 use std::net::TcpListener;
@@ -24,11 +24,11 @@ use integration::outage::lab_spec;
 use integration::pool::Pool;
 use integration::{http, wait};
 
-/// Time limit until the work of a silent host runs elsewhere. Debug builds on a busy machine need more than the 8 s that the
-/// bench asks for.
-const MOVED: Duration = Duration::from_secs(40);
-/// Time limit until the cluster has taken in what happened.
-const SETTLED: Duration = Duration::from_secs(20);
+/// Timeout for rescheduling the containers of an unreachable host. Debug builds on a busy machine exceed the
+/// benchmark's 8 s bound.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Timeout for the cluster to converge.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn main() -> ExitCode {
     let cases = cases().into_iter().chain(outages::cases());
@@ -38,47 +38,65 @@ fn main() -> ExitCode {
 fn cases() -> Vec<Case> {
     vec![
         case(
-            "what_restarts_runs_elsewhere_after_a_power_loss",
+            "restartable_containers_are_rescheduled_after_power_loss",
             power_loss,
         ),
-        case("history_logs_and_metrics_tell_of_a_loss", told::told),
+        case(
+            "history_logs_and_metrics_report_a_loss",
+            reporting::loss_is_reported,
+        ),
         case(
             "a_replaced_container_keeps_its_logs_and_files",
-            replaced::kept,
+            replaced_containers::kept,
         ),
         case(
             "a_move_is_cancelled_if_the_host_returns_first",
-            replaced::cancelled,
+            replaced_containers::cancelled,
         ),
         case("a_compose_project_moves_as_a_whole", project),
-        case("a_drained_node_keeps_only_what_has_data_there", drained),
-        case("a_restarting_engine_is_no_lost_host", restarted_engine),
-        case("what_was_changed_since_moves_along", changed_since),
-        case("what_was_found_moves_too", found),
-        case("what_shares_a_network_moves_twice", twice),
-        case("hosts_that_fail_again_and_again", again::again).long(),
-        case("what_must_not_run_twice_waits_for_an_operator", exclusive),
-        case("a_volume_moves_with_all_that_needs_it", volumes::moved),
-        case("a_drained_node_gives_its_volumes_away", volumes::drained),
-        case("containers_of_all_kinds_move", kinds::moved),
-        case("what_is_held_moves_once_it_is_freed", kinds::held).long(),
-        case("nothing_moves_until_maintenance_ends", planned::maintenance).long(),
         case(
-            "replicas_answer_while_their_node_is_drained",
-            planned::replicas,
+            "a_drained_node_keeps_only_containers_with_local_data",
+            drained,
+        ),
+        case("an_engine_restart_is_not_a_host_loss", restarted_engine),
+        case("rescheduling_preserves_later_changes", changed_since),
+        case("discovered_containers_are_rescheduled", found),
+        case("containers_sharing_a_network_move_twice", twice),
+        case(
+            "the_workload_survives_repeated_host_failures",
+            repeated_faults::again,
+        )
+        .long(),
+        case("exclusive_containers_wait_for_an_operator", exclusive),
+        case("a_volume_moves_with_its_containers", volumes::moved),
+        case("volumes_move_off_a_drained_node", volumes::drained),
+        case("containers_of_all_kinds_move", kinds::moved),
+        case("blocked_containers_move_once_unblocked", kinds::held).long(),
+        case(
+            "nothing_moves_until_maintenance_ends",
+            planned_moves::maintenance,
+        )
+        .long(),
+        case(
+            "replicas_serve_while_their_node_is_drained",
+            planned_moves::replicas,
         )
         .long(),
         case(
             "ctrl_c_ends_a_drain_and_a_removal_begins_one",
-            planned::interrupted_and_removed,
+            planned_moves::interrupted_and_removed,
         )
         .long(),
         case(
-            "a_rebalance_evens_out_what_has_no_data",
-            planned::rebalanced,
+            "rebalance_spreads_stateless_containers",
+            planned_moves::rebalanced,
         )
         .long(),
-        case("the_next_leader_finishes_a_replacement", again::leader_dies).long(),
+        case(
+            "the_next_leader_finishes_a_replacement",
+            repeated_faults::leader_dies,
+        )
+        .long(),
     ]
 }
 
@@ -86,21 +104,24 @@ fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("[::]:0")?.local_addr()?.port())
 }
 
-/// What a web server answers at the manager's address.
+/// Fetches a page through the manager's address.
 fn page(port: u16) -> Result<String> {
-    let reply = http::get(&format!("tcp://127.0.0.1:{port}"), "/", SETTLED)?;
+    let reply = http::get(&format!("tcp://127.0.0.1:{port}"), "/", SETTLE_TIMEOUT)?;
     Ok(reply.text().trim().to_owned())
 }
 
-/// Waits until a web server at the manager's address answers with this.
-fn answers(port: u16, wanted: &str) -> Result<()> {
-    wait::until_true(&format!("port {port} to answer {wanted}"), SETTLED, || {
-        Ok(page(port).is_ok_and(|page| page == wanted))
-    })
+/// Waits until the manager's address serves the expected page.
+fn answers(port: u16, expected: &str) -> Result<()> {
+    wait::until_true(
+        &format!("port {port} to answer {expected}"),
+        SETTLE_TIMEOUT,
+        || Ok(page(port).is_ok_and(|page| page == expected)),
+    )
 }
 
-/// A server that answers with its host name.
-const WHO: &str = "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
+/// A server that responds with its host name.
+const HOSTNAME_SERVER: &str =
+    "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
 fn host_of<'lab>(lab: &'lab Lab, pool: &Pool, container: &str) -> Result<&'lab Host> {
     let node = pool.node_of(container)?;
@@ -110,35 +131,44 @@ fn host_of<'lab>(lab: &'lab Lab, pool: &Pool, container: &str) -> Result<&'lab H
 
 /// Waits until a container runs on another host than `lost`.
 fn runs_elsewhere(pool: &Pool, container: &str, lost: &Host) -> Result<()> {
-    wait::until_true(&format!("{container} to run elsewhere"), MOVED, || {
-        let line = format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {container}");
-        let said = pool.run(&line)?;
-        Ok(said.stdout.starts_with("true ") && !said.stdout.contains(lost.name()))
-    })
+    wait::until_true(
+        &format!("{container} to run elsewhere"),
+        MOVE_TIMEOUT,
+        || {
+            let line =
+                format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {container}");
+            let output = pool.run(&line)?;
+            Ok(output.stdout.starts_with("true ") && !output.stdout.contains(lost.name()))
+        },
+    )
 }
 
 fn ended(thread: ScopedJoinHandle<'_, Result<()>>) -> Result<()> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))?
 }
 
-/// The number of containers that run on an engine and have this in their names.
+/// Returns the number of containers that run on an engine and have this in their names.
 fn running(host: &Host, name: &str) -> Result<usize> {
-    let listed = http::get(&host.unix(), "/containers/json", SETTLED)?.json()?;
+    let listed = http::get(&host.unix(), "/containers/json", SETTLE_TIMEOUT)?.json()?;
     let listed = listed.as_array().context("no list")?.iter();
     Ok(listed
         .filter(|one| one["Names"].to_string().contains(name))
         .count())
 }
 
-/// Waits until a host has stopped and renamed the container with this id, which was replaced.
+/// Waits until a host has stopped and renamed the container with this ID, which was replaced.
 fn is_kept(host: &Host, id: &str, name: &str) -> Result<()> {
-    wait::until_true("the old container to be stopped and kept", SETTLED, || {
-        let seen = host.docker(&["inspect", "-f", "{{.Name}} {{.State.Status}}", id])?;
-        Ok(seen.trim() == format!("/{name}.superseded exited"))
-    })
+    wait::until_true(
+        "the old container to be stopped and kept",
+        SETTLE_TIMEOUT,
+        || {
+            let seen = host.docker(&["inspect", "-f", "{{.Name}} {{.State.Status}}", id])?;
+            Ok(seen.trim() == format!("/{name}.superseded exited"))
+        },
+    )
 }
 
-/// The names of an engine's containers, without the stopped ones that it keeps after their replacement.
+/// Returns the names of an engine's containers, without the stopped ones that it keeps after their replacement.
 fn not_kept(host: &Host) -> Result<Vec<String>> {
     let engine = integration::contents::of(host)?;
     let current = engine.containers.into_iter().filter(|one| !is_retired(one));
@@ -172,7 +202,7 @@ fn power_loss(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     pool.ok("network create front")?;
     let old = pool.ok(&format!(
-        "run -d --name web --hostname web --restart always --network front --network-alias www -l tier=one -p {port}:80 {WHO}"
+        "run -d --name web --hostname web --restart always --network front --network-alias www -l tier=one -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     let host = host_of(lab, &pool, "web")?;
     let there = format!("-e constraint:node=={}", host.name());
@@ -186,22 +216,22 @@ fn power_loss(lab: &Lab) -> Result<()> {
     answers(port, "web")?;
     let new = pool.ok("inspect -f {{.Id}} web")?;
     ensure!(new != old, "it has its old id");
-    pool.says(&format!("inspect -f {{{{.Name}}}} {old}"), "/web")?;
-    pool.says(
+    pool.assert_output(&format!("inspect -f {{{{.Name}}}} {old}"), "/web")?;
+    pool.assert_output(
         &format!("ps --no-trunc --filter id={old} --format {{{{.ID}}}}"),
         &new,
     )?;
     let story =
         format!("events --since 10m --until 0s --filter container={old} --format {{{{.Action}}}}");
-    // The CLI asks for events up to the last whole second.
-    pool.comes_to_say(
+    // The CLI requests events up to the last whole second.
+    pool.wait_for_output(
         &story,
         "create\nstart\ndie\ndestroy\ncreate\nstart",
-        SETTLED,
+        SETTLE_TIMEOUT,
     )?;
-    pool.says("ps --filter label=tier=one --format {{.Names}}", "web")?;
-    pool.says("run --rm --network front busybox wget -qO- www", "web")?;
-    // What has no restart policy is where it was, and what has data there.
+    pool.assert_output("ps --filter label=tier=one --format {{.Names}}", "web")?;
+    pool.assert_output("run --rm --network front busybox wget -qO- www", "web")?;
+    // Containers without a restart policy, or with local data, are not rescheduled.
     for (name, why) in [
         ("job", "it has no restart policy"),
         ("db", "volume data is on that node only"),
@@ -229,8 +259,12 @@ fn power_loss(lab: &Lab) -> Result<()> {
     host.power_on()?;
     is_kept(host, &old, "web")?;
     pool.wait_until_ready(3)?;
-    pool.says("ps --filter name=web --format {{.Names}}", "web")?;
-    pool.comes_to_say("ps --filter name=db --format {{.Names}}", "db", SETTLED)?;
+    pool.assert_output("ps --filter name=web --format {{.Names}}", "web")?;
+    pool.wait_for_output(
+        "ps --filter name=db --format {{.Names}}",
+        "db",
+        SETTLE_TIMEOUT,
+    )?;
     answers(port, "web")
 }
 
@@ -282,7 +316,7 @@ volumes:
         shop.is_up_to_date()?;
         if has_data {
             let waits = "waits for its host: volume notes_data is on that node only";
-            wait::until_true("notes-db-1 to say why it waits", SETTLED, || {
+            wait::until_true("notes-db-1 to say why it waits", SETTLE_TIMEOUT, || {
                 let status = pool.ok("ps -a --filter name=notes-db-1 --format {{.Status}}")?;
                 Ok(status.contains(waits))
             })?;
@@ -300,7 +334,7 @@ fn drained(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let port = free_port()?;
     pool.ok(&format!(
-        "run -d --name web --hostname web --restart always -p {port}:80 {WHO}"
+        "run -d --name web --hostname web --restart always -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     let host = host_of(lab, &pool, "web")?;
     let there = format!("-e constraint:node=={}", host.name());
@@ -316,11 +350,11 @@ fn drained(lab: &Lab) -> Result<()> {
         "{plan}"
     );
     let drain = format!("node drain --force {}", host.name());
-    let stays = pool.flotilla(&drain)?.refusal()?;
+    let stays = pool.flotilla(&drain)?.error_text()?;
     ensure!(stays.contains("db: volume data"), "{stays}");
     answers(port, "web")?;
     ensure!(pool.node_of("web")? != host.name(), "it has not left");
-    pool.says("ps --filter name=job --format {{.Names}}", "")?;
+    pool.assert_output("ps --filter name=job --format {{.Names}}", "")?;
     ensure!(pool.node_of("db")? == host.name(), "data has moved");
     pool.flotilla(&format!("node undrain {}", host.name()))?
         .ok()?;
@@ -332,7 +366,7 @@ fn restarted_engine(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--engine-grace", "15s"])?;
     let port = free_port()?;
     let old = pool.ok(&format!(
-        "run -d --name web --hostname web --restart always -p {port}:80 {WHO}"
+        "run -d --name web --hostname web --restart always -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     answers(port, "web")?;
     let host = host_of(lab, &pool, "web")?;
@@ -341,7 +375,7 @@ fn restarted_engine(lab: &Lab) -> Result<()> {
         let status = pool.ok("ps -a --filter name=web --format {{.Status}}")?;
         Ok(status.starts_with("Host Down"))
     };
-    wait::until_true("the engine to be missed", SETTLED, is_down)?;
+    wait::until_true("the engine to be missed", SETTLE_TIMEOUT, is_down)?;
     ensure!(page(port)? == "web", "its port is not served meanwhile");
     host.start_engine()?;
     pool.wait_until_ready(3)?;
@@ -366,7 +400,7 @@ fn changed_since(lab: &Lab) -> Result<()> {
     pool.ok("network create front")?;
     pool.ok("network create back")?;
     pool.ok("tag busybox app")?;
-    let who = WHO.replacen("busybox", "app", 1);
+    let who = HOSTNAME_SERVER.replacen("busybox", "app", 1);
     pool.ok(&format!(
         "run -d --name web --hostname web --restart always --network front {who}"
     ))?;
@@ -382,23 +416,23 @@ fn changed_since(lab: &Lab) -> Result<()> {
     host.power_off()?;
     runs_elsewhere(&pool, "web", host)?;
     for (network, name) in [("back", "api"), ("front", "web")] {
-        let ask = format!("run --rm --network {network} busybox wget -qO- {name}");
-        pool.comes_to_say(&ask, "web", SETTLED)?;
+        let call = format!("run --rm --network {network} busybox wget -qO- {name}");
+        pool.wait_for_output(&call, "web", SETTLE_TIMEOUT)?;
     }
-    pool.says("inspect -f {{.HostConfig.Memory}} web", "67108864")?;
-    pool.says("inspect -f {{.Image}} web", &image)?;
+    pool.assert_output("inspect -f {{.HostConfig.Memory}} web", "67108864")?;
+    pool.assert_output("inspect -f {{.Image}} web", &image)?;
     let status = pool.ok("ps -a --filter name=job --format {{.Status}}")?;
     ensure!(status.starts_with("Host Down"), "{status}");
     host.power_on()?;
     pool.wait_until_ready(3)
 }
 
-/// The log is lost, so that the cluster knows its containers from their engines only.
+/// The log is lost, so the cluster has to discover its containers from the engines.
 fn found(lab: &Lab) -> Result<()> {
     let mut pool = Pool::over(lab)?;
     pool.ok("network create front")?;
     pool.ok(&format!(
-        "run -d --name web --restart always --network front --network-alias www -e TIER=one {WHO}"
+        "run -d --name web --restart always --network front --network-alias www -e TIER=one {HOSTNAME_SERVER}"
     ))?;
     let host = host_of(lab, &pool, "web")?;
     pool.manager.stop()?;
@@ -406,14 +440,14 @@ fn found(lab: &Lab) -> Result<()> {
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
     let plan = format!("plan --lose {}", host.name());
-    wait::until_true("the plan to move it", SETTLED, || {
+    wait::until_true("the plan to move it", SETTLE_TIMEOUT, || {
         Ok(pool.flotilla(&plan)?.ok()?.contains("  web on "))
     })?;
     host.power_off()?;
     runs_elsewhere(&pool, "web", host)?;
     let id = pool.ok("inspect -f {{.Id}} web")?;
-    let ask = "run --rm --network front busybox wget -qO- www";
-    pool.comes_to_say(ask, &id[..12], SETTLED)?;
+    let call = "run --rm --network front busybox wget -qO- www";
+    pool.wait_for_output(call, &id[..12], SETTLE_TIMEOUT)?;
     let environment = pool.ok("inspect -f {{.Config.Env}} web")?;
     ensure!(environment.contains("TIER=one"), "{environment}");
     host.power_on()?;
@@ -423,7 +457,7 @@ fn found(lab: &Lab) -> Result<()> {
 fn twice(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let web = pool.ok(&format!(
-        "run -d --name web --hostname web --restart always {WHO}"
+        "run -d --name web --hostname web --restart always {HOSTNAME_SERVER}"
     ))?;
     pool.ok(&format!(
         "run -d --name side --restart always --network container:{web} busybox sleep 600"
@@ -433,14 +467,14 @@ fn twice(lab: &Lab) -> Result<()> {
         host.power_off()?;
         runs_elsewhere(&pool, "web", host)?;
         runs_elsewhere(&pool, "side", host)?;
-        pool.comes_to_say("exec side wget -qO- localhost", "web", SETTLED)?;
+        pool.wait_for_output("exec side wget -qO- localhost", "web", SETTLE_TIMEOUT)?;
         host.power_on()?;
         pool.wait_until_ready(3)?;
     }
     Ok(())
 }
 
-/// The restart policy of a container, for a client of the cluster and on its engine.
+/// Returns the restart policy of a container, for a client of the cluster and on its engine.
 fn restart_policies(lab: &Lab, pool: &Pool, container: &str) -> Result<(String, String)> {
     let format =
         "{{.HostConfig.RestartPolicy.Name}}:{{.HostConfig.RestartPolicy.MaximumRetryCount}}";
@@ -456,7 +490,7 @@ fn is_restarted_after(pool: &Pool, what: &str, act: impl Fn() -> Result<()>) -> 
     act()?;
     wait::until_true(
         &format!("writer to run again after {what}"),
-        SETTLED,
+        SETTLE_TIMEOUT,
         || {
             let runs = pool.run("inspect -f {{.State.Running}} writer")?;
             Ok(runs.stdout.trim() == "true" && pool.ok(started)? != before)
@@ -488,10 +522,12 @@ fn exclusive(lab: &Lab) -> Result<()> {
     policies("on-failure:3")?;
     pool.ok("stop -t 0 writer")?;
     let there = format!("-e constraint:node==~{}", host.name());
-    pool.ok(&format!("run -d --name web --restart always {there} {WHO}"))?;
-    pool.says("inspect -f {{.State.Running}} writer", "false")?;
+    pool.ok(&format!(
+        "run -d --name web --restart always {there} {HOSTNAME_SERVER}"
+    ))?;
+    pool.assert_output("inspect -f {{.State.Running}} writer", "false")?;
     pool.ok("start writer")?;
-    // Its host is cut off and alive.
+    // The host is partitioned but still running.
     host.cut()?;
     runs_elsewhere(&pool, "web", host)?;
     let why = format!(
@@ -502,19 +538,19 @@ fn exclusive(lab: &Lab) -> Result<()> {
         "ps -a --filter name=writer --format {{.Status}}",
         "inspect -f {{.State.Error}} writer",
     ] {
-        let said = pool.ok(line)?;
-        ensure!(said.contains(&why), "{line}: {said}");
+        let output = pool.ok(line)?;
+        ensure!(output.contains(&why), "{line}: {output}");
     }
     let explained = pool.flotilla("explain writer")?.ok()?;
     ensure!(explained.contains(&why), "{explained}");
     let warnings = pool.run("info")?.stderr;
     ensure!(warnings.contains("writer"), "{warnings}");
-    pool.refuses("rm -f writer", "must not run twice")?;
+    pool.assert_error("rm -f writer", "must not run twice")?;
     let up = lab.hosts().iter().find(|one| one.name() != host.name());
     let up = up.context("another host")?.name();
     let refused = pool
         .flotilla(&format!("node confirm-lost {up}"))?
-        .refusal()?;
+        .error_text()?;
     ensure!(refused.contains("answers, so it is not lost"), "{refused}");
     host.power_off()?;
     let confirm = format!("node confirm-lost {}", host.name());

@@ -14,11 +14,11 @@ use integration::outage::Fault::{
 use integration::outage::{CONTAINERS, Cluster, Setup, Snapshot, Transport};
 use integration::wait;
 
-use super::MOVED;
+use super::MOVE_TIMEOUT;
 
-/// Time limit until the containers of a host without power run elsewhere. It allows for a debug build on a busy machine, and is
-/// below every grace period.
-const PROMPTLY: Duration = Duration::from_secs(25);
+/// Maximum time until the containers of a host without power run elsewhere. It allows for a debug build on a busy
+/// machine, and is below every grace period.
+const RESCHEDULE_TIMEOUT: Duration = Duration::from_secs(25);
 const ONE_OVER_TCP: Setup = Setup(1, Transport::Tcp);
 const THREE_OVER_SSH: Setup = Setup(3, Transport::Ssh);
 
@@ -93,7 +93,7 @@ pub(super) fn cases() -> Vec<Case> {
 fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Result<()> {
     let cluster = Cluster::start(lab, setup, &[])?;
     for &(fault, seconds) in faults {
-        let damage = cluster.endure(fault, seconds)?;
+        let damage = cluster.run_fault(fault, seconds)?;
         let result = format!("{setup}, {fault} for {seconds} s: {damage}");
         ensure!(damage.is_none(), "{result}");
         println!("{result}");
@@ -102,7 +102,7 @@ fn only_a_power_loss_moves_work(lab: &Lab, setup: Setup, faults: Faults) -> Resu
     let before = Snapshot::of(survivors)?;
     let took = cluster.lose_power()?;
     let result = format!("{setup}, power loss: rescheduled after {took:.1?}");
-    ensure!(took < PROMPTLY, "{result}");
+    ensure!(took < RESCHEDULE_TIMEOUT, "{result}");
     println!("{result}");
     let damage = before.damage(survivors)?;
     ensure!(damage.restarted.is_empty(), "{damage}");
@@ -117,21 +117,21 @@ fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     cluster.run_server("victim", hung, 8100)?;
     let pid = hung.docker(&["inspect", "-f", "{{.State.Pid}}", "victim"])?;
     let before = Snapshot::of(lab.hosts())?;
-    let begun = Instant::now();
+    let started = Instant::now();
     hung.hang()?;
     let killed = hung.command("kill")?.args(["-KILL", &pid]).status()?;
     ensure!(killed.success(), "cannot kill the container's process");
     for (name, grace) in [("victim", GRACE), ("job2", 2 * GRACE)] {
-        wait::until_true(&format!("{name} to run elsewhere"), MOVED, || {
+        wait::until_true(&format!("{name} to run elsewhere"), MOVE_TIMEOUT, || {
             Ok(Snapshot::of(others)?.named(name).is_some())
         })?;
-        let took = begun.elapsed();
+        let took = started.elapsed();
         ensure!(took >= grace, "{name} moved after only {took:?}");
     }
     hung.resume()?;
     cluster.wait_until_ready()?;
     cluster.wait_until_serving()?;
-    wait::until_true("the replaced containers to stop", MOVED, || {
+    wait::until_true("the replaced containers to stop", MOVE_TIMEOUT, || {
         Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS + 1)
     })?;
     let mut damage = before.damage(lab.hosts())?;
@@ -143,7 +143,7 @@ fn hung_engine(lab: &Lab, setup: Setup) -> Result<()> {
     Ok(())
 }
 
-/// Cuts the power of several hosts, so that they fall silent at the same moment.
+/// Powers off several hosts so that they become unreachable simultaneously.
 fn power_off_together(lab: &Lab, hosts: &[Host]) -> Result<()> {
     let traffic: Vec<_> = hosts
         .iter()
@@ -158,13 +158,13 @@ fn outage_grace(lab: &Lab, setup: Setup) -> Result<()> {
     let cluster = Cluster::start(lab, setup, &[&format!("--outage-grace={GRACE:?}")])?;
     let (survivor, lost) = lab.hosts().split_first().context("no hosts")?;
     let before = Snapshot::of([survivor])?;
-    let begun = Instant::now();
+    let started = Instant::now();
     power_off_together(lab, lost)?;
     cluster.wait_until_paused()?;
-    wait::until_true("the first replacement", GRACE + MOVED, || {
+    wait::until_true("the first replacement", GRACE + MOVE_TIMEOUT, || {
         Ok(!before.damage([survivor])?.created.is_empty())
     })?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     ensure!(took >= GRACE, "work moved after only {took:?}");
     wait_until_all_runs_on(survivor, &cluster, &before)
 }
@@ -180,7 +180,7 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
     ensure!(damage.is_none(), "{damage}");
     cluster.wait_until_down(lab.host(1))?;
     cluster.pool().flotilla("node confirm-lost host2")?.ok()?;
-    wait::until_true("the work of host2 to move", MOVED, || {
+    wait::until_true("the work of host2 to move", MOVE_TIMEOUT, || {
         Ok(Snapshot::of([survivor])?.running.len() >= CONTAINERS * 2 / 3)
     })?;
     let Snapshot { running, .. } = Snapshot::of([survivor])?;
@@ -196,7 +196,7 @@ fn confirm_lost(lab: &Lab, setup: Setup) -> Result<()> {
 
 /// Waits until one host runs the whole workload. Fails if that has restarted one of its own containers.
 fn wait_until_all_runs_on(survivor: &Host, cluster: &Cluster<'_>, before: &Snapshot) -> Result<()> {
-    wait::until_true("all work to run on the last host", MOVED, || {
+    wait::until_true("all work to run on the last host", MOVE_TIMEOUT, || {
         let running = Snapshot::of([survivor])?.running;
         ensure!(running.len() == CONTAINERS, "{running:?}");
         Ok(true)
@@ -207,7 +207,7 @@ fn wait_until_all_runs_on(survivor: &Host, cluster: &Cluster<'_>, before: &Snaps
     Ok(())
 }
 
-/// Engines restart plain containers after a boot, so those keep their ids. Tasks are replaced, as in swarm mode.
+/// Engines restart plain containers after a boot, so those keep their IDs. Tasks are replaced, as in swarm mode.
 fn staggered_boot(lab: &Lab, setup: Setup) -> Result<()> {
     let plain = || -> Result<Vec<_>> {
         let running = Snapshot::of(lab.hosts())?.running.into_iter();
@@ -219,7 +219,7 @@ fn staggered_boot(lab: &Lab, setup: Setup) -> Result<()> {
     cluster.cold_boot([10, 120, 30].map(Duration::from_secs))?;
     let after = plain()?;
     ensure!(after == before, "{before:?} became {after:?}");
-    wait::until_true("each replica to run once", MOVED, || {
+    wait::until_true("each replica to run once", MOVE_TIMEOUT, || {
         Ok(Snapshot::of(lab.hosts())?.running.len() == CONTAINERS)
     })
 }

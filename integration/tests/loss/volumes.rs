@@ -1,4 +1,4 @@
-//! Volumes that go to other hosts with the containers that mount them.
+//! Moving volumes to other hosts together with the containers that mount them.
 
 use anyhow::{Result, ensure};
 use integration::lab::Lab;
@@ -6,16 +6,17 @@ use integration::pool::Pool;
 use integration::wait;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
-use super::{MOVED, SETTLED, host_of};
+use super::{MOVE_TIMEOUT, SETTLE_TIMEOUT, host_of};
 
-/// Makes files as databases have them: several owners and modes, links, holes, long names, a socket, an empty folder.
+/// Creates files typical of a database: several owners and modes, links, holes, long names, a socket, an empty
+/// directory.
 const FILL: &str = "cd /data; chmod 700 .; chown 70:70 .; mkdir -p base/1 empty; chown 70:70 base; chmod 750 base; \
                     dd if=/dev/urandom of=base/1/table bs=1M count=40 2>/dev/null; chmod 600 base/1/table; \
                     chown 70:70 base/1/table; ln base/1/table base/1/hard; ln -s base/1/table soft; ln -s /nowhere broken; \
                     dd if=/dev/zero of=hole bs=1 count=1 seek=50M 2>/dev/null; mkfifo pipe; chmod 4755 hole; \
                     echo x > \"a name with spaces, and quite long: $(seq -s- 60)\"; touch -d @1000000000 old";
-/// Says what is there: names, modes, owners, kinds, times and links, then the contents.
-const LOOK: &str = "cd /data; find . | sort | while read -r f; do stat -c '%n %a %u %g %F %Y %h' \"$f\"; done; \
+/// Prints names, modes, owners, types, times and link counts, then the contents.
+const DESCRIBE_FILES: &str = "cd /data; find . | sort | while read -r f; do stat -c '%n %a %u %g %F %Y %h' \"$f\"; done; \
                     find . -type f | sort | while read -r f; do md5sum \"$f\"; done; readlink soft; readlink broken";
 
 /// The extended attribute that engines put into archives.
@@ -36,7 +37,7 @@ fn shell(pool: &Pool, container: &str, script: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
 
-/// The name of another host of the lab.
+/// Returns the name of another host of the lab.
 fn other(lab: &Lab, than: &str) -> String {
     let mut names = lab.hosts().iter().map(|host| host.name().to_owned());
     names.find(|name| name != than).unwrap_or_default()
@@ -49,13 +50,13 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name db --restart always --network back -v data:/data busybox sleep 6000")?;
     pool.ok("run -d --name web --network back -v log:/log busybox sleep 6000")?;
     shell(&pool, "db", FILL)?;
-    let before = shell(&pool, "db", LOOK)?;
+    let before = shell(&pool, "db", DESCRIBE_FILES)?;
     let from = pool.node_of("db")?;
     let to = other(lab, &from);
     let file = |node| {
         anyhow::Ok(
             lab.host_named(node)?
-                .folder()
+                .dir()
                 .join("data/volumes/data/_data/old"),
         )
     };
@@ -74,17 +75,17 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
     for name in ["db", "web"] {
         ensure!(pool.node_of(name)? == to, "{name} is elsewhere");
     }
-    let after = shell(&pool, "db", LOOK)?;
+    let after = shell(&pool, "db", DESCRIBE_FILES)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
     let mut capability = [0_u8; MAY_BIND.len()];
     getxattr(file(&to)?, CAPABILITY, &mut capability)?;
     ensure!(capability == MAY_BIND, "{capability:?}");
-    pool.says("volume inspect -f {{.Labels.tier}} data", "one")?;
-    pool.says("ps -a --format {{.Names}} --filter name=db", "db")?;
+    pool.assert_output("volume inspect -f {{.Labels.tier}} data", "one")?;
+    pool.assert_output("ps -a --format {{.Names}} --filter name=db", "db")?;
     let helpers = |host: &integration::lab::Host| {
         host.docker(&["ps", "-aq", "--filter", "label=com.flotilla.helper"])
     };
-    wait::until_true("all helpers to be gone", SETTLED, || {
+    wait::until_true("all helpers to be gone", SETTLE_TIMEOUT, || {
         let left = lab
             .hosts()
             .iter()
@@ -92,24 +93,24 @@ pub(super) fn moved(lab: &Lab) -> Result<()> {
             .collect::<Result<Vec<_>>>()?;
         Ok(left.iter().all(String::is_empty))
     })?;
-    // The next one is interrupted by the death of the manager, which then goes on with it.
+    // The manager is killed during the next move and resumes it after a restart.
     let third = lab.hosts().iter().map(|host| host.name());
     let third = third.filter(|name| *name != from && *name != to);
     let third = third.last().unwrap_or_default().to_owned();
     pool.flotilla(&format!("volume move data {third} --detach"))?
         .ok()?;
-    wait::until_true("db to stop", SETTLED, || {
+    wait::until_true("db to stop", SETTLE_TIMEOUT, || {
         let line = "inspect -f {{.State.Running}} db";
         Ok(pool.run(line)?.stdout.trim() != "true")
     })?;
     pool.manager.kill()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("db to run on the third host", MOVED, || {
+    wait::until_true("db to run on the third host", MOVE_TIMEOUT, || {
         let line = "inspect -f '{{.State.Running}} {{.Node.Name}}' db";
         Ok(pool.run(line)?.stdout.trim() == format!("true {third}"))
     })?;
-    let after = shell(&pool, "db", LOOK)?;
+    let after = shell(&pool, "db", DESCRIBE_FILES)?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
     Ok(())
 }

@@ -1,13 +1,13 @@
-//! Three managers, of which some fail while the stock CLI works at all of them: the others go on without an error, and
-//! nothing is lost, doubled or left reserved.
+//! Three managers, some of which fail while the stock CLI uses all of them. The survivors return no errors, and nothing
+//! is lost, duplicated or left reserved.
 //!
-//! `ROUNDS` is the number of times that each fault happens (default 1).
+//! `ROUNDS` is the number of repetitions of each fault (default 1).
 
 mod operator;
-mod repeated;
-mod stored;
+mod retries;
+mod stored_data;
 mod upgrade;
-mod work;
+mod workload;
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -18,11 +18,11 @@ use flotilla_model::admin_api::State;
 use integration::clock::Clock;
 use integration::harness::{self, Case, case};
 use integration::lab::{Lab, Spec};
-use integration::managers::{Cut, Managers, SETTLED};
+use integration::managers::{Cut, Managers, SETTLE_TIMEOUT};
 use integration::small_disk::SmallDisk;
 use integration::wait;
 
-use work::{Numbers, Work};
+use workload::{Numbers, Work};
 
 const MANAGERS: usize = 3;
 const ALL: [usize; MANAGERS] = [0, 1, 2];
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 
 fn cases() -> Vec<Case> {
     let endures = |name, faults: &'static [(&'static str, Fault)]| {
-        case(name, move |lab| endured(lab, faults))
+        case(name, move |lab| run_faults(lab, faults))
     };
     vec![
         case(
@@ -78,32 +78,37 @@ fn cases() -> Vec<Case> {
                     let leader = round.managers.leader()?;
                     round.cut(leader, |managers| {
                         let others = others(leader).into_iter();
-                        others.map(|other| managers.deafen(leader, other)).collect()
+                        others
+                            .map(|other| managers.block_traffic(leader, other))
+                            .collect()
                     })
                 }),
                 ("a follower does not hear the leader", |round| {
                     let (leader, follower) = (round.managers.leader()?, round.follower()?);
                     round.cut(follower, |managers| {
-                        Ok(vec![managers.deafen(follower, leader)?])
+                        Ok(vec![managers.block_traffic(follower, leader)?])
                     })
                 }),
             ],
         ),
-        case("all_managers_at_once_are_killed", all_killed),
+        case("state_survives_killing_all_managers", all_killed),
         case("an_engine_is_lost_with_the_leader", machine_lost),
-        case("a_full_disk_of_one_manager_is_not_noticed", full_disk),
+        case(
+            "a_full_disk_on_one_manager_does_not_affect_clients",
+            full_disk,
+        ),
         case("a_manager_with_a_damaged_log_is_replaced", damaged_log),
         case("a_clock_that_jumps_does_no_harm", clock_jumps),
-        case("all_have_the_same_node_timeout", node_timeout),
-        case("all_follow_a_new_endpoint", new_endpoint),
-        case("a_port_that_is_taken_at_one_is_not_chosen", taken_port),
+        case("all_managers_share_the_node_timeout", node_timeout),
+        case("all_managers_follow_a_new_endpoint", new_endpoint),
+        case("a_port_in_use_on_one_manager_is_not_allocated", taken_port),
         case(
             "a_migration_survives_a_kill_at_each_step",
-            stored::killed_migration,
+            stored_data::killed_migration,
         ),
         case(
             "three_managers_start_on_released_data",
-            stored::three_managers,
+            stored_data::three_managers,
         ),
         case(
             "an_upgrade_from_format_1_keeps_containers_managed",
@@ -120,16 +125,16 @@ fn cases() -> Vec<Case> {
             operator::followers,
         )
         .long(),
-        case("an_operator_goes_on_after_each_loss", operator::losses).long(),
+        case("an_operator_recovers_from_each_loss", operator::losses).long(),
         case(
-            "a_change_that_is_repeated_has_its_first_answer",
-            repeated::answers_are_lost,
+            "a_retried_write_returns_its_original_response",
+            retries::answers_are_lost,
         )
         .long(),
     ]
 }
 
-/// On this rests that a container starts although the leader is killed meanwhile.
+/// A container start relies on this engine behaviour to survive a leader crash.
 fn start_unread(lab: &Lab) -> Result<()> {
     let host = lab.host(0);
     let body = "{}";
@@ -143,7 +148,7 @@ fn start_unread(lab: &Lab) -> Result<()> {
             "POST /containers/{id}/start HTTP/1.1\r\nHost: docker\r\nContent-Length: {length}\r\n\r\n{body}"
         )?;
         drop(engine);
-        wait::until_true("the container to run", SETTLED, || {
+        wait::until_true("the container to run", SETTLE_TIMEOUT, || {
             let state = host.docker(&["inspect", "-f", "{{.State.Status}}", &id])?;
             Ok(state == "running")
         })?;
@@ -153,7 +158,7 @@ fn start_unread(lab: &Lab) -> Result<()> {
 
 type Fault = fn(&mut Round<'_, '_>) -> Result<()>;
 
-/// One time that something fails.
+/// One round of fault injection.
 struct Round<'of, 'lab> {
     managers: &'of mut Managers<'lab>,
     work: &'of Work,
@@ -179,7 +184,7 @@ impl<'lab> Round<'_, 'lab> {
         self.of(follower, fail)
     }
 
-    /// One manager fails, and returns when the others have gone on without it.
+    /// Fails one manager, and restores it once the others have made progress without it.
     fn of(
         &mut self,
         manager: usize,
@@ -192,7 +197,7 @@ impl<'lab> Round<'_, 'lab> {
         self.managers.revive(manager)
     }
 
-    /// Cuts concern one manager, and end when the others have gone on without it.
+    /// Partitions one manager, and heals the partition once the others have made progress without it.
     fn cut(
         &mut self,
         manager: usize,
@@ -206,7 +211,7 @@ impl<'lab> Round<'_, 'lab> {
         Ok(())
     }
 
-    /// Streams at all other managers, which must not notice anything.
+    /// Opens streams at all other managers. The fault must not affect them.
     fn streams(&self, except: usize) -> Result<Vec<Numbers>> {
         let others = others(except).into_iter();
         others
@@ -216,20 +221,20 @@ impl<'lab> Round<'_, 'lab> {
 
     fn go_on_without(&self, manager: usize, streams: &[Numbers]) -> Result<()> {
         let others = others(manager);
-        self.work.goes_on_at(&others)?;
+        self.work.wait_for_progress_at(&others)?;
         self.managers.leader_among(&others)?;
         streams.iter().try_for_each(Numbers::go_on)
     }
 }
 
-/// Has these happen in turn while clients work at all managers.
-fn endured(lab: &Lab, faults: &[(&str, Fault)]) -> Result<()> {
+/// Injects the faults sequentially while clients use all managers.
+fn run_faults(lab: &Lab, faults: &[(&str, Fault)]) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     Numbers::count(&managers, "")?;
     let work = Work::begin(&managers, "");
     for number in 1..=harness::number("ROUNDS", 1)? {
         for (what, fault) in faults {
-            work.goes_on_at(&ALL)?;
+            work.wait_for_progress_at(&ALL)?;
             let mut round = Round {
                 managers: &mut managers,
                 work: &work,
@@ -237,30 +242,30 @@ fn endured(lab: &Lab, faults: &[(&str, Fault)]) -> Result<()> {
             let failed = || format!("round {number}: {what}");
             fault(&mut round).with_context(failed)?;
             managers.until_settled().with_context(failed)?;
-            work.spare_nobody();
+            work.require_success();
         }
     }
-    work.goes_on_at(&ALL)?;
+    work.wait_for_progress_at(&ALL)?;
     work.end(&managers)
 }
 
-/// All managers are killed at once. When they are back, they know everything.
+/// All managers are killed simultaneously and recover their full state.
 fn all_killed(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     let work = Work::begin(&managers, "");
     for _ in 0..harness::number("ROUNDS", 1)? {
-        work.goes_on_at(&ALL)?;
+        work.wait_for_progress_at(&ALL)?;
         ALL.into_iter().for_each(|index| work.spare(index));
         managers.kill_all()?;
         managers.start_all()?;
         managers.until_settled()?;
-        work.spare_nobody();
+        work.require_success();
     }
-    work.goes_on_at(&ALL)?;
+    work.wait_for_progress_at(&ALL)?;
     work.end(&managers)
 }
 
-/// The leader's machine loses power, with its engine. Work on other engines goes on.
+/// The leader's machine loses power, including its engine. Other engines are unaffected.
 fn machine_lost(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     let leader = managers.leader()?;
@@ -272,7 +277,7 @@ fn machine_lost(lab: &Lab) -> Result<()> {
         .ok()?;
     Numbers::count(&managers, &elsewhere)?;
     let work = Work::begin(&managers, &elsewhere);
-    work.goes_on_at(&ALL)?;
+    work.wait_for_progress_at(&ALL)?;
     let round = Round {
         managers: &mut managers,
         work: &work,
@@ -287,8 +292,8 @@ fn machine_lost(lab: &Lab) -> Result<()> {
     host.power_on()?;
     managers.start_all()?;
     managers.until_settled()?;
-    work.spare_nobody();
-    work.goes_on_at(&ALL)?;
+    work.require_success();
+    work.wait_for_progress_at(&ALL)?;
     let found = managers
         .run(leader, "inspect -f {{.Node.Name}} there")?
         .ok()?;
@@ -296,7 +301,7 @@ fn machine_lost(lab: &Lab) -> Result<()> {
     work.end(&managers)
 }
 
-/// The disk of one manager is full, be it the leader's or another one's. The others go on, and it returns once there is room.
+/// The disk of the leader or a follower fills up. The others continue, and it rejoins once space is freed.
 fn full_disk(lab: &Lab) -> Result<()> {
     let mut disks = Vec::new();
     let mut managers = Managers::start_with(lab, MANAGERS, |_, manager| {
@@ -306,7 +311,7 @@ fn full_disk(lab: &Lab) -> Result<()> {
     Numbers::count(&managers, "")?;
     let work = Work::begin(&managers, "");
     for is_leader in [false, true] {
-        work.goes_on_at(&ALL)?;
+        work.wait_for_progress_at(&ALL)?;
         let round = Round {
             managers: &mut managers,
             work: &work,
@@ -319,19 +324,19 @@ fn full_disk(lab: &Lab) -> Result<()> {
         work.spare(full);
         disks[full].fill()?;
         round.go_on_without(full, &streams)?;
-        disks[full].make_room()?;
+        disks[full].free_space()?;
         managers.until_settled()?;
-        work.spare_nobody();
+        work.require_success();
     }
-    work.goes_on_at(&ALL)?;
+    work.wait_for_progress_at(&ALL)?;
     work.end(&managers)
 }
 
-/// A manager does not start on a damaged log. A new one takes its place, as the message says.
+/// A manager refuses to start on a corrupt log, and is replaced as its error message advises.
 fn damaged_log(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     let work = Work::begin(&managers, "");
-    work.goes_on_at(&ALL)?;
+    work.wait_for_progress_at(&ALL)?;
     let damaged = managers.leader()?;
     let others = others(damaged);
     work.spare(damaged);
@@ -339,19 +344,19 @@ fn damaged_log(lab: &Lab) -> Result<()> {
     let log = managers.manager(damaged).data().join("log.redb");
     let whole = std::fs::read(&log)?;
     std::fs::write(&log, &whole[..whole.len() / 2])?;
-    let said = match managers.manager_mut(damaged).start_again() {
+    let output = match managers.manager_mut(damaged).start_again() {
         Ok(()) => bail!("the manager started on a damaged log"),
         Err(error) => format!("{error:#}"),
     };
-    ensure!(said.contains("is damaged"), "{said}");
-    work.goes_on_at(&others)?;
+    ensure!(output.contains("is damaged"), "{output}");
+    work.wait_for_progress_at(&others)?;
     managers.replace(damaged)?;
     managers.until_settled()?;
-    work.spare_nobody();
+    work.require_success();
     work.end(&managers)
 }
 
-/// The time of day jumps at one manager by hours, be it the leader or another one. That manager can even start anew.
+/// The wall clock of the leader or a follower jumps by hours. That manager can still restart.
 fn clock_jumps(lab: &Lab) -> Result<()> {
     let clocks: Vec<Clock> = ALL.iter().map(|_| Clock::new()).collect::<Result<_>>()?;
     let mut managers = Managers::start_with(lab, MANAGERS, |index, manager| {
@@ -367,26 +372,26 @@ fn clock_jumps(lab: &Lab) -> Result<()> {
             (leader + 1) % MANAGERS
         };
         clocks[jumping].set(hours * 3600)?;
-        work.goes_on_at(&ALL)?;
+        work.wait_for_progress_at(&ALL)?;
         let what = || format!("{hours} hours, leader: {of_leader}");
         managers.until_settled().with_context(what)?;
         work.spare(jumping);
         managers.kill(jumping)?;
         managers.start_all().with_context(what)?;
         managers.until_settled().with_context(what)?;
-        work.spare_nobody();
-        work.goes_on_at(&ALL).with_context(what)?;
+        work.require_success();
+        work.wait_for_progress_at(&ALL).with_context(what)?;
         clocks[jumping].set(0)?;
     }
     work.end(&managers)
 }
 
-/// A change of the node timeout counts at once at all managers.
+/// A new node timeout takes effect immediately on all managers.
 fn node_timeout(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, MANAGERS)?;
     let host = lab.host(0);
     let all_see = |state: State| {
-        wait::until_true("the same at all managers", SETTLED, || {
+        wait::until_true("the same at all managers", SETTLE_TIMEOUT, || {
             let states = ALL.map(|index| managers.state_seen_by(index, host.name()));
             let states = states.into_iter().collect::<Result<Vec<_>>>()?;
             ensure!(states.iter().all(|seen| *seen == state), "{states:?}");
@@ -417,7 +422,7 @@ fn new_endpoint(lab: &Lab) -> Result<()> {
     let update = format!("node update {name} --endpoint {}", by_name(&old));
     managers.flotilla(follower, &update)?.ok()?;
     for index in ALL {
-        wait::until_true("a manager to use the new endpoint", SETTLED, || {
+        wait::until_true("a manager to use the new endpoint", SETTLE_TIMEOUT, || {
             let now = managers.run(index, inspect)?.ok()?;
             ensure!(
                 now != before && now == by_name(&before),
@@ -429,7 +434,7 @@ fn new_endpoint(lab: &Lab) -> Result<()> {
     managers.until_settled()
 }
 
-/// Another program listens on a port of one manager's machine. No manager chooses it, even while that one is gone.
+/// A port is in use on one manager's machine. No manager allocates it, even while that manager is down.
 fn taken_port(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     managers
@@ -454,8 +459,8 @@ fn taken_port(lab: &Lab) -> Result<()> {
         anyhow::Ok(())
     };
     let ten_times = |managers: &Managers<'_>| (0..10).try_for_each(|_| free_is_chosen(managers));
-    // The managers ask each other every few seconds. The number is drawn, so one success says little.
-    wait::until_true("the free port, ten times", SETTLED, || {
+    // Managers poll each other every few seconds. The port is chosen at random, so one success proves little.
+    wait::until_true("the free port, ten times", SETTLE_TIMEOUT, || {
         ten_times(&managers).map(|()| true)
     })?;
     managers.kill(other)?;

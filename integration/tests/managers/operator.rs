@@ -7,12 +7,12 @@ use flotilla_model::admin_api::{self, State};
 use integration::client::Docker;
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
-use integration::managers::{Managers, SETTLED, address};
+use integration::managers::{Managers, SETTLE_TIMEOUT, address};
 use integration::{http, wait};
 
 use crate::{ALL, MANAGERS};
 
-/// The managers that do not lead count too.
+/// Tests the role of followers.
 pub(crate) fn followers(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
     build_and_run(&managers)?;
@@ -25,16 +25,16 @@ pub(crate) fn followers(lab: &Lab) -> Result<()> {
     managers
         .flotilla(next(managers.leader()?), "manager step-down")?
         .ok()?;
-    wait::until_true("another leader", SETTLED, || {
+    wait::until_true("another leader", SETTLE_TIMEOUT, || {
         Ok(elections(&managers) > before)
     })
 }
 
-/// The first manager is lost, then most, then all. A container runs through all of it.
+/// Loses one manager, then the quorum, then all managers. A container keeps running throughout.
 pub(crate) fn losses(lab: &Lab) -> Result<()> {
     let mut managers = Managers::start(lab, MANAGERS)?;
-    let folder = tempfile::tempdir()?;
-    let backup = folder.path().join("backup");
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().join("backup");
     managers
         .run(1, "run -d --name web busybox sleep 600")?
         .ok()?;
@@ -45,7 +45,7 @@ pub(crate) fn losses(lab: &Lab) -> Result<()> {
         .ok()?;
 
     remove_first(lab, &mut managers)?;
-    certify_at_survivor(lab, &managers, &folder.path().join("alice"))?;
+    certify_at_survivor(lab, &managers, &dir.path().join("alice"))?;
     join_by_force(lab, &managers)?.kill()?;
 
     managers.kill(2)?;
@@ -54,7 +54,7 @@ pub(crate) fn losses(lab: &Lab) -> Result<()> {
     goes_on(managers.manager(1), &before)?;
 
     managers.kill(1)?;
-    let data = folder.path().join("data");
+    let data = dir.path().join("data");
     let restore = format!("restore {} --data {}", backup.display(), data.display());
     has(
         &managers.flotilla(1, &restore)?.ok()?,
@@ -63,8 +63,8 @@ pub(crate) fn losses(lab: &Lab) -> Result<()> {
     goes_on(&Flotilla::start_on(&data, &lab.endpoints()[..1])?, &before)
 }
 
-fn has(said: &str, part: &str) -> Result<()> {
-    ensure!(said.contains(part), "{part:?} is not in: {said}");
+fn has(output: &str, part: &str) -> Result<()> {
+    ensure!(output.contains(part), "{part:?} is not in: {output}");
     Ok(())
 }
 
@@ -72,7 +72,7 @@ fn next(manager: usize) -> usize {
     (manager + 1) % MANAGERS
 }
 
-/// The number of times that a manager began to lead.
+/// Returns the number of elections won so far.
 fn elections(managers: &Managers<'_>) -> usize {
     let logs = ALL.map(|index| managers.manager(index).log()).concat();
     logs.matches("this manager leads").count() - logs.matches("this manager leads no more").count()
@@ -93,7 +93,7 @@ fn with_one_leader(
     outcome
 }
 
-/// A tag means what a follower has just built, also on nodes that have the image of before.
+/// A tag resolves to the image just built through a follower, even on nodes that have the previous image.
 fn build_and_run(managers: &Managers<'_>) -> Result<()> {
     let follower = next(managers.leader()?);
     for word in ["first", "second"] {
@@ -110,7 +110,7 @@ fn build_and_run(managers: &Managers<'_>) -> Result<()> {
     managers.run(follower, "rmi built")?.ok().map(drop)
 }
 
-/// A follower is cut off until it asks for votes, and returns. Then it returns from a crash.
+/// A follower rejoins after a partition long enough for it to request votes, and again after a crash.
 fn follower_returns(managers: &mut Managers<'_>, leader: usize) -> Result<()> {
     let follower = next(leader);
     let cuts = managers.isolate(follower)?;
@@ -124,23 +124,23 @@ fn follower_returns(managers: &mut Managers<'_>, leader: usize) -> Result<()> {
 }
 
 fn until_without_leader(managers: &Managers<'_>, index: usize) -> Result<()> {
-    wait::until_true("the leader to be missed", SETTLED, || {
+    wait::until_true("the leader to be missed", SETTLE_TIMEOUT, || {
         Ok(managers.leader_seen_by(index)?.is_none())
     })
 }
 
-/// A node that only the leader misses is not lost: it keeps what it has, and takes nothing new.
+/// A node that only the leader cannot reach is not lost: it keeps its containers but gets no new ones.
 fn missed_by_leader(lab: &Lab, managers: &Managers<'_>, leader: usize) -> Result<()> {
     let other = next(leader);
     let node = lab.host(other).name();
     let line = format!("run -d --restart=always -e constraint:node==~{node} busybox sleep 600");
     let id = managers.run(other, &line)?.ok()?;
-    let _cut = managers.hide_engine(leader, other)?;
-    wait::until_true("the leader to say why", SETTLED, || {
+    let _cut = managers.block_engine(leader, other)?;
+    wait::until_true("the leader to say why", SETTLE_TIMEOUT, || {
         let shown = http::get(
             &managers.unix(leader),
             &format!("{}/{node}", admin_api::NODES),
-            SETTLED,
+            SETTLE_TIMEOUT,
         )?;
         has(&shown.text(), "but not the one that leads").map(|()| true)
     })?;
@@ -161,8 +161,8 @@ fn missed_by_leader(lab: &Lab, managers: &Managers<'_>, leader: usize) -> Result
 fn remove_first(lab: &Lab, managers: &mut Managers<'_>) -> Result<()> {
     let first = address(lab.host(0));
     let remove = format!("manager rm {first}");
-    // It leads, or at least it answers.
-    has(&managers.flotilla(1, &remove)?.refusal()?, " first")?;
+    // The manager is the leader, or at least reachable.
+    has(&managers.flotilla(1, &remove)?.error_text()?, " first")?;
     has(&managers.flotilla(1, "manager ls")?.ok()?, &first)?;
     managers.kill(0)?;
     managers.leader()?;
@@ -172,7 +172,7 @@ fn remove_first(lab: &Lab, managers: &mut Managers<'_>) -> Result<()> {
 
 /// Waits until `flotilla manager ls` shows just these roles.
 fn until_listed(managers: &Managers<'_>, expected: &[&str]) -> Result<()> {
-    wait::until_true("the list of managers", SETTLED, || {
+    wait::until_true("the list of managers", SETTLE_TIMEOUT, || {
         let table = managers.flotilla(1, "manager ls")?.ok()?;
         let rows = table.lines().skip(1);
         let mut roles: Vec<_> = rows
@@ -184,20 +184,20 @@ fn until_listed(managers: &Managers<'_>, expected: &[&str]) -> Result<()> {
     })
 }
 
-/// A certificate from one survivor lets a client in at the other.
-fn certify_at_survivor(lab: &Lab, managers: &Managers<'_>, folder: &Path) -> Result<()> {
+/// A client certificate issued by one survivor is accepted by the other.
+fn certify_at_survivor(lab: &Lab, managers: &Managers<'_>, dir: &Path) -> Result<()> {
     managers
-        .flotilla(1, &format!("client-cert alice --out {}", folder.display()))?
+        .flotilla(1, &format!("client-cert alice --out {}", dir.display()))?
         .ok()?;
     let docker = Docker::new(&format!("tcp://{}", address(lab.host(2))))?;
     let mut command = docker.command()?;
     command
-        .env("DOCKER_CERT_PATH", folder)
+        .env("DOCKER_CERT_PATH", dir)
         .args(["--tlsverify", "ps"]);
     has(&docker.finish(&mut command, b"")?.ok()?, "web")
 }
 
-/// A machine that misses an engine joins by the printed line, but only with `--force`.
+/// A machine that cannot reach an engine joins with the printed command only if `--force` is added.
 fn join_by_force(lab: &Lab, managers: &Managers<'_>) -> Result<Flotilla> {
     let line = managers.flotilla(2, "manager token")?.ok()?;
     let printed = line.strip_prefix("flotilla serve ").context(line.clone())?;
@@ -211,10 +211,10 @@ fn join_by_force(lab: &Lab, managers: &Managers<'_>) -> Result<Flotilla> {
         manager.move_beside(lab.host(0))?;
         manager.start_again().map(|()| manager)
     };
-    let _cut = managers.hide_engine(0, 1)?;
-    let refusal = join(&[]).err().context("it joined without an engine")?;
+    let _cut = managers.block_engine(0, 1)?;
+    let error_text = join(&[]).err().context("it joined without an engine")?;
     has(
-        &format!("{refusal:#}"),
+        &format!("{error_text:#}"),
         &format!("node {} (", lab.host(1).name()),
     )?;
     until_listed(managers, &["leader", "voter"])?;
@@ -223,7 +223,7 @@ fn join_by_force(lab: &Lab, managers: &Managers<'_>) -> Result<Flotilla> {
     Ok(manager)
 }
 
-/// Reads and streams go on, and a change is told to come again.
+/// Reads and streams keep working, and writes get a retryable error.
 fn without_leader(managers: &Managers<'_>) -> Result<()> {
     until_without_leader(managers, 1)?;
     has(&managers.run(1, "ps")?.ok()?, "web")?;
@@ -233,7 +233,7 @@ fn without_leader(managers: &Managers<'_>) -> Result<()> {
         "POST",
         "/containers/web/kill",
         b"",
-        SETTLED,
+        SETTLE_TIMEOUT,
     )?;
     ensure!(reply.status == 503, "{}", reply.head);
     has(&reply.head.to_lowercase(), "retry-after: ")?;
@@ -245,11 +245,11 @@ fn recover(managers: &mut Managers<'_>) -> Result<()> {
     let does = format!("{asks} --yes");
     managers
         .flotilla(1, &does)?
-        .refusal()
+        .error_text()
         .context("while the manager runs")?;
     managers.stop(1)?;
     has(
-        &managers.flotilla(1, &asks)?.refusal()?,
+        &managers.flotilla(1, &asks)?.error_text()?,
         "nothing was changed",
     )?;
     has(&managers.flotilla(1, &does)?.ok()?, "3 nodes, 1 container")?;
@@ -257,21 +257,21 @@ fn recover(managers: &mut Managers<'_>) -> Result<()> {
     until_listed(managers, &["leader"])
 }
 
-/// The run of the container, and the settings, which no engine has.
+/// Returns the container's current run, and the settings, which no engine stores.
 fn kept(manager: &Flotilla) -> Result<String> {
     let run = manager
         .docker()?
         .run(&["inspect", "-f", "{{.Id}} {{.State.Pid}}", "web"])?
         .ok()?;
-    let settings = http::get(&manager.unix(), "/flotilla/v1/settings", SETTLED)?.text();
+    let settings = http::get(&manager.unix(), "/flotilla/v1/settings", SETTLE_TIMEOUT)?.text();
     has(&settings, "binpack")?;
     Ok(run + &settings)
 }
 
-/// A manager that is alone has all nodes and all that was kept, and makes changes.
+/// Checks that a lone manager has all nodes and stored state, and accepts writes.
 fn goes_on(manager: &Flotilla, before: &str) -> Result<()> {
-    wait::until_true("all nodes", SETTLED, || {
-        let reply = http::get(&manager.unix(), admin_api::NODES, SETTLED)?;
+    wait::until_true("all nodes", SETTLE_TIMEOUT, || {
+        let reply = http::get(&manager.unix(), admin_api::NODES, SETTLE_TIMEOUT)?;
         let nodes: Vec<admin_api::Node> = serde_json::from_slice(&reply.body)?;
         let ready = nodes
             .iter()
@@ -283,7 +283,7 @@ fn goes_on(manager: &Flotilla, before: &str) -> Result<()> {
     has(
         &docker
             .run(&["create", "--name=web", "busybox"])?
-            .refusal()?,
+            .error_text()?,
         "already in use",
     )?;
     docker

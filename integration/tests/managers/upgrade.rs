@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, ensure};
 use integration::flotilla::Flotilla;
 use integration::lab::Lab;
-use integration::managers::{Managers, SETTLED};
+use integration::managers::{Managers, SETTLE_TIMEOUT};
 use integration::pool::Pool;
 use integration::{releases, wait};
 
@@ -48,16 +48,16 @@ pub(crate) fn from_format_1(lab: &Lab) -> Result<()> {
     pool.manager.start_again()?;
     pool.wait_until_ready(engines.len())?;
 
-    pool.refuses("create --name db busybox", "already in use")?;
+    pool.assert_error("create --name db busybox", "already in use")?;
     pool.ok("run --rm -e constraint:zone==a --network front -v data:/data busybox sh -c 'ping -c 1 db && ls /data/kept'")?;
     // What the old release stored is enough to reschedule a container.
     pool.flotilla(&format!("node drain {third}"))?.ok()?;
-    wait::until_true("movable to be rescheduled", SETTLED, || {
+    wait::until_true("movable to be rescheduled", SETTLE_TIMEOUT, || {
         Ok(pool.node_of("movable")? == first)
     })?;
-    pool.says(inspect, &before)?;
+    pool.assert_output(inspect, &before)?;
     pool.ok("update --restart always drained")?;
-    wait::until_true("drained to be rescheduled", SETTLED, || {
+    wait::until_true("drained to be rescheduled", SETTLE_TIMEOUT, || {
         Ok(pool.node_of("drained")? == first)
     })?;
     pool.ok("restart db")?;
@@ -85,7 +85,7 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
     let first = (managers.leader()? + 1) % MANAGERS;
     upgrade(&mut managers, first)?;
     exercise(lab, &managers, "old-leader")?;
-    wait::until_true("the upgraded manager to lead", 3 * SETTLED, || {
+    wait::until_true("the upgraded manager to lead", 3 * SETTLE_TIMEOUT, || {
         let leader = managers.leader()?;
         if leader != first {
             restart(&mut managers, leader)?;
@@ -99,7 +99,7 @@ pub(crate) fn rolling(lab: &Lab) -> Result<()> {
     }
 
     // The image's name is a digest of the switch in the program under test, which may be another build than this test's.
-    wait::until_true("upgraded switches", SETTLED, || {
+    wait::until_true("upgraded switches", SETTLE_TIMEOUT, || {
         let running = switch_images(lab)?;
         let is_labelled = |it: &String| it.split_once(' ').is_some_and(|(a, b)| a == b);
         ensure!(
@@ -138,7 +138,7 @@ fn deploy(lab: &Lab, managers: &Managers<'_>) -> Result<()> {
             "run -d --name client-{index} --network back -e constraint:node=={node} {SLEEP}"
         ))?;
     }
-    wait::until_true("running tasks", SETTLED, || {
+    wait::until_true("running tasks", SETTLE_TIMEOUT, || {
         Ok(docker("service ls --format {{.Replicas}}")? == "3/3")
     })
 }
@@ -157,9 +157,11 @@ fn exercise(lab: &Lab, managers: &Managers<'_>, stage: &str) -> Result<()> {
         let fetch = format!(
             "exec client-{index} sh -c 'ping -q -c 1 -W 2 {name} >&2 && timeout 2 wget -qO- web/key'"
         );
-        wait::until_true(&format!("{name} and web to be reachable"), SETTLED, || {
-            Ok(docker(&fetch)? == "content")
-        })?;
+        wait::until_true(
+            &format!("{name} and web to be reachable"),
+            SETTLE_TIMEOUT,
+            || Ok(docker(&fetch)? == "content"),
+        )?;
         docker(&format!("rm -f {name}"))?;
     }
     let docker = |line: &str| managers.run(0, line)?.ok();
@@ -167,7 +169,7 @@ fn exercise(lab: &Lab, managers: &Managers<'_>, stage: &str) -> Result<()> {
         "service create -d --no-resolve-image --name {stage} --network back --secret key {SLEEP}"
     ))?;
     for index in ALL {
-        wait::until_true(&format!("a task of {stage}"), SETTLED, || {
+        wait::until_true(&format!("a task of {stage}"), SETTLE_TIMEOUT, || {
             let line = format!("service ls -f name={stage} --format {{{{.Replicas}}}}");
             Ok(managers.run(index, &line)?.ok()? == "1/1")
         })?;
@@ -186,7 +188,7 @@ fn restart(managers: &mut Managers<'_>, index: usize) -> Result<()> {
     managers.until_settled()
 }
 
-/// The names, ids and start times of the containers that [`deploy`] created.
+/// Returns the names, IDs and start times of the containers that [`deploy`] created.
 fn containers(managers: &Managers<'_>) -> Result<String> {
     let listed = managers.listed(0)?.into_iter();
     let deployed =
@@ -199,7 +201,7 @@ fn containers(managers: &Managers<'_>) -> Result<String> {
         .ok()
 }
 
-/// The images of the running switches, as listed and as labelled. Each host must have exactly one.
+/// Returns the images of the running switches, as listed and as labelled. Each host must have exactly one.
 fn switch_images(lab: &Lab) -> Result<BTreeSet<String>> {
     let images = lab.hosts().iter().map(|host| {
         let image = host.docker(&[

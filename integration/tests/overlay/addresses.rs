@@ -1,4 +1,4 @@
-//! Containers on networks that cross hosts keep who they are: their addresses and names, wherever they are made anew.
+//! Containers on overlay networks keep their addresses and names when they are rescheduled.
 
 use std::time::Duration;
 
@@ -9,20 +9,25 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::cluster::{WHO, nothing_is_left, reaches, run};
+use crate::cluster::{HOSTNAME_SERVER, assert_no_leftovers, reaches, run};
 
-/// Time limit until the containers of a host run elsewhere.
-const MOVED: Duration = Duration::from_secs(40);
+/// Maximum time until the containers of a host run elsewhere.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(40);
 
 const ADDRESS: &str = "{{.NetworkSettings.Networks.ov.IPAddress}}";
 
 /// Waits until a container runs on another node than this one.
 fn leaves(pool: &Pool, container: &str, node: &str) -> Result<()> {
-    wait::until_true(&format!("{container} to leave {node}"), MOVED, || {
-        let line = format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {container}");
-        let said = pool.run(&line)?;
-        Ok(said.stdout.starts_with("true ") && !said.stdout.contains(node))
-    })
+    wait::until_true(
+        &format!("{container} to leave {node}"),
+        MOVE_TIMEOUT,
+        || {
+            let line =
+                format!("inspect -f '{{{{.State.Running}}}} {{{{.Node.Name}}}}' {container}");
+            let output = pool.run(&line)?;
+            Ok(output.stdout.starts_with("true ") && !output.stdout.contains(node))
+        },
+    )
 }
 
 pub(crate) fn chosen(lab: &Lab) -> Result<()> {
@@ -33,19 +38,19 @@ pub(crate) fn chosen(lab: &Lab) -> Result<()> {
     let db = format!(
         "--name db --hostname db --restart always --network ov --network-alias sql {elsewhere}"
     );
-    pool.refuses(
-        &format!("run -d --ip 172.28.200.1 {db} {WHO}"),
+    pool.assert_error(
+        &format!("run -d --ip 172.28.200.1 {db} {HOSTNAME_SERVER}"),
         "choose one outside of its range 172.28.128.0/17",
     )?;
-    pool.ok(&format!("run -d --ip 172.28.0.10 {db} {WHO}"))?;
+    pool.ok(&format!("run -d --ip 172.28.0.10 {db} {HOSTNAME_SERVER}"))?;
     reaches(&pool, "here", "sql", "db")?;
-    pool.refuses(
-        &format!("run -d --name other --ip 172.28.0.10 --network ov {WHO}"),
+    pool.assert_error(
+        &format!("run -d --name other --ip 172.28.0.10 --network ov {HOSTNAME_SERVER}"),
         "is in use by container db",
     )?;
     pool.ok("rm -f other")?;
     let is_kept = || {
-        pool.says(&format!("inspect -f {ADDRESS} db"), "172.28.0.10")?;
+        pool.assert_output(&format!("inspect -f {ADDRESS} db"), "172.28.0.10")?;
         reaches(&pool, "here", "172.28.0.10", "db")?;
         reaches(&pool, "here", "sql", "db")
     };
@@ -65,7 +70,7 @@ pub(crate) fn chosen(lab: &Lab) -> Result<()> {
     is_kept()?;
     pool.ok("rm -f here db")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn joined_later(lab: &Lab) -> Result<()> {
@@ -74,20 +79,20 @@ pub(crate) fn joined_later(lab: &Lab) -> Result<()> {
     run(lab, &pool, 0, "here", "")?;
     let there = lab.host(2).name();
     pool.ok(&format!(
-        "run -d --name web --hostname web --restart always -e constraint:node=={there} {WHO}"
+        "run -d --name web --hostname web --restart always -e constraint:node=={there} {HOSTNAME_SERVER}"
     ))?;
     pool.ok("network connect --alias www ov web")?;
     reaches(&pool, "here", "www", "web")?;
-    pool.says(
+    pool.assert_output(
         "inspect -f '{{index .NetworkSettings.Networks.ov.Aliases 0}}' web",
         "www",
     )?;
     pool.ok("network disconnect ov web")?;
     let is_unknown = || Ok(pool.run("exec here nslookup www.")?.code != 0);
-    wait::until_true("the name to go", MOVED, is_unknown)?;
+    wait::until_true("the name to go", MOVE_TIMEOUT, is_unknown)?;
     pool.ok("rm -f here web")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn by_default(lab: &Lab) -> Result<()> {
@@ -112,7 +117,7 @@ pub(crate) fn by_default(lab: &Lab) -> Result<()> {
         reaches(&pool, &format!("shop-web-{number}"), "172.28.0.10", "db")?;
     }
     let driver = "network ls --format '{{.Driver}} {{.Scope}}' --filter name=";
-    pool.says(&format!("{driver}shop_default"), "overlay swarm")?;
+    pool.assert_output(&format!("{driver}shop_default"), "overlay swarm")?;
     let again = project.run("up -d --scale web=6")?;
     ensure!(
         again.code == 0 && !again.stderr.contains("reat"),
@@ -120,15 +125,15 @@ pub(crate) fn by_default(lab: &Lab) -> Result<()> {
     );
     ensure!(project.containers()? == containers, "they were made anew");
     pool.ok("network create local")?;
-    pool.says(&format!("{driver}local"), "bridge local")?;
+    pool.assert_output(&format!("{driver}local"), "bridge local")?;
     project.ok("down -t 0")?;
     pool.ok("network rm local")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn restored(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (backup, data) = (folder.path().join("backup"), folder.path().join("data"));
+    let dir = tempfile::tempdir()?;
+    let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
     let first = Pool::over(lab)?;
     first.ok("network create -d overlay ov")?;
     run(lab, &first, 0, "here", "--network-alias one")?;
@@ -136,7 +141,7 @@ pub(crate) fn restored(lab: &Lab) -> Result<()> {
     first
         .flotilla(&format!("backup {}", backup.display()))?
         .ok()?;
-    // The backup does not know of this one.
+    // This container is not in the backup.
     run(lab, &first, 2, "late", "--network-alias new")?;
     let addresses = |pool: &Pool| pool.ok(&format!("inspect -f {ADDRESS} here there late"));
     let before = addresses(&first)?;
@@ -155,5 +160,5 @@ pub(crate) fn restored(lab: &Lab) -> Result<()> {
     ensure!(addresses(&pool)? == before, "they have other addresses");
     pool.ok("rm -f here there late")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use integration::lab::Lab;
 use integration::pool::Pool;
 
-use crate::cluster::{WHO, nothing_is_left, reaches, run};
+use crate::cluster::{HOSTNAME_SERVER, assert_no_leftovers, reaches, run};
 
 /// An engine lets a container that is not running connect to a network that it is already in, to change its aliases.
 pub(crate) fn connected_again(lab: &Lab) -> Result<()> {
@@ -13,7 +13,7 @@ pub(crate) fn connected_again(lab: &Lab) -> Result<()> {
     run(lab, &pool, 0, "client", "")?;
     let node = lab.host(1).name();
     pool.ok(&format!(
-        "create --name web --hostname web --network ov --network-alias first -e constraint:node=={node} {WHO}"
+        "create --name web --hostname web --network ov --network-alias first -e constraint:node=={node} {HOSTNAME_SERVER}"
     ))?;
     pool.ok("network connect --alias www ov web")?;
     pool.ok("start web")?;
@@ -25,5 +25,5 @@ pub(crate) fn connected_again(lab: &Lab) -> Result<()> {
     );
     pool.ok("rm -f client web")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }

@@ -1,4 +1,4 @@
-//! The cluster makes, uses and removes networks that cross hosts.
+//! Creating, using and removing overlay networks through the cluster.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
@@ -11,28 +11,28 @@ use integration::pool::Pool;
 use integration::{http, wait};
 
 use crate::RESTART;
-use crate::joined::{self, silence};
+use crate::manual_network::{self, silence};
 
-/// Time limit until names and ways have followed a change.
-pub(crate) const FOLLOWS: Duration = Duration::from_secs(30);
+/// Timeout for a change to reach DNS and routes.
+pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time limit for one answer. A host that fell silent a moment ago takes connections of a time.
-const ANSWER: Duration = Duration::from_secs(5);
+/// Timeout for one response. A host that has just become unreachable still gets connections for a while.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server that answers with its host name.
-pub(crate) const WHO: &str =
+/// A server that responds with its host name.
+pub(crate) const HOSTNAME_SERVER: &str =
     "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
 /// Runs a server on the host with this index.
 pub(crate) fn run(lab: &Lab, pool: &Pool, index: usize, name: &str, options: &str) -> Result<()> {
     let node = lab.host(index).name();
     let line = format!(
-        "run -d --name {name} --hostname {name} --restart unless-stopped --network ov {options} -e constraint:node=={node} {WHO}"
+        "run -d --name {name} --hostname {name} --restart unless-stopped --network ov {options} -e constraint:node=={node} {HOSTNAME_SERVER}"
     );
     pool.ok(&line).map(drop)
 }
 
-/// The address of a container in the network.
+/// Returns the address of a container in the network.
 pub(crate) fn address(pool: &Pool, container: &str) -> Result<Ipv4Addr> {
     let format = "{{.NetworkSettings.Networks.ov.IPAddress}}";
     Ok(pool
@@ -42,22 +42,30 @@ pub(crate) fn address(pool: &Pool, container: &str) -> Result<Ipv4Addr> {
 
 /// Waits until a container reads a page from another one.
 pub(crate) fn reaches(pool: &Pool, from: &str, target: &str, page: &str) -> Result<()> {
-    wait::until_true(&format!("{from} to reach {target}"), FOLLOWS, || {
-        let said = pool.run(&format!("exec {from} timeout 2 wget -qO- {target}"))?;
-        Ok(said.stdout.trim() == page)
-    })
+    wait::until_true(
+        &format!("{from} to reach {target}"),
+        PROPAGATION_TIMEOUT,
+        || {
+            let output = pool.run(&format!("exec {from} timeout 2 wget -qO- {target}"))?;
+            Ok(output.stdout.trim() == page)
+        },
+    )
 }
 
 /// Waits until no host has anything of the cluster's networks left.
-pub(crate) fn nothing_is_left(lab: &Lab) -> Result<()> {
+pub(crate) fn assert_no_leftovers(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
-        wait::until_true(&format!("{} to be clean", host.name()), FOLLOWS, || {
-            let networks =
-                host.docker(&["network", "ls", "-q", "-f", "label=com.flotilla.network"])?;
-            let switches = host.docker(&["ps", "-aq", "-f", "label=com.flotilla.switch"])?;
-            let images = host.docker(&["images", "-q", "-f", "label=com.flotilla.switch"])?;
-            Ok(format!("{networks}{switches}{images}").trim().is_empty())
-        })?;
+        wait::until_true(
+            &format!("{} to be clean", host.name()),
+            PROPAGATION_TIMEOUT,
+            || {
+                let networks =
+                    host.docker(&["network", "ls", "-q", "-f", "label=com.flotilla.network"])?;
+                let switches = host.docker(&["ps", "-aq", "-f", "label=com.flotilla.switch"])?;
+                let images = host.docker(&["images", "-q", "-f", "label=com.flotilla.switch"])?;
+                Ok(format!("{networks}{switches}{images}").trim().is_empty())
+            },
+        )?;
     }
     Ok(())
 }
@@ -65,7 +73,7 @@ pub(crate) fn nothing_is_left(lab: &Lab) -> Result<()> {
 pub(crate) fn by_name(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("network create -d overlay --attachable ov")?;
-    pool.says(
+    pool.assert_output(
         "network ls --filter name=ov --format '{{.Name}} {{.Driver}} {{.Scope}}'",
         "ov overlay swarm",
     )?;
@@ -92,15 +100,15 @@ pub(crate) fn by_name(lab: &Lab) -> Result<()> {
     let mut members: Vec<_> = members.split_whitespace().collect();
     members.sort_unstable();
     ensure!(members == ["c0", "c1", "c2"], "{members:?}");
-    pool.says("inspect -f '{{.HostConfig.DNS}}' c0", "[]")?;
+    pool.assert_output("inspect -f '{{.HostConfig.DNS}}' c0", "[]")?;
     let listed = pool.ok("ps -a --format {{.Names}}")?;
     ensure!(!listed.contains("switch"), "{listed}");
     let images = pool.ok("images --format {{.Repository}}")?;
     ensure!(!images.contains("switch"), "{images}");
-    pool.refusal("network rm ov")?;
+    pool.error_text("network rm ov")?;
     pool.ok("rm -f c0 c1 c2")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn heals(lab: &Lab) -> Result<()> {
@@ -109,20 +117,20 @@ pub(crate) fn heals(lab: &Lab) -> Result<()> {
     run(lab, &pool, 0, "here", "")?;
     run(lab, &pool, 2, "there", "")?;
     reaches(&pool, "here", "there", "there")?;
-    // Somebody removes the switch.
+    // The switch is removed directly on the engine.
     let third: &Host = lab.host(2);
     let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
     third.docker(&["rm", "-f", switch.trim()])?;
     reaches(&pool, "here", "there", "there")?;
     reaches(&pool, "there", "here", "here")?;
-    // Its engine starts again, and gives new addresses.
+    // The engine restarts and assigns new addresses.
     third.stop_engine()?;
     third.start_engine()?;
     reaches(&pool, "here", "there", "there")?;
     reaches(&pool, "there", "here", "here")?;
     pool.ok("rm -f here there")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 /// The engine has `live-restore`: its containers run on without it.
@@ -137,7 +145,7 @@ pub(crate) fn engine_restarts(lab: &Lab) -> Result<()> {
     let address = first.docker(&["inspect", "-f", address, "here"])?;
     let restart = || {
         first.stop_engine()?;
-        wait::until_true("the node to be down", FOLLOWS, || {
+        wait::until_true("the node to be down", PROPAGATION_TIMEOUT, || {
             Ok(pool.flotilla("node ls")?.stdout.contains("Down"))
         })?;
         reaches(&pool, "there", "here", "here")?;
@@ -149,10 +157,10 @@ pub(crate) fn engine_restarts(lab: &Lab) -> Result<()> {
     reaches(&pool, "here", "new", "new")?;
     pool.ok("rm -f here there new")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
-pub(crate) fn comes_back(lab: &Lab) -> Result<()> {
+pub(crate) fn assert_echoes(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("network create -d overlay ov")?;
     run(lab, &pool, 0, "here", "")?;
@@ -180,7 +188,7 @@ pub(crate) fn comes_back(lab: &Lab) -> Result<()> {
     ensure!(before == after, "{before} {after}");
     pool.ok("rm -f here there new")?;
     pool.ok("network rm ov")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn grows_and_goes_on(lab: &Lab) -> Result<()> {
@@ -199,16 +207,16 @@ pub(crate) fn grows_and_goes_on(lab: &Lab) -> Result<()> {
         reaches(&pool, "new", "there", "there")?;
         reaches(&pool, "here", "new", "new")?;
         pool.manager.kill()?;
-        // Switches that start again know what they were told last.
+        // A restarted switch keeps its last configuration.
         let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
         third.docker(&["restart", &switch])?;
-        joined::reaches(first, "here", "new", "new")?;
-        joined::reaches(third, "new", "there", "there")?;
+        manual_network::reaches(first, "here", "new", "new")?;
+        manual_network::reaches(third, "new", "there", "there")?;
         pool.manager.start_again()?;
         pool.wait_until_ready(3)
     })?;
     ensure!(lost.is_zero(), "the pings of {lost:?} are lost");
-    pool.says("exec here sort -u /tmp/load", "there")
+    pool.assert_output("exec here sort -u /tmp/load", "there")
 }
 
 pub(crate) fn compose(lab: &Lab) -> Result<()> {
@@ -228,24 +236,28 @@ pub(crate) fn compose(lab: &Lab) -> Result<()> {
         reaches(&pool, &format!("shop-web-{number}"), "db", "db")?;
     }
     project.ok("down -t 0")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
-/// The container that answers on a port of the manager.
+/// Returns the container that responds on a port of the manager.
 fn answer(port: u16) -> Result<String> {
-    let reply = http::get(&format!("tcp://127.0.0.1:{port}"), "/", ANSWER)?;
+    let reply = http::get(&format!("tcp://127.0.0.1:{port}"), "/", RESPONSE_TIMEOUT)?;
     Ok(reply.text().trim().to_owned())
 }
 
-/// Waits until `count` containers have answered on a port of the manager, one after the other.
+/// Waits until `count` containers have responded on a port of the manager, sequentially.
 fn all_answer(port: u16, count: usize) -> Result<()> {
-    wait::until_true(&format!("{count} replicas to answer"), FOLLOWS, || {
-        let asked = (0..4 * count).filter_map(|_| answer(port).ok());
-        Ok(asked.collect::<BTreeSet<_>>().len() == count)
-    })
+    wait::until_true(
+        &format!("{count} replicas to answer"),
+        PROPAGATION_TIMEOUT,
+        || {
+            let responses = (0..4 * count).filter_map(|_| answer(port).ok());
+            Ok(responses.collect::<BTreeSet<_>>().len() == count)
+        },
+    )
 }
 
-/// What happens to a host, or how it comes back.
+/// Injects or clears a host fault.
 type Fault = fn(&Host) -> Result<()>;
 
 pub(crate) fn compose_with_faults(lab: &Lab) -> Result<()> {
@@ -275,7 +287,7 @@ pub(crate) fn compose_with_faults(lab: &Lab) -> Result<()> {
         for name in &staying {
             reaches(&pool, name, "db", "db")?;
         }
-        wait::until_true("the port to answer each time", FOLLOWS, || {
+        wait::until_true("the port to answer each time", PROPAGATION_TIMEOUT, || {
             Ok((0..12).all(|_| answer(port).is_ok()))
         })?;
         returns(host)?;
@@ -286,5 +298,5 @@ pub(crate) fn compose_with_faults(lab: &Lab) -> Result<()> {
         }
     }
     project.ok("down -t 0")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }

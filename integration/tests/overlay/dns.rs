@@ -9,9 +9,9 @@ use integration::pool::Pool;
 use integration::wait;
 use simple_dns::TYPE::{A, AAAA, PTR};
 
-use crate::cluster::{FOLLOWS, WHO, nothing_is_left};
-use crate::joined::{Joined, Kind};
+use crate::cluster::{HOSTNAME_SERVER, PROPAGATION_TIMEOUT, assert_no_leftovers};
 use crate::lookups::{Inside, Libraries, Transport};
+use crate::manual_network::{Joined, Kind};
 use crate::options::{answer, name_server, outside};
 
 /// A machine of the LAN, which the lab's name server knows.
@@ -21,12 +21,12 @@ const PRINTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 99);
 fn run(pool: &Pool, host: &Host, name: &str, options: &str) -> Result<Inside> {
     let node = host.name();
     pool.ok(&format!(
-        "run -d --name {name} --stop-signal KILL -e constraint:node=={node} {options} {WHO}"
+        "run -d --name {name} --stop-signal KILL -e constraint:node=={node} {options} {HOSTNAME_SERVER}"
     ))?;
     Inside::of(host, name)
 }
 
-/// The sorted addresses of containers in a network.
+/// Returns the sorted addresses of containers in a network.
 fn addresses(pool: &Pool, containers: &str, network: &str) -> Result<String> {
     let format = format!("{{{{.NetworkSettings.Networks.{network}.IPAddress}}}}");
     let found = pool.ok(&format!("inspect -f {format} {containers}"))?;
@@ -42,7 +42,7 @@ fn reversed(address: &str) -> String {
 
 /// Waits until a change has reached a container's switch.
 fn eventually(inside: &Inside, name: &str, expected: &str) -> Result<()> {
-    wait::until_true(name, FOLLOWS, || {
+    wait::until_true(name, PROPAGATION_TIMEOUT, || {
         inside.expect(name, A, expected).map(|()| true)
     })
 }
@@ -59,11 +59,11 @@ pub(crate) fn all_networks(lab: &Lab) -> Result<()> {
         lab.host(2).name()
     );
     pool.ok(&format!(
-        "{create} --name left --network name=c,alias=left.internal {WHO}"
+        "{create} --name left --network name=c,alias=left.internal {HOSTNAME_SERVER}"
     ))?;
     pool.ok(&format!(
         "{create} --name right --network name=d,alias=right.internal --endpoint-mode dnsrr \
-         --hostname member-{{{{.Task.Slot}}}} {WHO}"
+         --hostname member-{{{{.Task.Slot}}}} {HOSTNAME_SERVER}"
     ))?;
     let task = |service: &str| pool.ok(&format!("ps --format {{{{.Names}}}} -f name={service}"));
     let left = addresses(&pool, &task("left")?, "c")?;
@@ -72,10 +72,10 @@ pub(crate) fn all_networks(lab: &Lab) -> Result<()> {
     let vip = vip.split('/').next().unwrap_or_default();
     let networks = "--network a --network b --network c --network d";
 
-    // The very first query of a container is answered from all its networks.
+    // Even a container's first query is resolved in all its networks.
     let node = lab.host(0).name();
     let first = format!("run --rm -e constraint:node=={node} {networks} busybox");
-    pool.says(&format!("{first} wget -qO- tasks.right"), "member-1")?;
+    pool.assert_output(&format!("{first} wget -qO- tasks.right"), "member-1")?;
 
     let inside = run(&pool, lab.host(0), "all", networks)?;
     for (name, kind, expected) in [
@@ -173,7 +173,7 @@ pub(crate) fn options(lab: &Lab) -> Result<()> {
         }
     }
     let inspect = "inspect -f {{.HostConfig.DnsOptions}}";
-    pool.says(&format!("{inspect} own inherited"), "[ndots:2]\n[]")?;
+    pool.assert_output(&format!("{inspect} own inherited"), "[ndots:2]\n[]")?;
 
     let server = name_server(lab.host(1))?;
     thread::scope(|scope| {
@@ -238,13 +238,13 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
     after(host, "late", "connect b", ["NameError", &in_b])?;
     eventually(&inside, "late-host", &addresses(&pool, "late", "b")?)?;
     pool.ok("restart late")?;
-    wait::until_true("names after a restart", FOLLOWS, || {
+    wait::until_true("names after a restart", PROPAGATION_TIMEOUT, || {
         Inside::of(host, "late")?.expect("in-b", A, &in_b)?;
         Ok(true)
     })?;
     after(host, "late", "disconnect b", ["NameError", "NameError"])?;
 
-    // Its engine goes on answering for a network of one host.
+    // The engine still resolves names in a single-host network.
     let host = lab.host(0);
     pool.ok("network create local")?;
     run(
@@ -268,7 +268,7 @@ pub(crate) fn connect_and_disconnect(lab: &Lab) -> Result<()> {
     ensure!(listed.lines().count() == 5, "{listed}");
     pool.ok("rm -f in-a in-b moved late mixed")?;
     pool.ok("network rm a b local")?;
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
 pub(crate) fn long_answers(lab: &Lab) -> Result<()> {

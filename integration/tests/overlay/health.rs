@@ -1,4 +1,4 @@
-//! The cluster says how its networks are: closed ports, and switches that do not work.
+//! Overlay health reports: blocked ports and broken switches.
 
 use std::fs::File;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::cluster::FOLLOWS;
+use crate::cluster::PROPAGATION_TIMEOUT;
 
-/// Time limit until a change is seen. `docker info` is told what the last round has found.
-const SEEN: Duration = Duration::from_secs(40);
+/// Timeout for a change to be reported. `docker info` shows the result of the latest check.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Waits until the check of the network says this.
-fn until_said(pool: &Pool, expected: &str) -> Result<()> {
+/// Waits until the network check reports this text.
+fn wait_for_report(pool: &Pool, expected: &str) -> Result<()> {
     let mut last = String::new();
-    let said = wait::until_true(&format!("`{expected}`"), SEEN, || {
+    let output = wait::until_true(&format!("`{expected}`"), REPORT_TIMEOUT, || {
         last = pool.flotilla("network check ov")?.stdout;
         Ok(last.contains(expected))
     });
     println!("{last}");
-    said
+    output
 }
 
-/// Has a host drop what comes to the networks' port from another one, or take it again.
+/// Blocks or unblocks a host's overlay port for traffic from another host.
 fn close(host: &Host, from: &Host, is_closed: bool) -> Result<()> {
     let change = if is_closed { "-I" } else { "-D" };
     let mut command = host.command("iptables")?;
@@ -32,8 +32,8 @@ fn close(host: &Host, from: &Host, is_closed: bool) -> Result<()> {
     let changed = command
         .args(["-s", from.address(), "-j", "DROP"])
         .output()?;
-    let said = String::from_utf8_lossy(&changed.stderr);
-    ensure!(changed.status.success(), "{said}");
+    let output = String::from_utf8_lossy(&changed.stderr);
+    ensure!(changed.status.success(), "{output}");
     Ok(())
 }
 
@@ -46,7 +46,7 @@ fn network_on_all(lab: &Lab) -> Result<Pool> {
             "run -d --name c{index} --network ov -e constraint:node=={node} busybox sleep 600"
         ))?;
     }
-    until_said(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "Nothing is wrong")?;
     Ok(pool)
 }
 
@@ -61,20 +61,20 @@ pub(crate) fn closed_ports(lab: &Lab) -> Result<()> {
     let (first, second) = (lab.host(0), lab.host(1));
     close(second, first, true)?;
     let one_way = "no way from host1 to host2: UDP port 4793 is closed";
-    until_said(&pool, one_way)?;
+    wait_for_report(&pool, one_way)?;
     let warning = format!("WARNING: network ov: {one_way}");
-    wait::until_true("a warning", SEEN, || {
-        let said = pool.run("info")?;
-        Ok(format!("{}{}", said.stdout, said.stderr).contains(&warning))
+    wait::until_true("a warning", REPORT_TIMEOUT, || {
+        let output = pool.run("info")?;
+        Ok(format!("{}{}", output.stdout, output.stderr).contains(&warning))
     })?;
     close(first, second, true)?;
-    until_said(
+    wait_for_report(
         &pool,
         "no way between host1 and host2: UDP port 4793 is closed",
     )?;
     close(first, second, false)?;
     close(second, first, false)?;
-    until_said(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "Nothing is wrong")?;
     leave(&pool)
 }
 
@@ -83,14 +83,14 @@ pub(crate) fn a_switch(lab: &Lab) -> Result<()> {
     let third = lab.host(2);
     let switch = third.docker(&["ps", "-q", "-f", "label=com.flotilla.switch"])?;
     third.docker(&["pause", switch.trim()])?;
-    until_said(&pool, "the switch on host3 does not answer")?;
-    // As the sentence advises.
+    wait_for_report(&pool, "the switch on host3 does not answer")?;
+    // Follow the advice in the message.
     third.docker(&["rm", "-f", switch.trim()])?;
-    until_said(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "Nothing is wrong")?;
     leave(&pool)
 }
 
-/// The device of a killed switch stays for as long as somebody holds its network namespace.
+/// A killed switch's device remains while any process holds its network namespace.
 pub(crate) fn a_blocked_number(lab: &Lab) -> Result<()> {
     let pool = network_on_all(lab)?;
     let third = lab.host(2);
@@ -108,13 +108,19 @@ pub(crate) fn a_blocked_number(lab: &Lab) -> Result<()> {
             .success()
     );
     let renumbered = || pool.manager.log().matches("gets another number").count();
-    wait::until_true("another number", 2 * SEEN, || Ok(renumbered() > 0))?;
+    wait::until_true(
+        "another number",
+        2 * REPORT_TIMEOUT,
+        || Ok(renumbered() > 0),
+    )?;
     for (from, to) in [("c0", "c2"), ("c2", "c1"), ("c1", "c0")] {
-        wait::until_true(&format!("{from} to reach {to}"), FOLLOWS, || {
-            Ok(pool.run(&format!("exec {from} ping -c 1 -W 1 {to}"))?.code == 0)
-        })?;
+        wait::until_true(
+            &format!("{from} to reach {to}"),
+            PROPAGATION_TIMEOUT,
+            || Ok(pool.run(&format!("exec {from} ping -c 1 -W 1 {to}"))?.code == 0),
+        )?;
     }
-    until_said(&pool, "Nothing is wrong")?;
+    wait_for_report(&pool, "Nothing is wrong")?;
     ensure!(renumbered() == 1, "one number was not enough");
     leave(&pool)
 }

@@ -45,7 +45,7 @@ impl Inside {
             .map_err(|_| anyhow!("a thread panicked"))?
     }
 
-    /// The sorted records of a response, followed by `TC` if it is truncated. Without records, its code.
+    /// Returns the sorted records of a response, followed by `TC` if it is truncated. Without records, its code.
     pub(crate) fn query(
         &self,
         name: &str,
@@ -121,32 +121,32 @@ fn exchange(server: Ipv4Addr, query: &[u8], transport: Transport) -> Result<Vec<
 
 /// Programs that use the resolvers of glibc, musl and Go.
 pub(crate) struct Libraries {
-    folder: TempDir,
+    dir: TempDir,
     docker: PathBuf,
 }
 
 impl Libraries {
     pub(crate) fn build() -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let source = folder.path().join("lookup.c");
+        let dir = tempfile::tempdir()?;
+        let source = dir.path().join("lookup.c");
         fs::write(&source, include_str!("lookup.c"))?;
         for (library, compiler) in [("glibc", "cc".into()), ("musl", install::musl_gcc()?)] {
             let mut compile = Command::new(compiler);
-            let compile = compile.arg("-o").arg(folder.path().join(library));
+            let compile = compile.arg("-o").arg(dir.path().join(library));
             ensure!(compile.arg(&source).status()?.success(), "{library}");
         }
         let docker = install::clients()?.program("docker")?;
-        Ok(Self { folder, docker })
+        Ok(Self { dir, docker })
     }
 
-    /// The sorted addresses that glibc or musl finds.
+    /// Returns the sorted addresses that glibc or musl finds.
     pub(crate) fn resolve(
         &self,
         inside: &Inside,
         library: &str,
         name: &str,
     ) -> Result<Vec<String>> {
-        let output = self.output(inside, self.folder.path().join(library), &[name])?;
+        let output = self.output(inside, self.dir.path().join(library), &[name])?;
         let mut lines: Vec<_> = output.lines().map(str::to_owned).collect();
         lines.sort();
         Ok(lines)
@@ -166,14 +166,14 @@ impl Libraries {
     }
 
     fn output(&self, inside: &Inside, program: PathBuf, arguments: &[&str]) -> Result<String> {
-        let file = self.folder.path().join("resolv.conf");
+        let file = self.dir.path().join("resolv.conf");
         fs::write(&file, &inside.resolv_conf)?;
         let script = "/bin/mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"";
         let mut command = Command::new("/usr/bin/unshare");
         command.args(["--mount", "/bin/sh", "-c", script]);
         command.arg(file).arg(program).args(arguments).env_clear();
         command.env("GODEBUG", "netdns=go");
-        command.env("DOCKER_CONFIG", self.folder.path());
+        command.env("DOCKER_CONFIG", self.dir.path());
         let output = inside.run(|| Ok(command.output()?))?;
         Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     }

@@ -1,19 +1,18 @@
-//! Networks that cross hosts, on engines 20.10, 28.5 with user namespaces, and 28.5 with containerd's image store: containers of all
-//! hosts reach each other, by address and by name, and go on doing so while switches are killed and cables cut.
+//! Overlay networks on engines 20.10, 28.5 with user namespaces, and 28.5 with containerd's image store. Containers
+//! reach each other across hosts by address and by name, despite killed switches and cut links.
 //!
-//! Most cases make the networks from the product's bodies by plain requests, without a manager. Those in `cluster` have the
-//! cluster make them.
+//! Most cases send the product's request bodies directly to the engines. Those in `cluster` use a manager.
 
 mod addresses;
 mod aliases;
 mod cluster;
 mod dns;
 mod health;
-mod hidden;
-mod joined;
 mod lookups;
+mod manual_network;
 mod options;
 mod services;
+mod visibility;
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -26,16 +25,16 @@ use integration::harness::{self, Case, case};
 use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::wait;
 
-use joined::{FOLLOWS, Joined, Kind, reaches, silence, within};
+use manual_network::{Joined, Kind, PROPAGATION_TIMEOUT, reaches, silence, within};
 
-/// A killed switch may be missed for so long, and an engine that starts too. That is several times what it takes: other tests may run
-/// at the same time.
+/// Maximum outage while a killed switch or an engine restarts. Several times the usual duration, because other tests
+/// may run concurrently.
 const RESTART: Duration = Duration::from_secs(8);
-/// The largest memory of a switch.
+/// Maximum memory use of a switch.
 const MEMORY_KIB: u64 = 5 * 1024;
 
 fn main() -> ExitCode {
-    // Without userland proxy, bridges return frames to where they came from.
+    // Without the userland proxy, bridges use hairpin mode.
     let current = HostSpec::default()
         .flag("--userland-proxy=false")
         .flag("--live-restore=true")
@@ -49,15 +48,15 @@ fn main() -> ExitCode {
 fn cases() -> Vec<Case> {
     vec![
         case("containers_of_all_hosts_reach_each_other", all_reach_all),
-        case("names_mean_containers_of_all_hosts", names),
+        case("container_names_resolve_across_hosts", names),
         case("an_internal_network_crosses_hosts_too", internal),
-        case("one_broadcast_is_heard_once", no_storm),
-        case("networks_do_not_hear_each_other", separate),
-        case("a_killed_switch_is_back_at_once", killed),
-        case("a_healed_cable_carries_at_once", cut),
-        case("a_lost_node_is_not_heard", lost),
+        case("a_broadcast_is_delivered_once", no_storm),
+        case("networks_are_isolated", separate),
+        case("a_killed_switch_restarts_immediately", killed),
+        case("a_restored_link_carries_traffic_immediately", cut),
+        case("traffic_from_a_lost_node_is_dropped", lost),
         case("an_address_can_live_on_another_host", moved_address),
-        case("switches_know_how_good_the_ways_are", paths),
+        case("switches_measure_path_quality", paths),
         case(
             "a_service_has_one_address_for_all_its_containers",
             services::spread,
@@ -69,54 +68,47 @@ fn cases() -> Vec<Case> {
             "dns_follows_connect_and_disconnect",
             dns::connect_and_disconnect,
         ),
-        case("dns_returns_long_answers_whole", dns::long_answers),
+        case("dns_returns_long_responses_intact", dns::long_answers),
         case("the_cluster_joins_containers_by_name", cluster::by_name),
         case(
             "a_created_container_gets_an_alias_by_connecting_again",
             aliases::connected_again,
         ),
-        case("what_is_missing_is_made_again", cluster::heals),
+        case("missing_overlay_components_are_recreated", cluster::heals),
         case(
             "containers_are_reached_while_their_engine_restarts",
             cluster::engine_restarts,
         ),
         case(
             "a_host_that_leaves_and_comes_back_keeps_its_addresses",
-            cluster::comes_back,
+            cluster::assert_echoes,
         ),
         case("a_compose_project_spreads_over_the_hosts", cluster::compose),
         case(
-            "a_compose_project_goes_on_while_hosts_fail",
+            "a_compose_project_survives_host_failures",
             cluster::compose_with_faults,
         ),
         case(
-            "a_closed_port_is_said_with_its_direction",
+            "a_blocked_port_is_reported_with_its_direction",
             health::closed_ports,
         ),
-        case("a_switch_that_hangs_is_said_and_replaced", health::a_switch),
+        case("a_hung_switch_is_reported_and_replaced", health::a_switch),
+        case("a_static_address_survives_rescheduling", addresses::chosen),
         case(
-            "a_chosen_address_is_kept_wherever_it_runs",
-            addresses::chosen,
+            "dns_works_for_containers_connected_later",
+            addresses::joined_later,
         ),
-        case("who_joins_later_has_names_too", addresses::joined_later),
-        case(
-            "networks_without_a_driver_cross_hosts_if_wanted",
-            addresses::by_default,
-        ),
-        case("a_backup_knows_the_addresses", addresses::restored),
+        case("overlay_can_be_the_default_driver", addresses::by_default),
+        case("a_backup_includes_addresses", addresses::restored),
         case(
             "events_counts_and_prunes_show_one_network",
-            hidden::one_network,
+            visibility::one_network,
         ),
-        case("a_blocked_number_is_replaced", health::a_blocked_number).long(),
-        case(
-            "options_of_a_network_count_on_all_hosts",
-            options::of_networks,
-        )
-        .long(),
+        case("a_blocked_vni_is_replaced", health::a_blocked_number).long(),
+        case("network_options_apply_on_all_hosts", options::of_networks).long(),
         case("names_follow_name_servers_and_health", options::of_names).long(),
         case(
-            "traffic_goes_on_as_a_node_joins_and_the_manager_dies",
+            "traffic_survives_a_node_join_and_a_manager_crash",
             cluster::grows_and_goes_on,
         )
         .long(),
@@ -143,7 +135,7 @@ fn all_reach_all(lab: &Lab) -> Result<()> {
                 &format!("c{}", to + 1),
             )?;
         }
-        // Large ones too: a connection that stalls has an MTU that is too large.
+        // Send large packets too: an MTU that is too large stalls connections.
         let next = addresses[(from + 1) % addresses.len()];
         within(host, &container, &format!("ping -c 1 -W 2 -s 1400 {next}"))?;
         let pid = host.docker(&["inspect", "-f", "{{.State.Pid}}", &joined.switch()])?;
@@ -194,13 +186,13 @@ fn internal(lab: &Lab) -> Result<()> {
         reaches(host, &container, "last", "c3")?;
         let outside = lab.host((index + 1) % addresses.len()).address();
         let ping = format!("ping -c 1 -W 1 {outside}; true");
-        let said = within(host, &container, &ping)?;
-        ensure!(!said.contains(" 1 packets received"), "{said}");
+        let output = within(host, &container, &ping)?;
+        ensure!(!output.contains(" 1 packets received"), "{output}");
     }
     Ok(())
 }
 
-/// The number of packets that a container has received.
+/// Returns the number of packets that a container has received.
 fn received(host: &Host, container: &str) -> Result<u64> {
     let count = within(
         host,
@@ -210,7 +202,8 @@ fn received(host: &Host, container: &str) -> Result<u64> {
     Ok(count.trim().parse()?)
 }
 
-/// The number of pings that have reached a container. It gets other packets too, such as those of its own bridge.
+/// Returns the number of pings that have reached a container. It gets other packets too, such as those of its own
+/// bridge.
 fn pings(host: &Host, container: &str) -> Result<u64> {
     let counts = within(host, container, "grep ^Icmp: /proc/net/snmp")?;
     let mut lines = counts.lines().map(str::split_whitespace);
@@ -276,7 +269,7 @@ fn separate(lab: &Lab) -> Result<()> {
         after.0 - before.0 >= 20,
         "its own network hears {before:?} {after:?}"
     );
-    // Its own bridge says a few things, too.
+    // The local bridge also sends a few packets.
     ensure!(
         after.1 - before.1 < 20,
         "another network hears {before:?} {after:?}"
@@ -300,7 +293,7 @@ fn killed(lab: &Lab) -> Result<()> {
         let silence = silence(first, "here", there, kill)?;
         println!("{}: switch killed, {silence:?} of silence", host.name());
         ensure!(silence <= RESTART, "{silence:?}");
-        // It has kept what it was told last.
+        // The switch has kept its last configuration.
         reaches(first, "here", "there", "there")?;
     }
     Ok(())
@@ -328,7 +321,7 @@ fn lost(lab: &Lab) -> Result<()> {
     let addresses = one_each(lab, &joined)?;
     let (first, second) = (lab.host(0), lab.host(1));
     reaches(first, "c1", &addresses[1].to_string(), "c2")?;
-    // Only the others know that it is lost: its switch goes on sending.
+    // Only the peers consider the node lost; its own switch keeps sending.
     let mark = |name: &str, is_down: bool| {
         let name = name.to_owned();
         move |configuration: &mut flotilla_planner::overlay::protocol::Configuration| {
@@ -340,10 +333,10 @@ fn lost(lab: &Lab) -> Result<()> {
     joined.change(mark(second.name(), true))?;
     let before = pings(first, "c1")?;
     let ping = format!("ping -c 10 -i 0.1 -W 1 {}; true", addresses[0]);
-    let said = within(second, "c2", &ping)?;
-    ensure!(said.contains(" 0 packets received"), "{said}");
-    let heard = pings(first, "c1")? - before;
-    ensure!(heard == 0, "{heard} pings of a lost node");
+    let output = within(second, "c2", &ping)?;
+    ensure!(output.contains(" 0 packets received"), "{output}");
+    let received = pings(first, "c1")? - before;
+    ensure!(received == 0, "{received} pings of a lost node");
     reaches(first, "c1", &addresses[2].to_string(), "c3")?;
     joined.change(mark(second.name(), false))?;
     reaches(second, "c2", &addresses[0].to_string(), "c1")
@@ -377,15 +370,19 @@ fn paths(lab: &Lab) -> Result<()> {
     let joined = Joined::over(lab, Kind::USUAL)?;
     let (first, third) = (lab.host(0), lab.host(2));
     let all_are = |expected: [Condition; 2]| {
-        wait::until_true(&format!("the ways to be {expected:?}"), FOLLOWS * 2, || {
-            let paths = joined.paths(first)?;
-            Ok(paths.iter().map(|path| path.condition).eq(expected))
-        })
+        wait::until_true(
+            &format!("the ways to be {expected:?}"),
+            PROPAGATION_TIMEOUT * 2,
+            || {
+                let paths = joined.paths(first)?;
+                Ok(paths.iter().map(|path| path.condition).eq(expected))
+            },
+        )
     };
     all_are([Condition::Good, Condition::Good])?;
-    // The first probes wait for the hardware addresses of their peers.
+    // The first probes wait for ARP resolution.
     let is_short = |micros: Option<u64>| micros.is_some_and(|micros| micros < 50_000);
-    wait::until_true("short round trips", FOLLOWS, || {
+    wait::until_true("short round trips", PROPAGATION_TIMEOUT, || {
         let mut paths = joined.paths(first)?.into_iter();
         Ok(paths.all(|path| is_short(path.round_trip_micros)))
     })?;

@@ -1,4 +1,4 @@
-//! What clients say about a network and its containers has its effect on all hosts.
+//! Network and container options take effect on all hosts.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -13,11 +13,11 @@ use integration::pool::Pool;
 use integration::wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::cluster::{FOLLOWS, address, nothing_is_left, reaches, run};
+use crate::cluster::{PROPAGATION_TIMEOUT, address, assert_no_leftovers, reaches, run};
 
 pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--overlay-pool", "172.29.0.0/16"])?;
-    pool.refuses(
+    pool.assert_error(
         "network create -d overlay --subnet 172.28.0.0/27 ov",
         "too few addresses",
     )?;
@@ -47,7 +47,7 @@ pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
             let address = address(&pool, from)?;
             ensure!(range.contains(address), "{options}: {address}");
             reaches(&pool, from, to, to)?;
-            pool.says(
+            pool.assert_output(
                 &format!("exec {from} cat /sys/class/net/eth0/mtu"),
                 &mtu.to_string(),
             )?;
@@ -55,18 +55,18 @@ pub(crate) fn of_networks(lab: &Lab) -> Result<()> {
             let outside = pool.run(&format!("exec {from} ping -c 1 -W 2 {}", lab.gateway()))?;
             ensure!((outside.code != 0) == is_internal, "{options}: {outside:?}");
         }
-        pool.says("network ls -f label=tier=one --format {{.Name}}", "ov")?;
-        pool.says(
+        pool.assert_output("network ls -f label=tier=one --format {{.Name}}", "ov")?;
+        pool.assert_output(
             "network inspect -f '{{.Labels}} {{.Internal}}' ov",
             &format!("map[tier:one] {is_internal}"),
         )?;
         pool.ok("rm -f c0 c1 c2")?;
         pool.ok("network rm ov")?;
     }
-    nothing_is_left(lab)
+    assert_no_leftovers(lab)
 }
 
-/// Each host has a name server of its own, so that an answer shows which one a container used.
+/// Each host has a name server of its own, so that a response shows which one a container used.
 pub(crate) fn of_names(lab: &Lab) -> Result<()> {
     let configure = |host: &Host, script: &str| {
         let status = host.command("sh")?.args(["-c", script]).status()?;
@@ -106,7 +106,7 @@ fn outside_names(lab: &Lab, pool: &Pool) -> Result<()> {
         finds(pool, &usual, "outside.example", &[outside(index)])?;
         finds(pool, &own, "outside.example", &[outside(next)])?;
         reaches(pool, &own, "usual0", "usual0")?;
-        pool.says(
+        pool.assert_output(
             &format!("inspect -f {{{{.HostConfig.Dns}}}} {own}"),
             &format!("[{server}]"),
         )?;
@@ -131,32 +131,32 @@ fn healthy_first(lab: &Lab, pool: &Pool) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a name means just these addresses to a container.
+/// Waits until a container resolves a name to exactly these addresses.
 fn finds(pool: &Pool, container: &str, name: &str, expected: &[Ipv4Addr]) -> Result<()> {
     wait::until_true(
         &format!("{container} to find {name} at {expected:?}"),
-        FOLLOWS,
+        PROPAGATION_TIMEOUT,
         || {
-            let said = pool.ok(&format!("exec {container} nslookup -type=a {name}."))?;
-            let lines = said
+            let output = pool.ok(&format!("exec {container} nslookup -type=a {name}."))?;
+            let lines = output
                 .lines()
                 .filter_map(|line| line.strip_prefix("Address: "));
             let found: Vec<Ipv4Addr> = lines.filter_map(|text| text.parse().ok()).collect();
             ensure!(
                 found.len() == expected.len() && expected.iter().all(|one| found.contains(one)),
-                "{said}"
+                "{output}"
             );
             Ok(true)
         },
     )
 }
 
-/// The address that the name server of a host gives for any name.
+/// Returns the address that the name server of a host gives for any name.
 pub(crate) const fn outside(host: u8) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 1 + host)
 }
 
-/// The socket that a host asks for names.
+/// Returns the socket that receives a host's DNS queries.
 pub(crate) fn name_server(host: &Host) -> Result<UdpSocket> {
     let network = File::open(format!("/proc/{}/ns/net", host.first_pid()?))?;
     let open = || {
@@ -168,15 +168,15 @@ pub(crate) fn name_server(host: &Host) -> Result<UdpSocket> {
     thread::scope(|scope| scope.spawn(open).join()).map_err(|_| anyhow!("api1 thread panicked"))?
 }
 
-/// Answers one question, if there is any.
+/// Responds to one pending query, if any.
 pub(crate) fn answer(socket: &UdpSocket, host: u8) -> Result<()> {
-    /// A reply without error, with one question and one answer.
+    /// A successful DNS reply with one question and one answer.
     const HEAD: [u8; 10] = [0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
-    /// The name of the question has this IPv4 address, for no time.
+    /// An A record for the queried name, with a TTL of zero.
     const RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4];
-    let mut asked = [0; 512];
-    let (length, client) = socket.recv_from(&mut asked)?;
-    let (id, question) = (&asked[..2], &asked[12..length.max(12)]);
+    let mut query = [0; 512];
+    let (length, client) = socket.recv_from(&mut query)?;
+    let (id, question) = (&query[..2], &query[12..length.max(12)]);
     let reply = [id, &HEAD, question, &RECORD, &outside(host).octets()];
     socket.send_to(&reply.concat(), client)?;
     Ok(())

@@ -1,4 +1,4 @@
-//! Services with an address of their own, as a manager will tell switches about them.
+//! Virtual IPs of services, configured on the switches as a manager would.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -8,8 +8,8 @@ use flotilla_planner::overlay::protocol::VirtualAddress;
 use integration::lab::{Host, Lab};
 use integration::wait;
 
-use crate::joined::{FOLLOWS, Joined, Kind, within};
 use crate::lookups::Inside;
+use crate::manual_network::{Joined, Kind, PROPAGATION_TIMEOUT, within};
 use crate::one_each;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 5);
@@ -18,8 +18,8 @@ const SLOW: &str = "mkdir -p /tmp/cgi-bin; cat >/tmp/cgi-bin/slow <<'END'\n#!/bi
                     echo Content-Type: text/plain; echo\nfor line in $(seq 30); do cat /tmp/index.html; sleep 0.1; done\nEND\n\
                     chmod +x /tmp/cgi-bin/slow";
 
-/// Has `web` lead to these containers.
-fn lead_to(joined: &mut Joined<'_>, members: &[Ipv4Addr]) -> Result<()> {
+/// Routes `web` to these containers.
+fn route_to(joined: &mut Joined<'_>, members: &[Ipv4Addr]) -> Result<()> {
     joined.change(|configuration| {
         configuration.service_block = Some("10.99.0.0/24".parse().expect("a block"));
         configuration.virtual_addresses = vec![VirtualAddress {
@@ -30,7 +30,7 @@ fn lead_to(joined: &mut Joined<'_>, members: &[Ipv4Addr]) -> Result<()> {
     })
 }
 
-/// The containers that answer some connections to `web`.
+/// Connects to `web` several times and returns the containers that responded.
 fn answering(host: &Host, from: &str) -> Result<BTreeSet<String>> {
     let many = "for each in $(seq 40); do timeout 2 wget -qO- web; done; true";
     let pages = within(host, from, many)?;
@@ -41,14 +41,14 @@ fn answering(host: &Host, from: &str) -> Result<BTreeSet<String>> {
 fn begin(host: &Host, from: &str) -> Result<()> {
     let read = "rm -f /tmp/whole; wget -qO /tmp/part web/cgi-bin/slow && mv /tmp/part /tmp/whole";
     host.docker(&["exec", "-d", from, "sh", "-c", read])?;
-    wait::until_true("the slow page to begin", FOLLOWS, || {
+    wait::until_true("the slow page to begin", PROPAGATION_TIMEOUT, || {
         Ok(!within(host, from, "cat /tmp/part 2>/dev/null; true")?.is_empty())
     })
 }
 
 /// Waits for the whole slow page, which has to come from one container.
 fn end(host: &Host, from: &str) -> Result<()> {
-    let page = wait::until("the slow page to end", FOLLOWS, || {
+    let page = wait::until("the slow page to end", PROPAGATION_TIMEOUT, || {
         let page = within(host, from, "cat /tmp/whole 2>/dev/null; true")?;
         Ok((!page.is_empty()).then_some(page))
     })?;
@@ -68,12 +68,12 @@ pub(crate) fn spread(lab: &Lab) -> Result<()> {
         "c1={} c2={} c3={}",
         members[0], members[1], members[2]
     ))?;
-    lead_to(&mut joined, &members)?;
+    route_to(&mut joined, &members)?;
     for (index, host) in lab.hosts().iter().enumerate() {
         let container = format!("c{}", index + 1);
         within(host, &container, SLOW)?;
-        let answer = answering(host, &container)?;
-        ensure!(answer.len() == 3, "{container} hears {answer:?}");
+        let response = answering(host, &container)?;
+        ensure!(response.len() == 3, "{container} hears {response:?}");
         within(host, &container, "ping -c 1 -W 2 web")?;
         let tasks = within(host, &container, "nslookup tasks.web")?;
         ensure!(
@@ -82,15 +82,15 @@ pub(crate) fn spread(lab: &Lab) -> Result<()> {
         );
     }
     let first = lab.host(0);
-    // A connection stays where it is when its container takes no new ones.
+    // An open connection survives when its container stops accepting new ones.
     begin(first, "c1")?;
     let on_it = within(first, "c1", "head -n 1 /tmp/part")?;
     let names = ["c1", "c2", "c3"];
     let other = names.iter().position(|name| *name != on_it.trim());
     let other = other.context("another container")?;
-    lead_to(&mut joined, &[members[other]])?;
-    let answer = answering(first, "c1")?;
-    ensure!(answer.iter().eq([names[other]]), "{answer:?}");
+    route_to(&mut joined, &[members[other]])?;
+    let response = answering(first, "c1")?;
+    ensure!(response.iter().eq([names[other]]), "{response:?}");
     end(first, "c1")
 }
 
@@ -107,13 +107,13 @@ pub(crate) fn udp_flow(lab: &Lab) -> Result<()> {
     };
     let sender = socket(0)?;
     for index in [1, 2] {
-        lead_to(&mut joined, &[])?;
+        route_to(&mut joined, &[])?;
         sender.send_to(b"lost", (ADDRESS, PORT))?;
-        // The ping is answered after the switch has seen the datagram.
+        // The ping reply arrives after the switch has seen the datagram.
         within(lab.host(0), "c1", "ping -c 1 -W 2 web")?;
         let task = socket(index)?;
-        lead_to(&mut joined, &[members[index]])?;
-        wait::until_true("a datagram to reach the task", FOLLOWS, || {
+        route_to(&mut joined, &[members[index]])?;
+        wait::until_true("a datagram to reach the task", PROPAGATION_TIMEOUT, || {
             sender.send_to(b"next", (ADDRESS, PORT))?;
             Ok(task.recv(&mut [0; 8]).is_ok())
         })?;

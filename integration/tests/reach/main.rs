@@ -17,12 +17,12 @@ use integration::pool::Pool;
 use integration::wait;
 use tempfile::TempDir;
 
-/// Time limit for operations that normally finish at once, on a busy machine.
-const SOON: Duration = Duration::from_secs(20);
-/// Time limit to notice a loss.
-const NOTICED: Duration = Duration::from_secs(12);
-/// More than all buffers on the way can hold.
-const MUCH: usize = 6 << 20;
+/// Timeout for operations that normally finish at once, on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for detecting a loss.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(12);
+/// Larger than all buffers along the path combined.
+const PAYLOAD_BYTES: usize = 6 << 20;
 
 /// The indices of the hosts in the lab.
 const PLAIN: usize = 0;
@@ -40,34 +40,34 @@ fn main() -> ExitCode {
 
 fn cases() -> Vec<Case> {
     vec![
-        case("all_of_it_works_by_each_way", all_of_it),
+        case("all_operations_work_over_every_transport", all_of_it),
         case(
             "the_quick_start_of_the_readme_works",
             quick_start::works_as_written,
         ),
         case("a_node_known_by_name_shows_its_ip_address", known_by_name),
         case("a_node_outlasts_its_dns_record", without_dns_record),
-        case("many_at_once_share_a_few_logins", many_at_once),
+        case("concurrent_requests_share_ssh_logins", many_at_once),
         case("a_slow_additional_login_fails_no_request", slow_login),
         case(
             "a_node_with_slow_ssh_connections_recovers",
             slow_connections,
         ),
-        case("an_engine_that_restarts_is_taken_back", restarts),
-        case("a_login_that_was_killed_is_made_anew", login_killed),
-        case("a_login_that_hangs_is_given_up", login_hangs),
+        case("a_restarted_engine_is_reconnected", restarts),
+        case("a_killed_login_is_reopened", login_killed),
+        case("a_hung_login_is_abandoned", login_hangs),
         case("a_killed_manager_leaves_no_ssh", manager_killed),
         case("a_manager_elsewhere_is_reached_by_a_context", by_context),
-        case("each_failure_says_what_to_do", failures),
-        case("without_ssh_it_says_so", no_ssh),
-        case("a_certificate_for_another_name_is_told", another_name),
-        case("renewed_files_count_at_once", renewed_files),
-        case("bad_files_refuse_the_start", bad_files),
-        case("one_manager_needs_the_files", one_has_the_files),
+        case("connection_errors_include_advice", failures),
+        case("a_missing_ssh_binary_is_reported", no_ssh),
+        case("a_certificate_name_mismatch_is_reported", another_name),
+        case("renewed_tls_files_apply_immediately", renewed_files),
+        case("invalid_tls_files_prevent_startup", bad_files),
+        case("only_one_manager_needs_the_tls_files", one_has_the_files),
     ]
 }
 
-/// The endpoints of the engines, each with its kind of connection.
+/// Returns the endpoints of the engines, each with its kind of connection.
 fn engines(lab: &Lab) -> Vec<String> {
     vec![
         lab.host(PLAIN).tcp(),
@@ -76,14 +76,14 @@ fn engines(lab: &Lab) -> Vec<String> {
     ]
 }
 
-/// The endpoint of the engine with TLS, with the files in this folder.
+/// Returns the endpoint of the engine with TLS, with the files in this directory.
 fn by_tls(lab: &Lab, files: &Path) -> String {
     format!("{}?tls={}", lab.host(TLS).tcp(), files.display())
 }
 
-/// A manager that finds the lab's `ssh`.
+/// Returns a manager that finds the lab's `ssh`.
 fn manager(lab: &Lab, engines: &[String]) -> Result<Flotilla> {
-    Flotilla::start_among(Some(&lab.ssh()?.path()), engines, &[])
+    Flotilla::start_with_path(Some(&lab.ssh()?.path()), engines, &[])
 }
 
 fn pool(lab: &Lab) -> Result<Pool> {
@@ -107,8 +107,8 @@ fn one_each(lab: &Lab, pool: &Pool) -> Result<Vec<String>> {
     lab.hosts().iter().map(on).collect()
 }
 
-fn contains(text: &str, wanted: &str) -> Result<()> {
-    ensure!(text.contains(wanted), "{text:?} lacks {wanted:?}");
+fn contains(text: &str, expected: &str) -> Result<()> {
+    ensure!(text.contains(expected), "{text:?} lacks {expected:?}");
     Ok(())
 }
 
@@ -125,33 +125,33 @@ fn all_of_it(lab: &Lab) -> Result<()> {
     );
     let events = pool.on_terminal("events --filter event=die")?;
     let names = one_each(lab, &pool)?;
-    let bytes = noise(MUCH);
+    let bytes = noise(PAYLOAD_BYTES);
     let files = TempDir::new()?;
     let (there, back) = (files.path().join("there"), files.path().join("back"));
     fs::write(&there, &bytes)?;
     for name in &names {
-        pool.says(&format!("exec {name} echo hi"), "hi")?;
+        pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
         pool.ends_with(&format!("exec {name} sh -c 'exit 7'"), 7)?;
         let logs = pool.on_terminal(&format!("logs -f {name}"))?;
-        logs.expect("begun", SOON)?;
-        comes_back(
+        logs.expect("begun", WAIT_TIMEOUT)?;
+        assert_echoes(
             &pool,
             &format!("exec -i {name} sh -c 'cat; echo end'"),
             &bytes,
         )?;
         let beside = format!("run -i --rm --volumes-from {name} busybox sh -c 'cat; echo end'");
-        comes_back(&pool, &beside, &bytes)?;
+        assert_echoes(&pool, &beside, &bytes)?;
         pool.ok(&format!("cp {} {name}:/it", there.display()))?;
         pool.ok(&format!("cp {name}:/it {}", back.display()))?;
         ensure!(fs::read(&back)? == bytes, "{name} has another file");
         let mut shell = pool.on_terminal(&format!("exec -it {name} sh"))?;
-        shell.expect("/ # ", SOON)?;
+        shell.expect("/ # ", WAIT_TIMEOUT)?;
         shell.send("echo $((6*7)); exit 3\n")?;
-        shell.expect("42", SOON)?;
-        ensure!(shell.finish(SOON)?.code == 3, "another exit code");
+        shell.expect("42", WAIT_TIMEOUT)?;
+        ensure!(shell.finish(WAIT_TIMEOUT)?.code == 3, "another exit code");
         pool.ok(&format!("kill {name}"))?;
-        events.expect(&format!("name={name}"), SOON)?;
-        logs.finish(SOON)?;
+        events.expect(&format!("name={name}"), WAIT_TIMEOUT)?;
+        logs.finish(WAIT_TIMEOUT)?;
     }
     ensure!(!events.screen().contains("?tls="), "{}", events.screen());
     pool.manager.stop()?;
@@ -159,13 +159,13 @@ fn all_of_it(lab: &Lab) -> Result<()> {
 }
 
 /// Fails unless the command returns its input, followed by its own last line.
-fn comes_back(pool: &Pool, line: &str, bytes: &[u8]) -> Result<()> {
+fn assert_echoes(pool: &Pool, line: &str, bytes: &[u8]) -> Result<()> {
     let output = pool.run_with(line, bytes)?;
-    let came = output.stdout.as_bytes();
+    let received = output.stdout.as_bytes();
     ensure!(
-        came.strip_prefix(bytes) == Some(b"end\n".as_slice()),
+        received.strip_prefix(bytes) == Some(b"end\n".as_slice()),
         "{} bytes came back from `{line}`: {}",
-        came.len(),
+        received.len(),
         output.stderr
     );
     Ok(())
@@ -173,7 +173,9 @@ fn comes_back(pool: &Pool, line: &str, bytes: &[u8]) -> Result<()> {
 
 /// Waits until no `ssh` process is left.
 fn ends(lab: &Lab) -> Result<()> {
-    wait::until_true("the end of all ssh", SOON, || Ok(lab.ssh()?.count() == 0))
+    wait::until_true("the end of all ssh", WAIT_TIMEOUT, || {
+        Ok(lab.ssh()?.count() == 0)
+    })
 }
 
 /// Runs `count` commands in a container at the same time, each for `seconds`.
@@ -181,7 +183,7 @@ fn exec_at_once(pool: &Pool, name: &str, count: usize, seconds: u32) -> Result<(
     let line = format!("exec {name} sh -c 'sleep {seconds}; echo hi'");
     std::thread::scope(|scope| {
         let all: Vec<_> = (0..count)
-            .map(|_| scope.spawn(|| pool.says(&line, "hi")))
+            .map(|_| scope.spawn(|| pool.assert_output(&line, "hi")))
             .collect();
         all.into_iter()
             .try_for_each(|one| one.join().expect("no panic"))
@@ -208,7 +210,7 @@ fn slow_login(lab: &Lab) -> Result<()> {
     pool.ok("run -d --stop-signal=KILL --name=web busybox sleep 600")?;
     // `ssh` runs this command at least once for each new login, and never for a connection that shares one.
     ssh.put_settings("Host slow\n  KnownHostsCommand /bin/sleep 5")?;
-    // The first login has no room for all of these.
+    // These exceed the session limit of the first login.
     exec_at_once(&pool, "web", 9, 4)?;
     ensure!(ssh.count_logins() > 1, "no additional login was needed");
     Ok(())
@@ -219,14 +221,14 @@ fn slow_connections(lab: &Lab) -> Result<()> {
     ssh.put_settings(&format!("Host busy\n  HostName {}", host.address()))?;
     let pool = Pool::behind(manager(lab, &["ssh://busy".to_owned()])?, 1)?;
     host.kill_engine()?;
-    wait::until_true("the node to be down", NOTICED, || {
+    wait::until_true("the node to be down", DETECTION_TIMEOUT, || {
         Ok(pool.ok("info")?.contains("└ Status: Down ("))
     })?;
     // `ssh` runs this command for every connection, which then takes longer than the interval of the probes.
     ssh.put_settings("Match originalhost busy exec \"/bin/sleep 1.1\"")?;
     host.start_engine()?;
     pool.wait_until_ready(1)?;
-    pool.says("run --rm busybox echo back", "back")
+    pool.assert_output("run --rm busybox echo back", "back")
 }
 
 fn restarts(lab: &Lab) -> Result<()> {
@@ -238,18 +240,18 @@ fn restarts(lab: &Lab) -> Result<()> {
     ] {
         let (host, name) = (lab.host(place), &names[place]);
         let logs = pool.on_terminal(&format!("logs -f {name}"))?;
-        logs.expect("begun", SOON)?;
+        logs.expect("begun", WAIT_TIMEOUT)?;
         host.kill_engine()?;
         let down = format!("WARNING: node {} is down: {reason}", host.name());
-        wait::until_true(&down, NOTICED, || {
+        wait::until_true(&down, DETECTION_TIMEOUT, || {
             let info = pool.run("info")?;
             Ok(format!("{}{}", info.stdout, info.stderr).contains(&down))
         })?;
-        logs.finish(SOON)?;
+        logs.finish(WAIT_TIMEOUT)?;
         host.start_engine()?;
         pool.wait_until_ready(3)?;
         pool.ok(&format!("start {name}"))?;
-        pool.says(&format!("exec {name} echo back"), "back")?;
+        pool.assert_output(&format!("exec {name} echo back"), "back")?;
     }
     ensure!(pool.manager.zombies() == 0, "ended ssh was not waited for");
     Ok(())
@@ -259,15 +261,16 @@ fn login_killed(lab: &Lab) -> Result<()> {
     let pool = pool(lab)?;
     let name = &one_each(lab, &pool)?[SSH];
     let logs = pool.on_terminal(&format!("logs -f {name}"))?;
-    logs.expect("begun", SOON)?;
+    logs.expect("begun", WAIT_TIMEOUT)?;
     lab.ssh()?.kill_logins()?;
-    logs.finish(SOON).context("a stream whose login ended")?;
-    wait::until_true("an answer", SOON, || {
-        pool.says(&format!("exec {name} echo back"), "back")?;
+    logs.finish(WAIT_TIMEOUT)
+        .context("a stream whose login ended")?;
+    wait::until_true("an answer", WAIT_TIMEOUT, || {
+        pool.assert_output(&format!("exec {name} echo back"), "back")?;
         Ok(true)
     })?;
     pool.wait_until_ready(3)?;
-    wait::until_true("one login, and no zombies", SOON, || {
+    wait::until_true("one login, and no zombies", WAIT_TIMEOUT, || {
         Ok(lab.ssh()?.count_logins() == 1 && pool.manager.zombies() == 0)
     })
 }
@@ -276,12 +279,12 @@ fn login_hangs(lab: &Lab) -> Result<()> {
     let mut pool = pool(lab)?;
     let name = &one_each(lab, &pool)?[SSH];
     lab.ssh()?.hang_logins()?;
-    wait::until_true("the loss to be noticed", NOTICED, || {
+    wait::until_true("the loss to be noticed", DETECTION_TIMEOUT, || {
         Ok(pool.ok("info")?.contains("└ Status: Down ("))
     })?;
-    // Nobody resumes the suspended login, so the manager must open another.
+    // The login stays suspended, so the manager must open another.
     pool.wait_until_ready(3)?;
-    pool.says(&format!("exec {name} echo back"), "back")?;
+    pool.assert_output(&format!("exec {name} echo back"), "back")?;
     pool.manager.stop()?;
     ends(lab)
 }
@@ -290,19 +293,19 @@ fn manager_killed(lab: &Lab) -> Result<()> {
     let mut pool = pool(lab)?;
     let name = &one_each(lab, &pool)?[SSH];
     let logs = pool.on_terminal(&format!("logs -f {name}"))?;
-    logs.expect("begun", SOON)?;
+    logs.expect("begun", WAIT_TIMEOUT)?;
     ensure!(lab.ssh()?.count() > 1, "there is no ssh");
     pool.manager.kill()?;
     ends(lab)
 }
 
 /// Waits until the manager reports these texts.
-fn comes_to_say(manager: &Flotilla, wanted: &[&str]) -> Result<()> {
+fn wait_for_output(manager: &Flotilla, expected: &[&str]) -> Result<()> {
     let docker = manager.docker()?;
     let mut last = String::new();
-    wait::until_true(&format!("{wanted:?}"), SOON, || {
+    wait::until_true(&format!("{expected:?}"), WAIT_TIMEOUT, || {
         last = docker.run(&["info"])?.ok()?;
-        Ok(wanted.iter().all(|wanted| last.contains(wanted)))
+        Ok(expected.iter().all(|expected| last.contains(expected)))
     })
     .with_context(|| format!("it said {last}"))
 }
@@ -310,12 +313,12 @@ fn comes_to_say(manager: &Flotilla, wanted: &[&str]) -> Result<()> {
 /// `docker` and `flotilla` find the manager in the same way: through a context with an ssh address and a socket.
 fn by_context(lab: &Lab) -> Result<()> {
     let host = lab.host(SSH);
-    let socket = host.folder().join("pool.sock");
+    let socket = host.dir().join("pool.sock");
     let listen = format!("--listen=unix://{}", socket.display());
     // The engine's address also names a socket.
     let engines = [format!("{}/var/run/docker.sock", host.ssh())];
     let programs = lab.ssh()?.path();
-    let manager = Flotilla::start_among(Some(&programs), &engines, &[&listen])?;
+    let manager = Flotilla::start_with_path(Some(&programs), &engines, &[&listen])?;
     let pool = Pool::behind(manager, 1)?;
     let run = |mut command: Command, line: &str| {
         let configured = pool.docker().command()?;
@@ -333,7 +336,7 @@ fn by_context(lab: &Lab) -> Result<()> {
     };
     let docker = |line: &str| run(Command::new(pool.docker().command()?.get_program()), line);
     let flotilla = |line: &str| run(Command::new(flotilla::binary()?), line);
-    // The path of the folder as the host sees it.
+    // The path of the directory as the host sees it.
     let address = format!("{}/run/lab/host/pool.sock", host.ssh());
     docker(&format!("context create pool --docker host={address}"))?.ok()?;
     let names = "info --format {{.Name}}";
@@ -344,7 +347,7 @@ fn by_context(lab: &Lab) -> Result<()> {
     ensure!(flotilla("node ls -q")?.ok()? == host.name());
     let nowhere = format!("node ls -H {}/run/nothing.sock", host.ssh());
     contains(
-        &flotilla(&nowhere)?.refusal()?,
+        &flotilla(&nowhere)?.error_text()?,
         "nothing listens at the socket",
     )?;
     drop(pool);
@@ -353,16 +356,13 @@ fn by_context(lab: &Lab) -> Result<()> {
 
 fn failures(lab: &Lab) -> Result<()> {
     let (plain, tls, ssh) = (lab.host(PLAIN), lab.host(TLS), lab.host(SSH));
-    let stranger = Authority::new()?;
-    let folder = TempDir::new()?;
-    // One folder has the right CA and a foreign certificate, the other one the reverse.
-    let (refused, deceived) = (
-        folder.path().join("refused"),
-        folder.path().join("deceived"),
-    );
-    stranger.write_client(&refused)?;
+    let untrusted = Authority::new()?;
+    let dir = TempDir::new()?;
+    // One directory has the right CA and a foreign certificate, the other one the reverse.
+    let (refused, deceived) = (dir.path().join("refused"), dir.path().join("deceived"));
+    untrusted.write_client(&refused)?;
     lab.authority().write_client(&deceived)?;
-    let own = folder.path().join("ca.pem");
+    let own = dir.path().join("ca.pem");
     fs::rename(refused.join("ca.pem"), &own)?;
     fs::rename(deceived.join("ca.pem"), refused.join("ca.pem"))?;
     fs::rename(&own, deceived.join("ca.pem"))?;
@@ -373,7 +373,7 @@ fn failures(lab: &Lab) -> Result<()> {
             "Host {name}\n  HostName {address}\n  HostKeyAlias {name}\n"
         ))?;
     }
-    let other = keys.make_key(&folder.path().join("other"))?;
+    let other = keys.generate_key(&dir.path().join("other"))?;
     keys.add_known_host(&format!("changed-key {other}"))?;
     let nobody = format!("{}99", plain.address().trim_end_matches("11"));
     let address = ssh.address();
@@ -434,18 +434,18 @@ fn failures(lab: &Lab) -> Result<()> {
     let engines: Vec<String> = expected.iter().map(|(engine, _)| engine.clone()).collect();
     let all = manager(lab, &engines)?;
     let words: Vec<&str> = expected.iter().map(|(_, words)| words.as_str()).collect();
-    comes_to_say(&all, &words)?;
+    wait_for_output(&all, &words)?;
     contains(&all.log(), "engine cannot join yet engine=")?;
     ensure!(!all.log().contains("?tls="), "{}", all.log());
     drop(all);
     let deceived = manager(lab, &[by_tls(lab, &deceived)])?;
-    comes_to_say(
+    wait_for_output(
         &deceived,
         &["the server's certificate is not signed by the CA in"],
     )?;
     drop(deceived);
     let clear = manager(lab, &[tls.tcp()])?;
-    comes_to_say(
+    wait_for_output(
         &clear,
         &["it speaks TLS there and was spoken to in the clear: give --engine-tls"],
     )?;
@@ -456,8 +456,8 @@ fn failures(lab: &Lab) -> Result<()> {
 fn no_ssh(lab: &Lab) -> Result<()> {
     let nothing = TempDir::new()?;
     let engines = [lab.host(SSH).ssh()];
-    let manager = Flotilla::start_among(Some(nothing.path()), &engines, &[])?;
-    comes_to_say(
+    let manager = Flotilla::start_with_path(Some(nothing.path()), &engines, &[])?;
+    wait_for_output(
         &manager,
         &["the program `ssh` is not on this machine: install an OpenSSH client"],
     )
@@ -469,9 +469,9 @@ fn known_by_name(lab: &Lab) -> Result<()> {
     ssh.put_settings(&format!("Host an-alias\n  HostName {address}"))?;
     let pool = Pool::behind(manager(lab, &["ssh://an-alias".to_owned()])?, 1)?;
     pool.ok("run -d --stop-signal=KILL --name=web -p 8080:80 busybox sleep 600")?;
-    pool.says("port web 80", &format!("{address}:8080"))?;
-    pool.says("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
-    pool.says("inspect --format {{.Node.IP}} web", address)
+    pool.assert_output("port web 80", &format!("{address}:8080"))?;
+    pool.assert_output("ps --format {{.Ports}}", &format!("{address}:8080->80/tcp"))?;
+    pool.assert_output("inspect --format {{.Node.IP}} web", address)
 }
 
 fn without_dns_record(lab: &Lab) -> Result<()> {
@@ -482,14 +482,14 @@ fn without_dns_record(lab: &Lab) -> Result<()> {
     let published = format!("{address}:8080");
     lab.name_server().remove(&name);
     // An exec needs a new connection to the engine.
-    pool.says("exec web echo hi", "hi")?;
-    pool.says("port web 80", &published)?;
+    pool.assert_output("exec web echo hi", "hi")?;
+    pool.assert_output("port web 80", &published)?;
     // A manager that starts now has no address for the node until the name resolves again.
     pool.manager.stop()?;
     pool.manager.start_again()?;
-    pool.says("inspect --format '[{{.Node.IP}}]' web", "[]")?;
+    pool.assert_output("inspect --format '[{{.Node.IP}}]' web", "[]")?;
     lab.name_server().add(&name, address.parse()?);
-    pool.comes_to_say("port web 80", &published, SOON)
+    pool.wait_for_output("port web 80", &published, WAIT_TIMEOUT)
 }
 
 fn another_name(lab: &Lab) -> Result<()> {
@@ -499,8 +499,8 @@ fn another_name(lab: &Lab) -> Result<()> {
     host.start_engine()?;
     let manager = manager(lab, &[by_tls(lab, &lab.tls())])?;
     let address = host.address();
-    let told = format!("the server's certificate is not for `{address}` but for");
-    let outcome = comes_to_say(&manager, &[&told, "elsewhere.example", "subjectAltName"]);
+    let message = format!("the server's certificate is not for `{address}` but for");
+    let outcome = wait_for_output(&manager, &[&message, "elsewhere.example", "subjectAltName"]);
     host.certify(lab.authority(), &[address, host.name(), &host.dns_name()])?;
     host.kill_engine()?;
     host.start_engine()?;
@@ -509,33 +509,33 @@ fn another_name(lab: &Lab) -> Result<()> {
 }
 
 fn renewed_files(lab: &Lab) -> Result<()> {
-    let folder = TempDir::new()?;
-    Authority::new()?.write_client(folder.path())?;
-    let all = format!("--engine-tls={}", folder.path().display());
+    let dir = TempDir::new()?;
+    Authority::new()?.write_client(dir.path())?;
+    let all = format!("--engine-tls={}", dir.path().display());
     let engines = [lab.host(TLS).tcp()];
     let manager = Flotilla::start(&engines, &[&all])?;
-    comes_to_say(
+    wait_for_output(
         &manager,
         &["the server's certificate is not signed by the CA in"],
     )?;
-    lab.authority().write_client(folder.path())?;
+    lab.authority().write_client(dir.path())?;
     Pool::behind(manager, 1).map(drop)
 }
 
 fn bad_files(lab: &Lab) -> Result<()> {
-    let folder = TempDir::new()?;
-    lab.authority().write_client(folder.path())?;
+    let dir = TempDir::new()?;
+    lab.authority().write_client(dir.path())?;
     let engine = format!("a={}", lab.host(TLS).tcp());
-    let tls = format!("--engine-tls=a={}", folder.path().display());
+    let tls = format!("--engine-tls=a={}", dir.path().display());
     let refused = |file: &PathBuf, why: &str| {
         let error =
             Flotilla::start(std::slice::from_ref(&engine), &[&tls]).expect_err("it cannot start");
         contains(&format!("{error:#}"), &format!("{}: {why}", file.display()))
     };
-    let key = folder.path().join("key.pem");
+    let key = dir.path().join("key.pem");
     fs::write(&key, "")?;
     refused(&key, "it has no private key in PEM form")?;
-    let ca = folder.path().join("ca.pem");
+    let ca = dir.path().join("ca.pem");
     fs::remove_file(&ca)?;
     refused(&ca, "No such file or directory")
 }
@@ -549,8 +549,8 @@ fn flotilla(manager: &Flotilla, line: &[&str]) -> Result<String> {
 
 /// Managers that join, and one that is restored from a backup, reach the engine without its TLS files on their machine.
 fn one_has_the_files(lab: &Lab) -> Result<()> {
-    let folder = TempDir::new()?;
-    lab.authority().write_client(folder.path())?;
+    let dir = TempDir::new()?;
+    lab.authority().write_client(dir.path())?;
     let beside = |host: &Host, engines: &[String], arguments: &[&str]| {
         let advertise = format!("--advertise={}:2376", host.address());
         let listen = ["--listen=tcp://0.0.0.0:2376", &advertise];
@@ -559,14 +559,14 @@ fn one_has_the_files(lab: &Lab) -> Result<()> {
         manager.start_again()?;
         anyhow::Ok(manager)
     };
-    let mut first = beside(lab.host(PLAIN), &[by_tls(lab, folder.path())], &[])?;
+    let mut first = beside(lab.host(PLAIN), &[by_tls(lab, dir.path())], &[])?;
     let is_shared = || {
         Ok(first
             .log()
             .contains("all managers have the node's TLS files"))
     };
-    wait::until_true("shared files", SOON, is_shared)?;
-    folder.close()?;
+    wait::until_true("shared files", WAIT_TIMEOUT, is_shared)?;
+    dir.close()?;
 
     let join = flotilla(&first, &["manager", "token"])?;
     let join: Vec<&str> = join.split_whitespace().skip(2).collect();
@@ -575,8 +575,8 @@ fn one_has_the_files(lab: &Lab) -> Result<()> {
         let docker = manager.docker()?;
         let ok = |line: &[&str]| docker.run(line)?.ok();
         ok(&["run", "-d", "--name", name, "busybox", "sleep", "600"])?;
-        let said = ok(&["exec", name, "echo", "reached"])?;
-        ensure!(said == "reached", "{said}");
+        let output = ok(&["exec", name, "echo", "reached"])?;
+        ensure!(output == "reached", "{output}");
         ok(&["rm", "-f", name])
     };
     works(&second, "joined")?;

@@ -10,7 +10,7 @@ use integration::lab::{self, ClientNetwork, HostSpec, Lab, Spec};
 use integration::{flotilla, images, install, wait};
 use tempfile::TempDir;
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
 const README: &str = include_str!("../../../README.md");
 
@@ -38,13 +38,15 @@ fn follow_the_readme(lab: &Lab) -> Result<()> {
     contains(serve, "ssh://root@host2")?;
     let _manager = Companion::start(&shell.command(serve)?, &scratch.path().join("log"))?;
     // A user changes to the other terminal in this time.
-    wait::until_true("three ready nodes", SOON, || {
+    wait::until_true("three ready nodes", WAIT_TIMEOUT, || {
         let nodes = shell.run("flotilla node ls -H unix:///tmp/flotilla.sock")?;
         Ok(nodes.matches("Ready").count() == 3)
     })?;
     for command in rest {
         if command.starts_with("curl") {
-            wait::until_true("nginx", SOON, || Ok(shell.run(command)?.contains("here")))?;
+            wait::until_true("nginx", WAIT_TIMEOUT, || {
+                Ok(shell.run(command)?.contains("here"))
+            })?;
         } else {
             shell.run(command)?;
         }
@@ -64,7 +66,7 @@ fn follow_the_readme(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The commands of the section, with continued lines joined.
+/// Returns the commands of the section, with continued lines joined.
 fn commands() -> Vec<String> {
     let section = README
         .split("\n## ")

@@ -85,10 +85,10 @@ async fn remove(docker: &Docker, id: &str) -> Result<()> {
     removed.await.context("cannot remove")
 }
 
-/// The exit code. bollard reports any other than 0 as an error.
+/// Returns the exit code. bollard reports any other than 0 as an error.
 async fn exit_code(docker: &Docker, id: &str) -> Result<i64> {
     match docker.wait_container(id, None).next().await {
-        Some(Ok(answer)) => Ok(answer.status_code),
+        Some(Ok(response)) => Ok(response.status_code),
         Some(Err(Error::DockerContainerWaitError { code, .. })) => Ok(code),
         Some(Err(error)) => Err(error.into()),
         None => anyhow::bail!("wait said nothing"),
@@ -106,7 +106,7 @@ fn refused<T: Debug>(outcome: Result<T, Error>, status: u16, text: &str) -> Resu
     }
 }
 
-/// The text on standard output and on standard error.
+/// Returns the text on standard output and on standard error.
 async fn parted(
     mut output: impl Stream<Item = Result<LogOutput, Error>> + Unpin,
 ) -> Result<(String, String)> {
@@ -134,11 +134,11 @@ async fn lifecycle(docker: &Docker) -> Result<()> {
     refused(twin, 409, "\"/rs-life\" is already in use")?;
     docker.start_container("rs-life", None).await?;
     ensure!(exit_code(docker, &id).await? == 3);
-    // An engine answers a wait slightly before its lists show the end.
+    // An engine completes a wait slightly before its lists show the exit.
     let mut running = 1;
     for _ in 0..100 {
-        let ours = ListContainersOptionsBuilder::new().filters(&mine()).build();
-        running = docker.list_containers(Some(ours)).await?.len();
+        let actual = ListContainersOptionsBuilder::new().filters(&mine()).build();
+        running = docker.list_containers(Some(actual)).await?.len();
         if running == 0 {
             break;
         }
@@ -149,8 +149,8 @@ async fn lifecycle(docker: &Docker) -> Result<()> {
         .stdout(true)
         .stderr(true)
         .follow(true);
-    let said = parted(docker.logs(&id, Some(logs.build()))).await?;
-    ensure!(said == pair("good\n", "bad\n"), "{said:?}");
+    let output = parted(docker.logs(&id, Some(logs.build()))).await?;
+    ensure!(output == pair("good\n", "bad\n"), "{output:?}");
     let state = docker.inspect_container(&id, None).await?.state;
     ensure!(state.and_then(|state| state.exit_code) == Some(3));
     let pruned = docker
@@ -193,20 +193,20 @@ async fn attach(docker: &Docker) -> Result<()> {
     docker.start_container(&id, None).await?;
     attached.input.write_all(b"hello\n").await?;
     attached.input.shutdown().await?;
-    let said = parted(attached.output).await?;
-    ensure!(said == pair("hello\n", "bad\n"), "{said:?}");
+    let output = parted(attached.output).await?;
+    ensure!(output == pair("hello\n", "bad\n"), "{output:?}");
     ensure!(exit_code(docker, &id).await? == 0);
     let upload = UploadToContainerOptionsBuilder::new().path("/tmp").build();
     let sent = bollard::body_full(archive("it", b"first").into());
     docker.upload_to_container(&id, Some(upload), sent).await?;
-    let wanted = DownloadFromContainerOptionsBuilder::new()
+    let expected = DownloadFromContainerOptionsBuilder::new()
         .path("/tmp/it")
         .build();
-    let came: Vec<Bytes> = docker
-        .download_from_container(&id, Some(wanted))
+    let received: Vec<Bytes> = docker
+        .download_from_container(&id, Some(expected))
         .try_collect()
         .await?;
-    ensure!(came.concat().windows(5).any(|part| part == b"first"));
+    ensure!(received.concat().windows(5).any(|part| part == b"first"));
     remove(docker, &id).await
 }
 
@@ -226,8 +226,8 @@ async fn exec(docker: &Docker) -> Result<()> {
     };
     input.write_all(b"typed\n").await?;
     input.shutdown().await?;
-    let said = parted(output).await?;
-    ensure!(said == pair("typed\n", "bad\n"), "{said:?}");
+    let text = parted(output).await?;
+    ensure!(text == pair("typed\n", "bad\n"), "{text:?}");
     let ended = docker.inspect_exec(&exec).await?;
     ensure!(matches!(ended.exit_code, Some(6) | None), "{ended:?}");
     let terminal = ExecConfig {
@@ -240,8 +240,8 @@ async fn exec(docker: &Docker) -> Result<()> {
     let StartExecResults::Attached { output, .. } = docker.start_exec(&exec, None).await? else {
         anyhow::bail!("it is detached")
     };
-    let (said, _) = parted(output).await?;
-    ensure!(said.starts_with("/dev/"), "{said:?}");
+    let (text, _) = parted(output).await?;
+    ensure!(text.starts_with("/dev/"), "{text:?}");
     remove(docker, &id).await
 }
 
@@ -261,12 +261,12 @@ async fn events(docker: &Docker) -> Result<()> {
         .filters(&filters)
         .since(&since)
         .build();
-    let mut told = Box::pin(docker.events(Some(options)));
+    let mut received = Box::pin(docker.events(Some(options)));
     // The request is sent only when the stream is read.
     let read = async {
         let mut actions = vec![];
         while actions.last().is_none_or(|last| last != "destroy") {
-            let event = told.try_next().await?.context("the events ended")?;
+            let event = received.try_next().await?.context("the events ended")?;
             actions.extend(event.action);
         }
         Ok::<_, anyhow::Error>(actions)
@@ -289,7 +289,7 @@ async fn events(docker: &Docker) -> Result<()> {
 async fn images(docker: &Docker) -> Result<()> {
     let context = archive("Dockerfile", b"FROM busybox\nRUN echo built >/it\n");
     let options = BuildImageOptionsBuilder::new().t("rs/built:1").rm(true);
-    let told: Vec<_> = docker
+    let received: Vec<_> = docker
         .build_image(
             options.build(),
             None,
@@ -298,10 +298,11 @@ async fn images(docker: &Docker) -> Result<()> {
         .try_collect()
         .await?;
     ensure!(
-        told.iter()
+        received
+            .iter()
             .filter_map(|line| line.stream.as_deref())
             .any(|line| line.contains("Successfully tagged rs/built:1")),
-        "{told:?}"
+        "{received:?}"
     );
     let built = docker.inspect_image("rs/built:1").await?.id;
     ensure!(docker.image_history("rs/built:1").await?.len() > 1);
@@ -347,12 +348,12 @@ async fn images(docker: &Docker) -> Result<()> {
 }
 
 async fn volumes(docker: &Docker) -> Result<()> {
-    let wanted = VolumeCreateRequest {
+    let expected = VolumeCreateRequest {
         name: Some("rs-data".to_owned()),
         labels: marked(),
         ..Default::default()
     };
-    docker.create_volume(wanted).await?;
+    docker.create_volume(expected).await?;
     let with_it = |line: &[&str]| ContainerCreateBody {
         host_config: Some(HostConfig {
             binds: words(&["rs-data:/data"]),
@@ -379,12 +380,12 @@ async fn volumes(docker: &Docker) -> Result<()> {
 }
 
 async fn networks(docker: &Docker) -> Result<()> {
-    let wanted = NetworkCreateRequest {
+    let expected = NetworkCreateRequest {
         name: "rs-net".to_owned(),
         labels: marked(),
         ..Default::default()
     };
-    let network = docker.create_network(wanted).await?.id;
+    let network = docker.create_network(expected).await?.id;
     let in_it = |line: &[&str]| ContainerCreateBody {
         networking_config: Some(NetworkingConfig {
             endpoints_config: Some(HashMap::from([("rs-net".to_owned(), Default::default())])),

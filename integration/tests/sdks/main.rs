@@ -21,10 +21,10 @@ use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
 use integration::{install, wire};
 
-/// Time limit for a program. It takes half a minute on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// Timeout for a program. It takes half a minute on an idle machine.
+const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// A client: its name in sentences, and the function that runs its program against the endpoint of a CLI.
+/// A client's name in test names, and the function that runs its program against a CLI's endpoint.
 type Client = (&'static str, fn(&Docker) -> Result<()>);
 
 const CLIENTS: [Client; 9] = [
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
 fn with_both(lab: &Lab, run: fn(&Docker) -> Result<()>) -> Result<()> {
     let (engine, pooled) = lab.hosts().split_last().context("a lab without hosts")?;
     let endpoints: Vec<String> = pooled.iter().map(Host::endpoint).collect();
-    let old = wire::ask(&endpoints[0], "GET", "/v1.43/info", b"")?;
+    let old = wire::call(&endpoints[0], "GET", "/v1.43/info", b"")?;
     ensure!(old.status == 400, "the pool's engines speak old versions");
     let pool = Pool::of(&endpoints, &[])?;
     let (alone, together) = thread::scope(|scope| {
@@ -123,9 +123,9 @@ fn python(docker: &Docker, python: &Path, name: &str) -> Result<()> {
     finish(docker, Command::new(python).arg("-B").arg(program(name)))
 }
 
-fn node(docker: &Docker, folder: &Path, name: &str) -> Result<()> {
+fn node(docker: &Docker, dir: &Path, name: &str) -> Result<()> {
     let mut node = Command::new("node");
-    finish(docker, node.arg(program(name)).current_dir(folder))
+    finish(docker, node.arg(program(name)).current_dir(dir))
 }
 
 fn program(name: &str) -> PathBuf {
@@ -134,9 +134,9 @@ fn program(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// Runs a program to its end, with the settings of a user of this endpoint.
+/// Runs a program to completion, with the settings of a user of this endpoint.
 fn finish(docker: &Docker, program: &mut Command) -> Result<()> {
     docker.point(program)?;
-    let docker = docker.clone().patience(PATIENCE);
+    let docker = docker.clone().timeout(TIMEOUT);
     docker.finish(program, b"")?.ok().map(drop)
 }

@@ -7,28 +7,22 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::{install, wait};
 
-use crate::SETTLED;
+use crate::SETTLE_TIMEOUT;
 use crate::https::Pebble;
 use crate::web::curl;
 
 const NINETY_DAYS: u32 = 90 * 86_400;
 
 pub(crate) fn failures_and_early_renewal(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path();
-    lab.authority().write_server(folder, &[&lab.gateway()])?;
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    lab.authority().write_server(dir, &[&lab.gateway()])?;
     let mut managers = Managers::start_with(lab, 2, |_, manager| {
-        manager.trust(folder.join("ca.pem"));
+        manager.trust(dir.join("ca.pem"));
         Ok(())
     })?;
     let address = lab.host(0).address();
-    let ca = Pebble::start(
-        lab,
-        folder,
-        address,
-        &install::recent_pebble()?,
-        NINETY_DAYS,
-    )?;
+    let ca = Pebble::start(lab, dir, address, &install::recent_pebble()?, NINETY_DAYS)?;
     managers.run(0, "swarm init")?.ok()?;
     let create = format!(
         "service create -d --name web --no-resolve-image --replicas 0 -p 443:80 -l com.flotilla.route=a.test \
@@ -38,10 +32,14 @@ pub(crate) fn failures_and_early_renewal(lab: &Lab) -> Result<()> {
     managers.run(0, &create)?.ok()?;
     let until_reported = |expected: bool| {
         (0..2).try_for_each(|index| {
-            wait::until_true("the warning in `docker info` to change", SETTLED, || {
-                let warnings = managers.run(index, "info -f {{.Warnings}}")?.ok()?;
-                Ok(warnings.contains("order for a.test failed") == expected)
-            })
+            wait::until_true(
+                "the warning in `docker info` to change",
+                SETTLE_TIMEOUT,
+                || {
+                    let warnings = managers.run(index, "info -f {{.Warnings}}")?.ok()?;
+                    Ok(warnings.contains("order for a.test failed") == expected)
+                },
+            )
         })
     };
     until_reported(true)?;
@@ -53,7 +51,7 @@ pub(crate) fn failures_and_early_renewal(lab: &Lab) -> Result<()> {
     let certificate = || -> Result<String> {
         let request = format!(
             "--connect-to ::{address}: --cacert {0}/root.pem -o {0}/body -w %{{certs}} https://a.test",
-            folder.display()
+            dir.display()
         );
         let shown = curl(&request)?;
         let (start, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
@@ -65,20 +63,22 @@ pub(crate) fn failures_and_early_renewal(lab: &Lab) -> Result<()> {
             pem.context("no certificate")?.0
         ))
     };
-    let first = wait::until("a certificate", SETTLED, || certificate().map(Some))?;
+    let first = wait::until("a certificate", SETTLE_TIMEOUT, || certificate().map(Some))?;
     let window =
         r#"{"suggestedWindow":{"start":"2020-01-01T00:00:00Z","end":"2020-01-02T00:00:00Z"}}"#;
     let request = serde_json::json!({"Certificate": first, "ARIResponse": window});
-    fs::write(folder.join("ari.json"), request.to_string())?;
+    fs::write(dir.join("ari.json"), request.to_string())?;
     curl(&format!(
         "-f --cacert {0}/ca.pem --data-binary @{0}/ari.json {1}/set-renewal-info/",
-        folder.display(),
+        dir.display(),
         ca.management
     ))?;
     // A new leader polls at once. The old one would wait for the CA's `Retry-After`, which is hours.
     managers.stop_all()?;
     managers.start_all()?;
-    wait::until_true("an early renewal", SETTLED, || Ok(certificate()? != first))?;
+    wait::until_true("an early renewal", SETTLE_TIMEOUT, || {
+        Ok(certificate()? != first)
+    })?;
     let logs = managers.manager(0).log() + &managers.manager(1).log();
     ensure!(!logs.contains("ordering without ARI"), "{logs}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Clients that come one after the other, each with a connection of its own.
+//! A steady stream of clients, each with its own connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,30 +9,30 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use integration::http;
 
-/// The first line of each right answer.
+/// The first line of a valid response.
 pub(crate) const ANSWER: &str = "here";
 
-/// Clients that come until they are counted.
+/// Starts new clients until the results are collected.
 pub(crate) struct Clients {
     is_over: Arc<AtomicBool>,
     coming: JoinHandle<Vec<Client>>,
 }
 
-/// A client that has come.
+/// A started client.
 struct Client {
-    came: Instant,
+    arrived_at: Instant,
     outcome: Receiver<Result<()>>,
 }
 
-/// How long a client waits for each byte, and how long the next client waits before it comes.
+/// The read timeout of a client, and the interval between clients.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     pub(crate) pause: Duration,
 }
 
 impl Clients {
-    /// Clients come to these addresses in turn.
+    /// Starts clients that connect to these addresses round-robin.
     pub(crate) fn come(addresses: Vec<String>, pace: Pace) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&is_over);
@@ -44,10 +44,13 @@ impl Clients {
                 }
                 let address = address.clone();
                 let (tell, outcome) = sync_channel(1);
-                let came = Instant::now();
-                clients.push(Client { came, outcome });
+                let arrived_at = Instant::now();
+                clients.push(Client {
+                    arrived_at,
+                    outcome,
+                });
                 // A thread that waits to be joined keeps its stack, and a long update has too many for that.
-                thread::spawn(move || drop(tell.send(ask(&address, pace.patience).map(drop))));
+                thread::spawn(move || drop(tell.send(call(&address, pace.timeout).map(drop))));
                 thread::sleep(pace.pause);
             }
             clients
@@ -55,14 +58,15 @@ impl Clients {
         Self { is_over, coming }
     }
 
-    /// Fails with the first reason if a client had no answer.
-    pub(crate) fn all_had_answers(self, when: &str) -> Result<()> {
+    /// Fails with the first error if any client got no response.
+    pub(crate) fn assert_all_succeeded(self, when: &str) -> Result<()> {
         let lost = self.count(when, None)?;
         ensure!(lost == 0, "{when}: {lost} clients had no answer");
         Ok(())
     }
 
-    /// The number of clients without an answer. Fails if one of them came after the fault: only open connections may break.
+    /// Returns the number of failed clients. Fails if one started after the fault, since only open connections may
+    /// break.
     pub(crate) fn lost_by(self, fault: Instant, when: &str) -> Result<usize> {
         self.count(when, Some(fault))
     }
@@ -74,12 +78,14 @@ impl Clients {
         ensure!(count > 20, "only {count} clients came");
         let mut lost = 0;
         for client in all {
-            let asked = client.outcome.recv();
-            let Err(why) = asked.unwrap_or_else(|_| Err(anyhow!("a client panicked"))) else {
+            let result = client.outcome.recv();
+            let Err(why) = result.unwrap_or_else(|_| Err(anyhow!("a client panicked"))) else {
                 continue;
             };
-            let is_excused = fault.is_some_and(|fault| client.came <= fault);
-            let late = fault.map_or(Duration::ZERO, |fault| client.came.duration_since(fault));
+            let is_excused = fault.is_some_and(|fault| client.arrived_at <= fault);
+            let late = fault.map_or(Duration::ZERO, |fault| {
+                client.arrived_at.duration_since(fault)
+            });
             if !is_excused {
                 return Err(why).with_context(|| {
                     format!("{when}: one of {count} clients, {late:?} after the fault")
@@ -92,8 +98,8 @@ impl Clients {
 }
 
 /// Connects once, and returns the lines after the first one.
-pub(crate) fn ask(address: &str, patience: Duration) -> Result<String> {
-    let reply = http::get(address, "/", patience)?;
+pub(crate) fn call(address: &str, timeout: Duration) -> Result<String> {
+    let reply = http::get(address, "/", timeout)?;
     let text = reply.text();
     let (first, rest) = text.split_once('\n').unwrap_or_default();
     ensure!(first == ANSWER, "{address}: {}: {text}", reply.status);

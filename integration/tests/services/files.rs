@@ -1,4 +1,4 @@
-//! Secrets and configs: files of tasks, which are there before anything runs, and on no disk.
+//! Secrets and configs are available as files before a task starts, and are never written to disk.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,9 +8,9 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, runs, swarm};
+use crate::{SETTLE_TIMEOUT, runs, swarm};
 
-/// What nobody must find on a disk.
+/// A value that must not appear on any disk.
 const SECRET: &str = "hunter2-0815-4711";
 
 /// Creates a secret or a config.
@@ -32,21 +32,21 @@ fn inside(pool: &Pool, service: &str, command: &str) -> Result<String> {
     }
 }
 
-fn comes_to_have(pool: &Pool, service: &str, file: &str, data: &str) -> Result<()> {
-    wait::until_true(&format!("{file} to have {data}"), SETTLED, || {
+fn wait_until_has(pool: &Pool, service: &str, file: &str, data: &str) -> Result<()> {
+    wait::until_true(&format!("{file} to have {data}"), SETTLE_TIMEOUT, || {
         Ok(inside(pool, service, &format!("cat {file}"))? == data)
     })
 }
 
-/// Returns true if a file below a folder has this text.
-pub(crate) fn has(folder: &Path, text: &str) -> Result<bool> {
+/// Returns true if a file below a directory has this text.
+pub(crate) fn has(dir: &Path, text: &str) -> Result<bool> {
     let mut search = Command::new("grep");
-    let search = search.args(["-rqaF", "--devices=skip", text]).arg(folder);
+    let search = search.args(["-rqaF", "--devices=skip", text]).arg(dir);
     let status = search.status().context("no grep")?;
     Ok(status.success())
 }
 
-pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
+pub(crate) fn full_lifecycle(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     create(&pool, "secret", "key", SECRET, "--label a=b")?;
     create(&pool, "config", "conf", "port=80", "")?;
@@ -56,7 +56,7 @@ pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
         busybox sh -c 'cat /run/secrets/key /etc/own/key /conf /etc/app.conf | wc -c && exec sleep 600'";
     pool.ok(line)?;
     runs(&pool, "web", "3/3")?;
-    // They were there when the process began. It must not print them: logs are on disks.
+    // The files existed when the process started. It must not print them, because logs are written to disk.
     let size = (2 * SECRET.len() + 2 * "port=80".len()).to_string();
     let logs = pool.ok("service logs --raw web")?;
     ensure!(logs.lines().eq([&*size; 3]), "{logs}");
@@ -79,11 +79,11 @@ pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
         mounts.starts_with("tmpfs /run/secrets tmpfs ro,"),
         "{mounts}"
     );
-    pool.says("volume ls -q", "")?;
+    pool.assert_output("volume ls -q", "")?;
     for host in lab.hosts() {
-        ensure!(!has(host.folder(), SECRET)?, "{} has it", host.name());
+        ensure!(!has(host.dir(), SECRET)?, "{} has it", host.name());
     }
-    // A host whose power fails has nothing left. Its next tasks get the files again.
+    // A power loss erases the files. The host's next tasks receive them again.
     let host = lab.host(1);
     pool.ok("service update --no-resolve-image --detach --replicas 1 --constraint-add node.hostname==host2 web")?;
     runs(&pool, "web", "1/1")?;
@@ -91,15 +91,15 @@ pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
     host.power_off()?;
     host.power_on()?;
     pool.wait_until_ready(3)?;
-    comes_to_have(&pool, "web", "/run/secrets/key", SECRET)?;
-    pool.refuses(
+    wait_until_has(&pool, "web", "/run/secrets/key", SECRET)?;
+    pool.assert_error(
         "secret rm key",
         "secret 'key' is in use by the following service: web",
     )?;
     pool.ok("service rm web")?;
     pool.ok("secret rm key")?;
     pool.ok("config rm conf")?;
-    wait::until_true("the volumes to be gone", SETTLED, || {
+    wait::until_true("the volumes to be gone", SETTLE_TIMEOUT, || {
         let left = lab
             .hosts()
             .iter()
@@ -157,14 +157,14 @@ pub(crate) fn among_mounts(lab: &Lab) -> Result<()> {
             format!("service ps --no-trunc --format {{{{.CurrentState}}}}{{{{.Error}}}} s{index}");
         wait::until_true(
             &format!("a task with {options} to complete"),
-            SETTLED,
+            SETTLE_TIMEOUT,
             || {
                 let state = pool.ok(&state)?;
                 ensure!(state.starts_with("Complete"), "{state}");
                 Ok(true)
             },
         )?;
-        pool.says(&format!("service logs --raw s{index}"), "ok")?;
+        pool.assert_output(&format!("service logs --raw s{index}"), "ok")?;
     }
     Ok(())
 }
@@ -174,19 +174,19 @@ pub(crate) fn rotation(lab: &Lab) -> Result<()> {
     create(&pool, "secret", "key1", "old", "")?;
     create(&pool, "secret", "key2", "new", "")?;
     pool.ok("service create --no-resolve-image --name web --secret source=key1,target=key busybox sleep 600")?;
-    comes_to_have(&pool, "web", "/run/secrets/key", "old")?;
+    wait_until_has(&pool, "web", "/run/secrets/key", "old")?;
     pool.ok("service update --no-resolve-image --secret-rm key1 --secret-add source=key2,target=key web")?;
-    comes_to_have(&pool, "web", "/run/secrets/key", "new")?;
+    wait_until_has(&pool, "web", "/run/secrets/key", "new")?;
     pool.ok("secret rm key1")?;
-    pool.refuses("service rollback web", "not found")?;
-    // What ends is replaced, and the next one has the files too.
+    pool.assert_error("service rollback web", "not found")?;
+    // The replacement of a killed task gets the files too.
     let before = pool.ok("ps -q --filter name=web.")?;
     pool.ok(&format!("kill {before}"))?;
-    wait::until_true("another task", SETTLED, || {
+    wait::until_true("another task", SETTLE_TIMEOUT, || {
         let now = pool.ok("ps -q --filter name=web.")?;
         Ok(!now.is_empty() && now != before)
     })?;
-    comes_to_have(&pool, "web", "/run/secrets/key", "new")
+    wait_until_has(&pool, "web", "/run/secrets/key", "new")
 }
 
 const STACK: &str = "services:
@@ -219,36 +219,36 @@ configs:
 pub(crate) fn stack(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     create(&pool, "secret", "given.v1", "from outside", "")?;
-    let folder = tempfile::tempdir().context("no folder for temporary files")?;
-    let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text);
+    let dir = tempfile::tempdir().context("no directory for temporary files")?;
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text);
     write("key", "from a file")?;
     write(
         "conf",
         "{{.Service.Name}} {{env \"TIER\"}} {{secret \"key\"}}",
     )?;
     write("stack.yaml", STACK)?;
-    let file = folder.path().join("stack.yaml");
+    let file = dir.path().join("stack.yaml");
     let deploy = format!(
         "stack deploy --detach=true --resolve-image never -c {} shop",
         file.display()
     );
     pool.ok(&deploy)?;
-    comes_to_have(&pool, "shop_web", "/run/secrets/key", "from a file")?;
-    comes_to_have(&pool, "shop_web", "/etc/given", "from outside")?;
-    comes_to_have(
+    wait_until_has(&pool, "shop_web", "/run/secrets/key", "from a file")?;
+    wait_until_has(&pool, "shop_web", "/etc/given", "from outside")?;
+    wait_until_has(
         &pool,
         "shop_web",
         "/etc/app.conf",
         "shop_web one from a file",
     )?;
-    // The same again is fine, and other data needs another name.
+    // Redeploying the same data succeeds; different data needs a new name.
     pool.ok(&deploy)?;
     write("conf", "plain")?;
-    pool.refuses(&deploy, "only updates to Labels are allowed")?;
+    pool.assert_error(&deploy, "only updates to Labels are allowed")?;
     write("stack.yaml", &STACK.replace("conf.v1", "conf.v2"))?;
     pool.ok(&deploy)?;
-    comes_to_have(&pool, "shop_web", "/etc/app.conf", "plain")?;
+    wait_until_has(&pool, "shop_web", "/etc/app.conf", "plain")?;
     pool.ok("stack rm shop")?;
-    pool.says("secret ls --format {{.Name}}", "given.v1")?;
-    pool.says("config ls -q", "")
+    pool.assert_output("secret ls --format {{.Name}}", "given.v1")?;
+    pool.assert_output("config ls -q", "")
 }

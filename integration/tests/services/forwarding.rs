@@ -12,15 +12,15 @@ use integration::pool::Pool;
 use integration::wait;
 
 use crate::backend::{self, Backend, IDLE, on_host};
-use crate::reached::free_port;
+use crate::connectivity::free_port;
 use crate::web::{connect, gets, talk};
-use crate::{SETTLED, container_of, create, runs, swarm};
+use crate::{SETTLE_TIMEOUT, container_of, create, runs, swarm};
 
 /// Sends datagrams until a reply starts with `name`, and returns that reply.
 fn reply_of(name: &str, client: &UdpSocket) -> Result<String> {
     client.set_read_timeout(Some(Duration::from_secs(1)))?;
     let what = format!("a reply of {name} from {}", client.peer_addr()?);
-    wait::until(&what, SETTLED, || {
+    wait::until(&what, SETTLE_TIMEOUT, || {
         let mut buffer = [0; 64];
         client.send(b"?")?;
         let length = client.recv(&mut buffer)?;
@@ -50,7 +50,7 @@ pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
     for number in 0..CLIENTS {
         let from = Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + number);
         let client = udp_client(&from.to_string(), &address)?;
-        client.set_read_timeout(Some(SETTLED))?;
+        client.set_read_timeout(Some(SETTLE_TIMEOUT))?;
         client.send(b"?")?;
         client
             .recv(&mut [0; 64])
@@ -70,10 +70,10 @@ pub(crate) fn udp_flows(lab: &Lab) -> Result<()> {
         .context("no port")?
         .parse()?;
     old.host.docker(&["kill", &old.container])?;
-    let _black_hole = wait::until("the port to be released", SETTLED, || {
+    let _black_hole = wait::until("the port to be released", SETTLE_TIMEOUT, || {
         on_host(old.host, || Ok(UdpSocket::bind(("0.0.0.0", on_node)).ok()))
     })?;
-    wait::until_true("another task", SETTLED, || {
+    wait::until_true("another task", SETTLE_TIMEOUT, || {
         Ok(container_of(&pool, "udp")? != old.container)
     })?;
     let new = Backend::of_service(lab, &pool, "udp")?;
@@ -187,10 +187,10 @@ pub(crate) fn internal_network(lab: &Lab) -> Result<()> {
     // A task without an ingress port reaches the service, and still has no route out.
     runs(&pool, "closed", "1/1")?;
     let closed = container_of(&pool, "closed")?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         &format!("exec {closed} wget -q -O - tasks.web"),
         "here",
-        SETTLED,
+        SETTLE_TIMEOUT,
     )?;
     let routes = pool.ok(&format!("exec {closed} ip route"))?;
     ensure!(!routes.contains("default"), "{routes}");

@@ -1,4 +1,4 @@
-//! HTTPS at the entry point: certificates from a secret, and from Pebble, the test authority of Let's Encrypt.
+//! HTTPS ingress, with certificates from a secret and from Pebble, the test CA of Let's Encrypt.
 
 use std::fs;
 use std::path::Path;
@@ -10,21 +10,21 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::{images, install, wait};
 
-use crate::reached::free_port;
+use crate::connectivity::free_port;
 use crate::web::{carries_files, curl, gets};
-use crate::{SETTLED, swarm};
+use crate::{SETTLE_TIMEOUT, swarm};
 
 pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let (pool, port, folder) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
-    let (folder, shown) = (folder.path(), folder.path().display());
+    let (pool, port, dir) = (swarm(lab)?, free_port()?, tempfile::tempdir()?);
+    let (dir, shown) = (dir.path(), dir.path().display());
     let certify = |host: &str| -> Result<()> {
-        lab.authority().write_server(folder, &[host])?;
+        lab.authority().write_server(dir, &[host])?;
         let both = [
-            fs::read(folder.join("cert.pem"))?,
-            fs::read(folder.join("key.pem"))?,
+            fs::read(dir.join("cert.pem"))?,
+            fs::read(dir.join("key.pem"))?,
         ];
-        Ok(fs::write(folder.join("both.pem"), both.concat())?)
+        Ok(fs::write(dir.join("both.pem"), both.concat())?)
     };
     let created = pool.run(&format!("service create -d --no-resolve-image --stop-signal KILL -p {port}:80 -l com.flotilla.tls=secret:site nginx"))?;
     ensure!(
@@ -50,22 +50,22 @@ pub(crate) fn from_a_secret(lab: &Lab) -> Result<()> {
             .ok()?;
         gets(&format!("{at} https://{host}"), "here")?;
     }
-    pool.refuses("secret rm site", "is in use by the following service")
+    pool.assert_error("secret rm site", "is in use by the following service")
 }
 
 pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path();
-    lab.authority().write_server(folder, &[&lab.gateway()])?;
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    lab.authority().write_server(dir, &[&lab.gateway()])?;
     let mut managers = Managers::start_with(lab, 3, |_, manager| {
-        manager.trust(folder.join("ca.pem"));
+        manager.trust(dir.join("ca.pem"));
         Ok(())
     })?;
     let leader = managers.leader()?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let address = lab.host(others[0]).address();
-    let ca = Pebble::start(lab, folder, address, &install::pebble()?, 60)?;
+    let ca = Pebble::start(lab, dir, address, &install::pebble()?, 60)?;
     let directory = &ca.directory;
     managers.run(0, "swarm init")?.ok()?;
     managers
@@ -81,7 +81,7 @@ pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
         format!(
             "--connect-to ::{}: --cacert {}/root.pem -L a.test/seen",
             lab.host(index).address(),
-            folder.display()
+            dir.display()
         )
     };
     (0..3).try_for_each(|index| gets(&at(index), "https"))?;
@@ -90,7 +90,7 @@ pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
     );
     let closed = managers.run(0, &closed)?;
     ensure!(closed.stderr.contains("on port 80"), "{closed:?}");
-    wait::until_true("the authority's reason in a log", SETTLED, || {
+    wait::until_true("the authority's reason in a log", SETTLE_TIMEOUT, || {
         Ok((0..3).any(|index| managers.manager(index).log().contains("returned 404")))
     })?;
     managers.kill(leader)?;
@@ -105,7 +105,7 @@ pub(crate) fn by_acme(lab: &Lab) -> Result<()> {
     let first = expiry(others[0])?;
     wait::until_true(
         "the next leader to renew the certificate",
-        3 * SETTLED,
+        3 * SETTLE_TIMEOUT,
         || {
             let secrets = managers.run(others[0], "secret ls -q")?.ok()?;
             let now = expiry(others[0])?;
@@ -127,7 +127,7 @@ impl Pebble {
     /// Starts the `pebble` in `programs`, for which all names resolve to `address`, and writes its `root.pem`.
     pub(crate) fn start(
         lab: &Lab,
-        folder: &Path,
+        dir: &Path,
         address: &str,
         programs: &Path,
         validity_seconds: u32,
@@ -136,9 +136,9 @@ impl Pebble {
         let (acme, management, dns) = (free()?, free()?, free()?);
         let settings = serde_json::json!({"pebble": {
             "listenAddress": acme, "managementListenAddress": management, "httpPort": 80, "tlsPort": 443,
-            "certificate": folder.join("cert.pem"), "privateKey": folder.join("key.pem"), "certificateValidityPeriod": validity_seconds,
+            "certificate": dir.join("cert.pem"), "privateKey": dir.join("key.pem"), "certificateValidityPeriod": validity_seconds,
         }});
-        fs::write(folder.join("pebble.json"), settings.to_string())?;
+        fs::write(dir.join("pebble.json"), settings.to_string())?;
         let mut names = Command::new(install::pebble()?.join("pebble-challtestsrv"));
         names.args(["-http01=", "-https01=", "-tlsalpn01=", "-defaultIPv6="]);
         names.args([
@@ -152,17 +152,19 @@ impl Pebble {
         let mut authority = Command::new(programs.join("pebble"));
         authority
             .args(["-dnsserver", &dns, "-config"])
-            .arg(folder.join("pebble.json"));
+            .arg(dir.join("pebble.json"));
         authority.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_AUTHZREUSE", "0")]);
         let servers = [
-            Companion::start(&names, &folder.join("names.log"))?,
-            Companion::start(&authority, &folder.join("pebble.log"))?,
+            Companion::start(&names, &dir.join("names.log"))?,
+            Companion::start(&authority, &dir.join("pebble.log"))?,
         ];
         let root = format!(
             "-f --cacert {0}/ca.pem -o {0}/root.pem https://{management}/roots/0",
-            folder.display()
+            dir.display()
         );
-        wait::until("the authority's root", SETTLED, || curl(&root).map(Some))?;
+        wait::until("the authority's root", SETTLE_TIMEOUT, || {
+            curl(&root).map(Some)
+        })?;
         Ok(Self {
             directory: format!("https://{acme}/dir"),
             management: format!("https://{management}"),

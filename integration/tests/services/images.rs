@@ -9,7 +9,9 @@ use integration::pool::Pool;
 use integration::registry::{PASSWORD, Registry, USER};
 use integration::wait;
 
-use crate::{SETTLED, container_of, create, files, nodes_of, runs, says_why, swarm, update};
+use crate::{
+    SETTLE_TIMEOUT, container_of, create, files, nodes_of, runs, swarm, update, wait_for_task_error,
+};
 
 /// The start of the credentials as the CLI sends them: `{"username":"keeper",` in Base64.
 const AS_SENT: &str = "eyJ1c2VybmFtZSI6ImtlZXBlciIs";
@@ -21,9 +23,9 @@ fn publish(pool: &Pool, name: &str, text: &str) -> Result<String> {
     ))?;
     pool.ok(&format!("commit draft {name}"))?;
     pool.ok("rm draft")?;
-    let said = pool.ok(&format!("push {name}"))?;
+    let output = pool.ok(&format!("push {name}"))?;
     pool.ok(&format!("rmi {name}"))?;
-    let digest = said
+    let digest = output
         .split_whitespace()
         .find(|word| word.starts_with("sha256:"));
     Ok(digest.context("no digest")?.to_owned())
@@ -41,12 +43,12 @@ pub(crate) fn private(lab: &Lab) -> Result<()> {
     pool.ok(&format!(
         "service create -d --restart-condition none --name denied {name}"
     ))?;
-    says_why(&pool, "denied", "no basic auth credentials")?;
+    wait_for_task_error(&pool, "denied", "no basic auth credentials")?;
     pool.ok("service rm denied")?;
     pool.ok(&format!(
         "service create -d --with-registry-auth --replicas 0 --name web {name} sleep 600"
     ))?;
-    pool.says(
+    pool.assert_output(
         "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} web",
         &pinned,
     )?;
@@ -82,7 +84,7 @@ fn outlives_the_node_that_pulled(lab: &Lab, pool: &Pool, pinned: &str) -> Result
     let lost = pulled[0].name();
     pulled[0].cut()?;
     let there = format!("service ps -q -f desired-state=running -f node={lost} web");
-    pool.comes_to_say(&there, "", SETTLED)?;
+    pool.wait_for_output(&there, "", SETTLE_TIMEOUT)?;
     runs(pool, "web", "3/3")?;
     for node in nodes_of(pool, "web")? {
         let host = lab.host_named(&node)?;
@@ -103,7 +105,7 @@ fn publish_from(host: &Host, name: &str, text: &str) -> Result<()> {
 
 /// Waits until the tasks of the service `web` are not those in `before`, and have these texts in `/it`.
 fn replaced(pool: &Pool, before: &str, texts: &[&str]) -> Result<()> {
-    wait::until_true(&format!("new tasks with {texts:?}"), SETTLED, || {
+    wait::until_true(&format!("new tasks with {texts:?}"), SETTLE_TIMEOUT, || {
         let running = pool.ok("ps -q -f name=web.")?;
         let new = running.lines().filter(|id| !before.contains(id));
         let found = new.map(|id| pool.ok(&format!("exec {id} cat /it")));
@@ -142,7 +144,7 @@ pub(crate) fn unpinned(lab: &Lab) -> Result<()> {
     let address = registry.address().to_owned();
     drop(registry);
     let mut silent = None;
-    wait::until_true("the registry's port to be free", SETTLED, || {
+    wait::until_true("the registry's port to be free", SETTLE_TIMEOUT, || {
         silent = Some(TcpListener::bind(&address)?);
         Ok(true)
     })?;

@@ -1,4 +1,4 @@
-//! An engine in swarm mode hands its services to a cluster that has this engine as one of its nodes.
+//! Imports the services of an engine in swarm mode into a cluster that includes this engine.
 
 use std::process::Command;
 
@@ -8,9 +8,9 @@ use integration::lab::Lab;
 use integration::pool::{Pool, words};
 use integration::wait;
 
-use crate::{SETTLED, runs, swarm};
+use crate::{SETTLE_TIMEOUT, runs, swarm};
 
-/// The data of all secrets and configs. It is no text.
+/// The binary content of all secrets and configs.
 const DATA: &[u8] = b"\x00\xff\r\n";
 
 const OBJECTS: [&str; 4] = [
@@ -51,45 +51,49 @@ fn fill(old: &Docker) -> Result<()> {
             &format!("service create -d --no-resolve-image --stop-signal KILL {rest}"),
         )?;
     }
-    comes_to_run(old, 3)
+    wait_until_running(old, 3)
 }
 
-fn comes_to_run(old: &Docker, tasks: usize) -> Result<()> {
-    wait::until_true(&format!("the swarm to run {tasks} tasks"), SETTLED, || {
-        let listed = run(
-            old,
-            "service ps --no-trunc --format {{.CurrentState}}{{.Error}} web agent",
-        )?;
-        ensure!(listed.matches("Running").count() == tasks, "{listed}");
-        Ok(true)
-    })
+fn wait_until_running(old: &Docker, tasks: usize) -> Result<()> {
+    wait::until_true(
+        &format!("the swarm to run {tasks} tasks"),
+        SETTLE_TIMEOUT,
+        || {
+            let listed = run(
+                old,
+                "service ps --no-trunc --format {{.CurrentState}}{{.Error}} web agent",
+            )?;
+            ensure!(listed.matches("Running").count() == tasks, "{listed}");
+            Ok(true)
+        },
+    )
 }
 
 fn migrate(pool: &Pool, old: &Docker) -> Result<()> {
     let report = import(pool, old)?;
-    pool.says("service ps -q web agent job idle", "")?;
-    pool.says("secret inspect -f {{.Spec.Labels.a}} key", "b")?;
-    pool.says("network inspect -f {{.Attachable}} back-imported", "true")?;
+    pool.assert_output("service ps -q web agent job idle", "")?;
+    pool.assert_output("secret inspect -f {{.Spec.Labels.a}} key", "b")?;
+    pool.assert_output("network inspect -f {{.Attachable}} back-imported", "true")?;
     let lines = report
         .lines()
         .skip_while(|line| !line.starts_with("To switch"));
     for line in lines.skip(1) {
         in_shell(pool, &line.replace("# runs the job:", ""))?;
     }
-    comes_to_run(old, 0)?;
+    wait_until_running(old, 0)?;
     runs(pool, "agent", "3/3")?;
     runs(pool, "job", "0/1 (2/2 completed)")?;
     let read = ["00ff0d0a00ff0d0a"; 2].join("\n");
-    pool.comes_to_say("service logs --raw web", &read, SETTLED)?;
+    pool.wait_for_output("service logs --raw web", &read, SETTLE_TIMEOUT)?;
     pool.ok("service scale -d idle=1")?;
     runs(pool, "idle", "1/1")
 }
 
-/// Imports twice, with a secret made by hand in between.
+/// Imports twice, and creates a secret manually in between.
 fn import(pool: &Pool, old: &Docker) -> Result<String> {
     let line = format!("import-swarm {}", old.endpoint());
     let first = pool.flotilla(&line)?;
-    let said = format!("{}{}", first.stdout, first.stderr);
+    let output = format!("{}{}", first.stdout, first.stderr);
     for words in [
         "network back-imported: created",
         "secret unread: NOT imported: no running task has it",
@@ -97,7 +101,10 @@ fn import(pool: &Pool, old: &Docker) -> Result<String> {
         "idle: the data of volume data is not copied",
         "2 not imported",
     ] {
-        ensure!(first.code != 0 && said.contains(words), "{words}: {said}");
+        ensure!(
+            first.code != 0 && output.contains(words),
+            "{words}: {output}"
+        );
     }
     run(pool.docker(), "secret create unread -")?;
     pool.flotilla(&line)?.ok()

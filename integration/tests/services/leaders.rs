@@ -1,4 +1,4 @@
-//! The leader of three managers dies in the midst of a rotation, and at a job's planned time.
+//! The leader of three managers crashes during a rotation, and at a job's scheduled time.
 
 use std::process::Command;
 use std::thread;
@@ -9,7 +9,7 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::wait;
 
-use crate::SETTLED;
+use crate::SETTLE_TIMEOUT;
 
 /// Copies its secret into memory at its start and at each HUP. An update replaces one task, and then waits for an hour.
 const WEB: &str = "service create -d --no-resolve-image --name web --replicas 3 --stop-signal KILL --secret key --secret other \
@@ -43,7 +43,8 @@ pub(crate) fn schedule(lab: &Lab) -> Result<()> {
         "service create -d --no-resolve-image --name job --mode replicated-job --replicas 3 \
          --label 'com.flotilla.schedule=* * * * *' busybox sleep 2",
     )?;
-    // Nobody leads at the planned time. Then the leader dies as it makes the tasks, and then while they run.
+    // First there is no leader at the scheduled time. Then the leader crashes while creating the tasks, then while they
+    // run.
     for second in [59.9, 0.05, 1.5] {
         let leader = cluster.managers.leader()?;
         sleep_until_second(second)?;
@@ -95,12 +96,12 @@ impl<'a> Cluster<'a> {
         let leader = self.managers.leader()?;
         let (other, id) = ((leader + 1) % 3, "secret inspect -f {{.ID}} key");
         let before = self.docker(id)?;
-        let hide = |host| self.managers.hide_engine(leader, host % 3);
+        let hide = |host| self.managers.block_engine(leader, host % 3);
         let cuts = [hide(leader + 1)?, hide(leader + 2)?];
         let (file, mut client) = (file_with("four")?, self.client(leader)?);
         client.args(["secret", "rotate", "-s", "HUP", "key"]);
         let mut first = client.arg(file.path()).spawn()?;
-        let committed = wait::until_true("the new data", SETTLED, || {
+        let committed = wait::until_true("the new data", SETTLE_TIMEOUT, || {
             Ok(self.managers.run(other, id)?.ok()? != before)
         });
         self.managers.kill(leader)?;
@@ -118,7 +119,7 @@ impl<'a> Cluster<'a> {
         Ok(command)
     }
 
-    /// Kills the leader if it still runs, and lets it come back once another one leads.
+    /// Kills the leader if it is still running, and restarts it once a new leader is elected.
     fn replace_leader(&mut self, leader: usize) -> Result<()> {
         if self.managers.manager(leader).pid().is_some() {
             self.managers.kill(leader)?;
@@ -147,14 +148,18 @@ impl<'a> Cluster<'a> {
     }
 
     fn tasks_have_read(&self, sorted: &str) -> Result<()> {
-        wait::until_true(&format!("tasks that have read {sorted}"), SETTLED, || {
-            let read = self.read_by_tasks()?;
-            ensure!(read == sorted, "they have read {read}");
-            Ok(true)
-        })
+        wait::until_true(
+            &format!("tasks that have read {sorted}"),
+            SETTLE_TIMEOUT,
+            || {
+                let read = self.read_by_tasks()?;
+                ensure!(read == sorted, "they have read {read}");
+                Ok(true)
+            },
+        )
     }
 
-    /// The starts of the job's containers, as the engines have seen them.
+    /// Returns the starts of the job's containers, as the engines have seen them.
     fn starts_between(&self, since: u64, until: u64) -> Result<usize> {
         let line = format!(
             "events --since {since} --until {until} -f event=start -f label=com.docker.swarm.service.name=job"

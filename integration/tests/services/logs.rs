@@ -8,7 +8,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use integration::lab::Lab;
 
-use crate::{SETTLED, create, runs, swarm};
+use crate::{SETTLE_TIMEOUT, create, runs, swarm};
 
 const LINES: usize = 20_000;
 
@@ -29,8 +29,8 @@ pub(crate) fn with_a_quiet_replica(lab: &Lab) -> Result<()> {
         let _ = sender.send(());
         lines
     });
-    // After the timeout the count below says how far it got.
-    let _ = receiver.recv_timeout(SETTLED);
+    // After a timeout, the count below shows the progress.
+    let _ = receiver.recv_timeout(SETTLE_TIMEOUT);
     client.kill()?;
     client.wait()?;
     let lines = reader.join().ok().context("the reader panicked")?;

@@ -5,7 +5,9 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, container_of, create, nodes_of, runs, says_why, swarm, update};
+use crate::{
+    SETTLE_TIMEOUT, container_of, create, nodes_of, runs, swarm, update, wait_for_task_error,
+};
 
 /// A program that adds its node's name to a file of its volume at each start.
 const WRITER: &str =
@@ -15,10 +17,10 @@ const WRITER: &str =
 fn has_started_on(pool: &Pool, service: &str, nodes: &[&str]) -> Result<()> {
     wait::until_true(
         &format!("starts of {service} on {nodes:?}"),
-        SETTLED,
+        SETTLE_TIMEOUT,
         || {
             let container = container_of(pool, service)?;
-            pool.says(
+            pool.assert_output(
                 &format!("exec {container} cat /data/starts"),
                 &nodes.join("\n"),
             )?;
@@ -49,7 +51,7 @@ pub(crate) fn volumes(lab: &Lab) -> Result<()> {
 
     lab.host(2).power_off()?;
     has_started_on(&pool, "cache", &[other])?;
-    says_why(&pool, "db", &format!("node {home} is down"))?;
+    wait_for_task_error(&pool, "db", &format!("node {home} is down"))?;
     runs(&pool, "db", "0/1")?;
     ensure!(nodes_of(&pool, "db")? == [home]);
 
@@ -71,8 +73,8 @@ pub(crate) fn logs(lab: &Lab) -> Result<()> {
     let first = pool.ok(live)?;
     let following = pool.on_terminal("service logs -f web")?;
     for task in first.lines() {
-        following.expect(&format!("I am {task}"), SETTLED)?;
-        pool.says(
+        following.expect(&format!("I am {task}"), SETTLE_TIMEOUT)?;
+        pool.assert_output(
             &format!("service logs --raw {task}"),
             &format!("I am {task}"),
         )?;
@@ -80,15 +82,15 @@ pub(crate) fn logs(lab: &Lab) -> Result<()> {
 
     let lost = lab.host(1).name();
     lab.host(1).cut()?;
-    following.expect(&format!("[{lost}] log stream lost"), SETTLED)?;
-    let next = wait::until("another task", SETTLED, || {
+    following.expect(&format!("[{lost}] log stream lost"), SETTLE_TIMEOUT)?;
+    let next = wait::until("another task", SETTLE_TIMEOUT, || {
         let now = pool.ok(live)?;
         Ok(now
             .lines()
             .find(|task| !first.contains(task))
             .map(str::to_owned))
     })?;
-    following.expect(&format!("I am {next}"), SETTLED)?;
+    following.expect(&format!("I am {next}"), SETTLE_TIMEOUT)?;
     let so_far = pool.ok("service logs --raw web")?;
     ensure!(so_far.contains(&next), "{so_far}");
 
@@ -98,7 +100,7 @@ pub(crate) fn logs(lab: &Lab) -> Result<()> {
     pool.ok(&format!(
         "exec {stayed} sh -c 'echo still here >/proc/1/fd/1'"
     ))?;
-    following.expect("still here", SETTLED)?;
+    following.expect("still here", SETTLE_TIMEOUT)?;
     let screen = following.screen();
     ensure!(screen.matches("I am").count() == 4, "{screen}");
     Ok(())

@@ -1,32 +1,32 @@
-//! Services and stacks by the stock CLI, on real engines: what a person in swarm mode does works here, and says the same.
+//! Services and stacks with the stock CLI on real engines: swarm mode commands work and print the same output.
 
 #![expect(clippy::disallowed_methods, reason = "these tests happen in real time")]
 
 mod acme;
 mod addresses;
-mod as_swarm_mode;
 mod backend;
 mod clients;
+mod connectivity;
 mod files;
 mod forwarding;
 mod https;
 mod images;
 mod import;
 mod labels;
+mod large_cluster;
 mod leaders;
 mod logs;
 mod lost_node;
-mod many;
 mod moves;
 mod node_changes;
 mod proxying;
-mod reached;
 mod rotation;
 mod scaling;
 mod shop;
 mod sockets;
 mod stacks;
 mod supervision;
+mod swarm_parity;
 mod updates;
 mod web;
 
@@ -39,8 +39,8 @@ use integration::lab::{Lab, Spec};
 use integration::pool::Pool;
 use integration::wait;
 
-/// Time limit until the tasks of a service are as its spec wants them.
-const SETTLED: Duration = Duration::from_secs(60);
+/// Timeout for a service's tasks to converge to its spec.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     harness::main(Spec::hosts(3), cases())
@@ -48,9 +48,9 @@ fn main() -> ExitCode {
 
 fn cases() -> Vec<Case> {
     vec![
-        case("a_service_from_its_create_to_its_end", whole_life),
+        case("a_service_from_its_create_to_its_end", full_lifecycle),
         case("the_cli_waits_for_jobs", jobs),
-        case("nothing_is_a_swarm_before_it_is_asked_for", off),
+        case("swarm_mode_is_off_until_enabled", off),
         case("nodes_are_listed_and_drained", nodes),
         case("moves_follow_the_update_order", moves::order),
         case(
@@ -58,9 +58,9 @@ fn cases() -> Vec<Case> {
             moves::kept,
         ),
         case("a_service_spreads_again_after_a_loss", moves::respread).long(),
-        case("ports_lead_to_all_tasks", reached::ports),
-        case("tasks_wait_for_a_free_host_port", reached::host_ports),
-        case("names_lead_to_all_tasks", reached::names),
+        case("ports_route_to_all_tasks", connectivity::ports),
+        case("tasks_wait_for_a_free_host_port", connectivity::host_ports),
+        case("names_resolve_to_all_tasks", connectivity::names),
         case("a_service_has_one_address_from_all_hosts", addresses::kept),
         case(
             "an_address_comes_and_goes_with_its_network",
@@ -71,8 +71,8 @@ fn cases() -> Vec<Case> {
             sockets::lead_to_the_manager,
         ),
         case(
-            "logs_and_events_tell_of_all_tasks",
-            reached::logs_and_events,
+            "logs_and_events_cover_all_tasks",
+            connectivity::logs_and_events,
         ),
         case("updates_lose_no_connection", updates::lose_no_connection),
         case("replicas_follow_the_load", scaling::follows_the_load).long(),
@@ -114,12 +114,15 @@ fn cases() -> Vec<Case> {
             "ingress_reaches_an_internal_network",
             forwarding::internal_network,
         ),
-        case("a_stack_comes_changes_and_goes", stacks::whole_life),
+        case("a_stack_comes_changes_and_goes", stacks::full_lifecycle),
         case(
             "a_stack_outlives_a_host_and_the_leader",
             shop::outlives_faults,
         ),
-        case("secrets_and_configs_are_files_of_tasks", files::whole_life),
+        case(
+            "secrets_and_configs_are_files_of_tasks",
+            files::full_lifecycle,
+        ),
         case(
             "files_can_be_executed_and_mixed_with_mounts",
             files::among_mounts,
@@ -138,14 +141,14 @@ fn cases() -> Vec<Case> {
         case("jobs_run_on_their_schedule", labels::schedules).long(),
         case("a_rotation_outlives_the_leader", leaders::rotation).long(),
         case(
-            "a_planned_run_happens_once_whoever_leads",
+            "a_scheduled_run_happens_once_across_failovers",
             leaders::schedule,
         )
         .long(),
         case("a_real_swarm_is_imported", import::switches_over).long(),
         case("a_stack_brings_its_secrets_and_configs", files::stack),
-        case("the_stock_cli_sees_no_other_swarm", as_swarm_mode::agrees),
-        case("a_swarm_for_good_tells_of_its_nodes_and_files", for_good),
+        case("cli_output_matches_swarm_mode", swarm_parity::agrees),
+        case("permanent_swarm_mode_reports_its_nodes_and_files", for_good),
         case("a_stack_starts_in_order_and_is_pruned", stacks::in_order),
         case("a_pinned_image_outlives_its_registry", images::private),
         case(
@@ -166,42 +169,50 @@ fn cases() -> Vec<Case> {
             node_changes::new_endpoint,
         ),
         case("a_task_stays_with_its_volume", lost_node::volumes).long(),
-        case("logs_go_on_when_a_node_is_lost", lost_node::logs).long(),
-        case("tasks_claim_reservations_and_not_limits", supervision::room).long(),
+        case("logs_continue_when_a_node_is_lost", lost_node::logs).long(),
+        case(
+            "tasks_are_scheduled_by_reservations_not_limits",
+            supervision::room,
+        )
+        .long(),
         case(
             "tasks_leave_a_node_that_no_longer_fits",
             supervision::constraints,
         )
         .long(),
-        case("a_failed_update_goes_back_by_itself", supervision::rollback).long(),
         case(
-            "open_connections_have_the_time_of_the_label",
+            "a_failed_update_rolls_back_automatically",
+            supervision::rollback,
+        )
+        .long(),
+        case(
+            "the_label_sets_the_connection_drain_period",
             supervision::drain,
         )
         .long(),
         case(
-            "a_change_among_many_touches_only_its_own",
-            many::one_changes,
+            "updating_one_of_many_services_leaves_the_rest_alone",
+            large_cluster::one_changes,
         )
         .long(),
     ]
 }
 
-/// A cluster that takes services.
+/// Starts a cluster with services enabled.
 fn swarm(lab: &Lab) -> Result<Pool> {
     let pool = Pool::over(lab)?;
-    let said = pool.ok("swarm init")?;
-    ensure!(said.contains("is now a manager"), "{said}");
+    let output = pool.ok("swarm init")?;
+    ensure!(output.contains("is now a manager"), "{output}");
     Ok(pool)
 }
 
 /// Waits until `docker service ls` shows this many tasks of a service as running.
 fn runs(pool: &Pool, service: &str, tasks: &str) -> Result<()> {
     let line = format!("service ls --filter name={service} --format {{{{.Replicas}}}}");
-    pool.comes_to_say(&line, tasks, SETTLED)
+    pool.wait_for_output(&line, tasks, SETTLE_TIMEOUT)
 }
 
-/// The nodes of a service's tasks that are to run, sorted.
+/// Returns the sorted nodes of a service's tasks whose desired state is running.
 fn nodes_of(pool: &Pool, service: &str) -> Result<Vec<String>> {
     let line =
         format!("service ps --filter desired-state=running --format {{{{.Node}}}} {service}");
@@ -223,7 +234,7 @@ fn update(pool: &Pool, rest: &str) -> Result<String> {
     pool.ok(&format!("service update -d --no-resolve-image {rest}"))
 }
 
-/// The newest running container of a service.
+/// Returns the newest running container of a service.
 fn container_of(pool: &Pool, service: &str) -> Result<String> {
     let all = pool.ok(&format!(
         "ps -q -f label=com.docker.swarm.service.name={service}"
@@ -231,59 +242,59 @@ fn container_of(pool: &Pool, service: &str) -> Result<String> {
     Ok(all.lines().next().context("no task runs")?.to_owned())
 }
 
-/// Waits until `docker service ps` shows these words as the error of a task.
-fn says_why(pool: &Pool, service: &str, words: &str) -> Result<()> {
+/// Waits until `docker service ps` shows this text as the error of a task.
+fn wait_for_task_error(pool: &Pool, service: &str, words: &str) -> Result<()> {
     let line = format!("service ps --no-trunc --format {{{{.Error}}}} {service}");
-    comes_to_mention(pool, &line, words)
+    wait_for_mention(pool, &line, words)
 }
 
-fn comes_to_mention(pool: &Pool, line: &str, words: &str) -> Result<()> {
+fn wait_for_mention(pool: &Pool, line: &str, words: &str) -> Result<()> {
     wait::until_true(
         &format!("`docker {line}` to mention {words:?}"),
-        SETTLED,
+        SETTLE_TIMEOUT,
         || {
-            let said = pool.ok(line)?;
-            ensure!(said.contains(words), "it said {said:?}");
+            let output = pool.ok(line)?;
+            ensure!(output.contains(words), "it said {output:?}");
             Ok(true)
         },
     )
 }
 
-fn whole_life(lab: &Lab) -> Result<()> {
+fn full_lifecycle(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     let create = "service create --no-resolve-image --name web --replicas 3 busybox sleep 600";
-    let said = pool.ok(create)?;
-    ensure!(said.contains("converged"), "{said}");
+    let output = pool.ok(create)?;
+    ensure!(output.contains("converged"), "{output}");
     runs(&pool, "web", "3/3")?;
     let nodes = nodes_of(&pool, "web")?;
     ensure!(nodes.len() == 3 && nodes[0] != nodes[2], "{nodes:?}");
-    pool.says(
+    pool.assert_output(
         "service inspect -f '{{.Spec.Name}} {{.Spec.Mode.Replicated.Replicas}}' web",
         "web 3",
     )?;
     let pretty = pool.ok("service inspect --pretty web")?;
     ensure!(pretty.contains("Replicated"), "{pretty}");
-    pool.refuses(
+    pool.assert_error(
         "service create --no-resolve-image --name web busybox",
         "already exists",
     )?;
-    pool.refuses("service ps nosuch", "nosuch")?;
+    pool.assert_error("service ps nosuch", "nosuch")?;
     pool.ok("service scale web=5")?;
     runs(&pool, "web", "5/5")?;
     pool.ok("service scale web=1")?;
     runs(&pool, "web", "1/1")?;
     pool.ok("tag busybox other")?;
     pool.ok("service update --no-resolve-image --image other web")?;
-    pool.comes_to_say("ps --format {{.Image}}", "other:latest", SETTLED)?;
+    pool.wait_for_output("ps --format {{.Image}}", "other:latest", SETTLE_TIMEOUT)?;
     let state = "service inspect -f {{.UpdateStatus.State}} web";
-    pool.comes_to_say(state, "completed", SETTLED)?;
+    pool.wait_for_output(state, "completed", SETTLE_TIMEOUT)?;
     pool.ok("service rollback web")?;
-    pool.comes_to_say("ps --format {{.Image}}", "busybox:latest", SETTLED)?;
+    pool.wait_for_output("ps --format {{.Image}}", "busybox:latest", SETTLE_TIMEOUT)?;
     let history = pool.ok("service ps --format {{.Image}} web")?;
     ensure!(history.lines().count() >= 3, "{history}");
-    pool.says("service rm web", "web")?;
-    pool.says("service ls -q", "")?;
-    pool.comes_to_say("ps -aq", "", SETTLED)
+    pool.assert_output("service rm web", "web")?;
+    pool.assert_output("service ls -q", "")?;
+    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 fn jobs(lab: &Lab) -> Result<()> {
@@ -291,10 +302,10 @@ fn jobs(lab: &Lab) -> Result<()> {
     for mode in ["replicated-job --replicas 3", "global-job"] {
         let create =
             format!("service create --no-resolve-image --name job --mode {mode} busybox true");
-        let said = pool.ok(&create)?;
-        ensure!(said.contains("job complete"), "{said}");
-        let said = pool.ok("service update --no-resolve-image --force job")?;
-        ensure!(said.contains("job complete"), "{said}");
+        let output = pool.ok(&create)?;
+        ensure!(output.contains("job complete"), "{output}");
+        let output = pool.ok("service update --no-resolve-image --force job")?;
+        ensure!(output.contains("job complete"), "{output}");
         pool.ok("service rm job")?;
     }
     Ok(())
@@ -302,49 +313,53 @@ fn jobs(lab: &Lab) -> Result<()> {
 
 fn off(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.refuses("service ls", "This node is not a swarm manager")?;
-    pool.refuses(
+    pool.assert_error("service ls", "This node is not a swarm manager")?;
+    pool.assert_error(
         "swarm init --default-addr-pool 10.0.0.0/30",
         "must be a subnet from /8",
     )?;
     pool.ok("swarm init --default-addr-pool 10.192.0.0/12")?;
     pool.ok("network create -d overlay wide")?;
-    pool.says(
+    pool.assert_output(
         "network inspect -f '{{(index .IPAM.Config 0).Subnet}}' wide",
         "10.192.0.0/18",
     )?;
     pool.ok("network rm wide")?;
-    pool.says(
+    pool.assert_output(
         "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}'",
         "active true",
     )?;
-    pool.refuses("swarm init", "already part of a swarm")?;
-    pool.says("service ls -q", "")?;
+    pool.assert_error("swarm init", "already part of a swarm")?;
+    pool.assert_output("service ls -q", "")?;
     pool.ok("service create --no-resolve-image --detach --name web busybox sleep 600")?;
     runs(&pool, "web", "1/1")?;
-    pool.refuses("swarm leave", "--force")?;
+    pool.assert_error("swarm leave", "--force")?;
     pool.ok("swarm leave --force")?;
-    pool.refuses("service ls", "This node is not a swarm manager")?;
-    pool.comes_to_say("ps -aq", "", SETTLED)
+    pool.assert_error("service ls", "This node is not a swarm manager")?;
+    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 fn for_good(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--services=on"])?;
-    pool.comes_to_say("info -f {{.Swarm.LocalNodeState}}", "active", SETTLED)?;
-    pool.refuses("swarm init", "already part of a swarm")?;
-    pool.refuses("swarm leave --force", "--services=on")?;
+    pool.wait_for_output(
+        "info -f {{.Swarm.LocalNodeState}}",
+        "active",
+        SETTLE_TIMEOUT,
+    )?;
+    pool.assert_error("swarm init", "already part of a swarm")?;
+    pool.assert_error("swarm leave --force", "--services=on")?;
     let events = |kind: &str| format!("events --since 10m --until 0s -f type={kind}");
     for kind in ["secret", "config"] {
         let id = pool
             .run_with(&format!("{kind} create it -"), b"data")?
             .ok()?;
-        comes_to_mention(
+        wait_for_mention(
             &pool,
             &events(kind),
             &format!("{kind} create {id} (name=it)"),
         )?;
         pool.ok(&format!("{kind} rm it"))?;
-        comes_to_mention(
+        wait_for_mention(
             &pool,
             &events(kind),
             &format!("{kind} remove {id} (name=it)"),
@@ -353,14 +368,14 @@ fn for_good(lab: &Lab) -> Result<()> {
     let node = lab.host(1).name();
     pool.ok(&format!("node update --availability pause {node}"))?;
     let change = format!("availability.new=pause, availability.old=active, name={node}");
-    comes_to_mention(&pool, &events("node"), &change)
+    wait_for_mention(&pool, &events("node"), &change)
 }
 
 fn nodes(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     for host in lab.hosts() {
         let line = format!("node inspect -f {{{{.Status.State}}}} {}", host.name());
-        pool.says(&line, "ready")?;
+        pool.assert_output(&line, "ready")?;
     }
     let own = pool.ok("node inspect -f {{.ManagerStatus.Leader}} self")?;
     ensure!(own == "true", "{own}");
@@ -370,7 +385,7 @@ fn nodes(lab: &Lab) -> Result<()> {
     runs(&pool, "all", "3/3")?;
     let host = lab.host(1).name();
     pool.ok(&format!("node update --label-add tier=one {host}"))?;
-    pool.says(
+    pool.assert_output(
         &format!("node inspect -f {{{{.Spec.Labels.tier}}}} {host}"),
         "one",
     )?;

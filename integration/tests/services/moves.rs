@@ -1,4 +1,4 @@
-//! Tasks that move: in their update order, never twice at once if exclusive, and back to a node that was lost.
+//! Task moves follow the update order, never overlap for exclusive tasks, and rebalance onto a recovered node.
 
 use std::time::Duration;
 
@@ -8,17 +8,23 @@ use integration::pool::Pool;
 use integration::wait;
 use jiff::Timestamp;
 
-use crate::{SETTLED, container_of, create, nodes_of, runs, says_why, swarm, update};
+use crate::{
+    SETTLE_TIMEOUT, container_of, create, nodes_of, runs, swarm, update, wait_for_task_error,
+};
 
 /// The minute for which a node must be stable, and time for the move.
-const SPREAD_AGAIN: Duration = Duration::from_secs(120);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits until one task of the service is to run, and runs on this node.
+/// Waits until the service has one desired task, running on this node.
 pub(crate) fn runs_on(pool: &Pool, service: &str, node: &str) -> Result<()> {
-    wait::until_true(&format!("{service} to run on {node}"), SETTLED, || {
-        Ok(nodes_of(pool, service)? == [node]
-            && pool.node_of(&container_of(pool, service)?)? == node)
-    })
+    wait::until_true(
+        &format!("{service} to run on {node}"),
+        SETTLE_TIMEOUT,
+        || {
+            Ok(nodes_of(pool, service)? == [node]
+                && pool.node_of(&container_of(pool, service)?)? == node)
+        },
+    )
 }
 
 fn time_of(pool: &Pool, container: &str, field: &str) -> Result<Timestamp> {
@@ -48,10 +54,10 @@ pub(crate) fn order(lab: &Lab) -> Result<()> {
     pool.ok(&format!("node update --availability drain {first}"))?;
     for (order, old) in old {
         runs_on(&pool, order, second)?;
-        pool.comes_to_say(
+        pool.wait_for_output(
             &format!("inspect -f {{{{.State.Status}}}} {old}"),
             "exited",
-            SETTLED,
+            SETTLE_TIMEOUT,
         )?;
         let stopped = time_of(&pool, &old, "FinishedAt")?;
         let started = time_of(&pool, &container_of(&pool, order)?, "StartedAt")?;
@@ -68,7 +74,7 @@ pub(crate) fn kept(lab: &Lab) -> Result<()> {
     let (other, lost) = (lab.host(0).name(), lab.host(2).name());
     let rest = format!("--constraint node.hostname=={lost} busybox sleep 600");
     let label = "--label com.flotilla.exclusive=true";
-    pool.refuses(
+    pool.assert_error(
         &format!("service create -d --no-resolve-image {label} --update-order start-first {rest}"),
         "--update-order stop-first",
     )?;
@@ -87,15 +93,15 @@ pub(crate) fn kept(lab: &Lab) -> Result<()> {
 
     // One replacement fits no node, and the other is not allowed.
     lab.host(2).cut()?;
-    says_why(&pool, "pinned", "constraint")?;
-    says_why(&pool, "writer", &format!("node confirm-lost {lost}"))?;
+    wait_for_task_error(&pool, "pinned", "constraint")?;
+    wait_for_task_error(&pool, "writer", &format!("node confirm-lost {lost}"))?;
     lab.host(2).heal()?;
     pool.wait_until_ready(3)?;
-    pool.comes_to_say(tasks, &before.0, SETTLED)?;
+    pool.wait_for_output(tasks, &before.0, SETTLE_TIMEOUT)?;
     ensure!(containers()? == before.1);
 
     lab.host(2).power_off()?;
-    says_why(&pool, "writer", &format!("node confirm-lost {lost}"))?;
+    wait_for_task_error(&pool, "writer", &format!("node confirm-lost {lost}"))?;
     pool.flotilla(&format!("node confirm-lost {lost}"))?.ok()?;
     runs_on(&pool, "writer", other)
 }
@@ -112,10 +118,10 @@ pub(crate) fn respread(lab: &Lab) -> Result<()> {
     let before = others()?;
 
     lab.host(2).cut()?;
-    says_why(&pool, "web", "is lost")?;
+    wait_for_task_error(&pool, "web", "is lost")?;
     runs(&pool, "web", "3/3")?;
     lab.host(2).heal()?;
-    wait::until_true("the service to spread again", SPREAD_AGAIN, || {
+    wait::until_true("the service to spread again", REBALANCE_TIMEOUT, || {
         Ok(nodes_of(&pool, "web")? == spread)
     })?;
     runs(&pool, "web", "3/3")?;

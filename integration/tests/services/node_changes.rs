@@ -7,14 +7,14 @@ use integration::lab::{Host, HostSpec, Lab, Spec};
 use integration::pool::Pool;
 use integration::{http, wait};
 
-use crate::reached::free_port;
-use crate::{SETTLED, container_of, runs, says_why, swarm};
+use crate::connectivity::free_port;
+use crate::{SETTLE_TIMEOUT, container_of, runs, swarm, wait_for_task_error};
 
 const CREATE: &str = "service create -d --no-resolve-image";
 /// A program that exits with 0 on SIGTERM.
 const GRACEFUL: &str = r#"busybox sh -c 'trap "exit 0" TERM; sleep 600 & wait'"#;
 
-/// The states of a service's tasks, sorted.
+/// Returns the states of a service's tasks, sorted.
 fn states(pool: &Pool, service: &str) -> Result<Vec<String>> {
     let listed = pool.ok(&format!(
         "service ps --format {{{{.CurrentState}}}} {service}"
@@ -26,11 +26,15 @@ fn states(pool: &Pool, service: &str) -> Result<Vec<String>> {
 }
 
 fn until_states(pool: &Pool, service: &str, expected: &[&str]) -> Result<()> {
-    wait::until_true(&format!("{service} to be {expected:?}"), SETTLED, || {
-        let states = states(pool, service)?;
-        ensure!(states == expected, "its tasks are {states:?}");
-        Ok(true)
-    })
+    wait::until_true(
+        &format!("{service} to be {expected:?}"),
+        SETTLE_TIMEOUT,
+        || {
+            let states = states(pool, service)?;
+            ensure!(states == expected, "its tasks are {states:?}");
+            Ok(true)
+        },
+    )
 }
 
 pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
@@ -48,13 +52,13 @@ pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
             until_states(pool, service, expected)?;
             // Its program has to handle the signal before the engine sends it.
             let top = format!("top {}", container_of(pool, service)?);
-            wait::until_true("the signal handler", SETTLED, || {
+            wait::until_true("the signal handler", SETTLE_TIMEOUT, || {
                 Ok(pool.ok(&top)?.lines().count() > 2)
             })?;
         }
         until_states(pool, "done", &["Complete"])
     };
-    // The cluster restarts the exclusive one, and has to do as the engine does with the other.
+    // The cluster restarts the exclusive container, and must match how the engine treats the other.
     let plain = format!(
         "run -d --restart on-failure -e constraint:node=={}",
         host.name()
@@ -68,9 +72,9 @@ pub(crate) fn engine_restart(lab: &Lab) -> Result<()> {
     host.stop_engine()?;
     host.start_engine()?;
     all_are(&pool, &["Running", "Shutdown"])?;
-    says_why(&pool, "web", "was restarted")?;
+    wait_for_task_error(&pool, "web", "was restarted")?;
     let ends = "inspect -f '{{.State.Status}} {{.State.ExitCode}}' plain only";
-    pool.says(ends, "exited 0\nexited 0")?;
+    pool.assert_output(ends, "exited 0\nexited 0")?;
 
     pool.manager.stop()?;
     host.stop_engine()?;
@@ -108,14 +112,18 @@ pub(crate) fn added_again(lab: &Lab) -> Result<()> {
         "{CREATE} --name db --network back --constraint node.hostname=={name} --mount source=db,target=/data {writer}"
     ))?;
     let has_logged = |expected: &str| {
-        wait::until_true(&format!("the log to be {expected:?}"), SETTLED, || {
-            let read = format!("exec {} cat /data/log", container_of(&pool, "db")?);
-            pool.says(&read, expected).map(|()| true)
-        })
+        wait::until_true(
+            &format!("the log to be {expected:?}"),
+            SETTLE_TIMEOUT,
+            || {
+                let read = format!("exec {} cat /data/log", container_of(&pool, "db")?);
+                pool.assert_output(&read, expected).map(|()| true)
+            },
+        )
     };
     has_logged("start")?;
     pool.flotilla(&format!("node rm --force {name}"))?.ok()?;
-    says_why(&pool, "db", "no node fits")?;
+    wait_for_task_error(&pool, "db", "no node fits")?;
     pool.flotilla(&format!("node add {}", host.tcp()))?.ok()?;
     has_logged("start\nstop\nstart")?;
     runs(&pool, "db", "1/1")
@@ -176,26 +184,32 @@ pub(crate) fn new_endpoint(lab: &Lab) -> Result<()> {
     let before = identity(&pool)?;
 
     let update = format!("node update {name} --endpoint");
-    let refusal = pool
+    let error_text = pool
         .flotilla(&format!("{update} {}", lab.host(2).tcp()))?
-        .refusal()?;
-    ensure!(refusal.contains("it is another engine"), "{refusal}");
+        .error_text()?;
+    ensure!(error_text.contains("it is another engine"), "{error_text}");
     let moved = Renumbered::new(host)?;
     let endpoint = host.tcp().replace(host.address(), &moved.address);
-    let refusal = pool.flotilla(&format!("node add {endpoint}"))?.refusal()?;
+    let error_text = pool
+        .flotilla(&format!("node add {endpoint}"))?
+        .error_text()?;
     ensure!(
-        refusal.contains(&format!("{update} {endpoint}")),
-        "{refusal}"
+        error_text.contains(&format!("{update} {endpoint}")),
+        "{error_text}"
     );
     pool.flotilla(&format!("{update} {endpoint}"))?.ok()?;
 
     let has_followed = |pool: &Pool| {
-        pool.says(
+        pool.assert_output(
             &format!("node inspect -f {{{{.Status.Addr}}}} {name}"),
             &moved.address,
         )?;
-        pool.comes_to_say("exec client timeout 2 wget -qO- web", "hello", SETTLED)?;
-        wait::until_true("the published port to answer", SETTLED, || {
+        pool.wait_for_output(
+            "exec client timeout 2 wget -qO- web",
+            "hello",
+            SETTLE_TIMEOUT,
+        )?;
+        wait::until_true("the published port to answer", SETTLE_TIMEOUT, || {
             let reply = http::get(
                 &format!("tcp://127.0.0.1:{port}"),
                 "/",

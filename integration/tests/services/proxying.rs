@@ -17,9 +17,9 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use crate::backend::{self, Backend, IDLE};
-use crate::reached::free_port;
+use crate::connectivity::free_port;
 use crate::web::{connect, curl, gets};
-use crate::{SETTLED, create, swarm, update};
+use crate::{SETTLE_TIMEOUT, create, swarm, update};
 
 /// Sends a whole request before it reads, closes its sending side, and returns the response in lower case.
 fn exchange(port: u16, request: &str) -> Result<String> {
@@ -174,7 +174,7 @@ pub(crate) fn http2(lab: &Lab) -> Result<()> {
     backend.tcp(80, echo_http2)?;
     backend
         .runtime
-        .block_on(async { tokio::time::timeout(SETTLED, call_grpc(port)).await })??;
+        .block_on(async { tokio::time::timeout(SETTLE_TIMEOUT, call_grpc(port)).await })??;
     // Other requests use HTTP/2 only with the label.
     let post = format!("-i -d hello 127.0.0.1:{port}/x");
     gets(&post, "502 Bad Gateway")?;

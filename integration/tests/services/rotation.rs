@@ -1,4 +1,4 @@
-//! Secrets and configs get new data under their names.
+//! Rotating the data of secrets and configs without renaming them.
 
 use anyhow::{Result, ensure};
 use integration::client::Output;
@@ -7,9 +7,9 @@ use integration::pool::Pool;
 use integration::wait;
 
 use crate::files::has;
-use crate::{SETTLED, create, runs, swarm, update};
+use crate::{SETTLE_TIMEOUT, create, runs, swarm, update};
 
-/// What nobody must find on a disk.
+/// A value that must not appear on any disk.
 const SECRET: &str = "rotated-0815-4711";
 const TASKS: &str = "ps -q -f name=web.";
 
@@ -33,11 +33,11 @@ pub(crate) fn both_ways(lab: &Lab) -> Result<()> {
     by_update(&pool)?;
     by_signal(&pool)?;
     for host in lab.hosts() {
-        ensure!(!has(host.folder(), SECRET)?, "{} has it", host.name());
+        ensure!(!has(host.dir(), SECRET)?, "{} has it", host.name());
     }
-    pool.says("service ps -q job", &job)?;
+    pool.assert_output("service ps -q job", &job)?;
     pool.ok("service rm job web")?;
-    pool.says("secret rm key", "key")
+    pool.assert_output("secret rm key", "key")
 }
 
 fn by_update(pool: &Pool) -> Result<()> {
@@ -45,32 +45,35 @@ fn by_update(pool: &Pool) -> Result<()> {
     all_have_read(pool, "two+a")?;
     let again = rotate(pool, "secret rotate key", "two")?.ok()?;
     ensure!(again.contains("already"), "{again}");
-    pool.says("secret ls --format {{.Name}}", "key")?;
+    pool.assert_output("secret ls --format {{.Name}}", "key")?;
     settled(pool, "completed")?;
     pool.ok("service rollback -d web")?;
     all_have_read(pool, "one+a")?;
-    pool.refuses("secret rm key", "job, web")?;
+    pool.assert_error("secret rm key", "job, web")?;
     settled(pool, "rollback_completed")?;
     update(pool, "--label-add still=changes web").map(drop)
 }
 
 fn by_signal(pool: &Pool) -> Result<()> {
     let before = pool.ok(TASKS)?;
-    let refusal = rotate(pool, "config rotate -s HUP conf", "+x")?.refusal()?;
-    ensure!(refusal.contains("only files in /run/secrets"), "{refusal}");
+    let error_text = rotate(pool, "config rotate -s HUP conf", "+x")?.error_text()?;
+    ensure!(
+        error_text.contains("only files in /run/secrets"),
+        "{error_text}"
+    );
     rotate(pool, "secret rotate --signal HUP key", SECRET)?.ok()?;
     all_have_read(pool, &format!("{SECRET}+a"))?;
-    pool.says(TASKS, &before)?;
+    pool.assert_output(TASKS, &before)?;
     // Later tasks have it too.
     rotate(pool, "config rotate conf", "+b")?.ok()?;
     all_have_read(pool, &format!("{SECRET}+b"))
 }
 
 fn settled(pool: &Pool, state: &str) -> Result<()> {
-    pool.comes_to_say(
+    pool.wait_for_output(
         "service inspect -f {{.UpdateStatus.State}} web",
         state,
-        SETTLED,
+        SETTLE_TIMEOUT,
     )
 }
 
@@ -81,10 +84,10 @@ fn rotate(pool: &Pool, command: &str, data: &str) -> Result<Output> {
 }
 
 fn all_have_read(pool: &Pool, data: &str) -> Result<()> {
-    wait::until_true(&format!("all tasks to read {data}"), SETTLED, || {
+    wait::until_true(&format!("all tasks to read {data}"), SETTLE_TIMEOUT, || {
         let tasks = pool.ok(TASKS)?;
         for task in tasks.lines() {
-            pool.says(&format!("exec {task} cat /dev/shm/read"), data)?;
+            pool.assert_output(&format!("exec {task} cat /dev/shm/read"), data)?;
         }
         Ok(tasks.lines().count() == 3)
     })

@@ -1,4 +1,4 @@
-//! Autoscaling with three managers: clients come by all of them, and none may fail.
+//! Autoscaling with three managers. Clients connect through all of them, and none may fail.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,13 +10,13 @@ use integration::lab::Lab;
 use integration::managers::Managers;
 use integration::{http, images, wait};
 
-use crate::SETTLED;
-use crate::clients::{Clients, Pace, ask};
+use crate::SETTLE_TIMEOUT;
+use crate::clients::{Clients, Pace, call};
 use crate::web::{connect, stay};
 
-/// Four clients come in a second, which is 0.8 of one replica's target.
+/// Four clients per second, which is 0.8 of one replica's target.
 const PACE: Pace = Pace {
-    patience: Duration::from_secs(35),
+    timeout: Duration::from_secs(35),
     pause: Duration::from_millis(250),
 };
 const SERVER: &str = "sh -c 'echo here >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
@@ -55,7 +55,7 @@ pub(crate) fn follows_the_load(lab: &Lab) -> Result<()> {
     (0..rounds).try_for_each(|_| shop.wakes())
 }
 
-/// Silent connections at all managers add up, and count for as long as they are open.
+/// Idle connections are summed across managers, and count while they are open.
 pub(crate) fn follows_connections(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
     let shop = Shop::open(lab)?;
@@ -63,10 +63,10 @@ pub(crate) fn follows_connections(lab: &Lab) -> Result<()> {
     let addresses = shop.bare_addresses();
     let open = addresses.iter().cycle().take(15).map(|it| connect(it));
     let open = open.collect::<Result<Vec<_>>>()?;
-    shop.comes_to("web", 4..=4)?;
+    shop.wait_for_scale("web", 4..=4)?;
     shop.explains("web", "3.8 replicas, at 4 connections each")?;
     drop(open);
-    shop.comes_to("web", 1..=1)
+    shop.wait_for_scale("web", 1..=1)
 }
 
 /// In HTTP mode requests count, however few connections carry them. The first one wakes the service, and none fails.
@@ -76,22 +76,22 @@ pub(crate) fn follows_requests(lab: &Lab) -> Result<()> {
     shop.serve(
         "-l com.flotilla.http=true -l com.flotilla.scale=0-8 -l com.flotilla.scale.requests=5.5",
     )?;
-    // These keep no replica.
+    // Idle connections do not keep a replica running.
     let addresses = shop.bare_addresses();
     let _idle = connect(&addresses[0])?;
-    shop.comes_to("web", 0..=0)?;
+    shop.wait_for_scale("web", 0..=0)?;
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         // 20 requests a second on three connections.
         let staying = scope.spawn(|| stay(&addresses, Duration::from_millis(50), &is_over));
         let grown = shop
             .explains("web", "It is at 4: the peak of the last 10s needed 3.")
-            .and_then(|()| shop.comes_to("web", 4..=4));
+            .and_then(|()| shop.wait_for_scale("web", 4..=4));
         is_over.store(true, Ordering::Relaxed);
         staying.join().map_err(|_| anyhow!("a client panicked"))??;
         grown
     })?;
-    shop.comes_to("web", 0..=0)
+    shop.wait_for_scale("web", 0..=0)
 }
 
 impl<'a> Shop<'a> {
@@ -111,7 +111,7 @@ impl<'a> Shop<'a> {
         all.map(|it| it.replace("tcp://", "")).collect()
     }
 
-    /// Creates the service `web` with these labels, and waits until all managers lead to it.
+    /// Creates the service `web` with these labels, and waits until all managers route to it.
     fn serve(&self, labels: &str) -> Result<()> {
         self.docker(&format!(
             "service create -d --no-resolve-image --name web --hostname web --stop-signal KILL --reserve-memory 8M -p 8097:80 \
@@ -125,13 +125,13 @@ impl<'a> Shop<'a> {
         let usual = come();
         self.explains("shop_web", "at 5 requests a second each")?;
         let (crowd, stepped) = ([come(), come(), come(), come()], Instant::now());
-        self.comes_to("shop_web", 4..=5)?;
+        self.wait_for_scale("shop_web", 4..=5)?;
         println!(
             "five times the load: enough replicas ran after {:.1?}",
             stepped.elapsed()
         );
         for file in [FILE, &FILE.replace("replicas: 1", "")] {
-            wait::until_true("a deploy between two decisions", SETTLED, || {
+            wait::until_true("a deploy between two decisions", SETTLE_TIMEOUT, || {
                 self.deploy(file).map(|_| true)
             })?;
             let replicas =
@@ -139,15 +139,15 @@ impl<'a> Shop<'a> {
             ensure!(replicas != "1", "the deploy has reset the number");
         }
         for clients in crowd {
-            clients.all_had_answers("while it grew")?;
+            clients.assert_all_succeeded("while it grew")?;
         }
-        self.comes_to("shop_web", 1..=1)?;
+        self.wait_for_scale("shop_web", 1..=1)?;
         let events = self.docker("events --since 30m --until=-1s -f type=service")?;
         ensure!(events.contains("replicas.new=1"), "{events}");
-        usual.all_had_answers("up and down")
+        usual.assert_all_succeeded("up and down")
     }
 
-    /// Two replicas fit on each of the three nodes, so four are safe. Any use of CPU asks for more.
+    /// Two replicas fit on each of the three nodes, so four survive a node loss. Any CPU use triggers a scale-up.
     fn keeps_the_reserve(&self) -> Result<()> {
         let cores = self.docker("info -f {{.NCPU}}")?.parse::<f64>()? / 3.0 * 0.4;
         self.docker(&format!(
@@ -156,11 +156,11 @@ impl<'a> Shop<'a> {
              busybox sh -c 'while sleep 0.2; do :; done'"
         ))?;
         self.explains("greedy", "it would have 6")?;
-        self.comes_to("greedy", 1..=1)?;
+        self.wait_for_scale("greedy", 1..=1)?;
         self.docker(
             "service update -d --no-resolve-image --label-rm com.flotilla.scale.mode greedy",
         )?;
-        self.comes_to("greedy", 4..=4)?;
+        self.wait_for_scale("greedy", 4..=4)?;
         self.explains(
             "greedy",
             "4 of 6 wanted: one more would leave no room for what runs on",
@@ -176,15 +176,15 @@ impl<'a> Shop<'a> {
         self.docker("service rm greedy").map(drop)
     }
 
-    /// One client of a manager that does not lead. It is compared with a plain container of the same kind.
+    /// Wakes the service with one client of a follower, and compares that with an equivalent plain container.
     fn wakes(&self) -> Result<()> {
         self.explains("shop_web", "It is at 0: no client came")?;
-        wait::until_true("no container to be left", SETTLED, || {
+        wait::until_true("no container to be left", SETTLE_TIMEOUT, || {
             Ok(self.docker("ps -aq")?.is_empty())
         })?;
         let address = &self.addresses[(self.managers.leader()? + 1) % 3];
         let began = Instant::now();
-        ask(address, PACE.patience)?;
+        call(address, PACE.timeout)?;
         let (woken, began) = (began.elapsed(), Instant::now());
         self.docker(&format!(
             "run -d --name plain --network shop_default -p 80 busybox {SERVER}"
@@ -210,19 +210,19 @@ impl<'a> Shop<'a> {
         ))
     }
 
-    fn comes_to(&self, service: &str, replicas: RangeInclusive<u32>) -> Result<()> {
+    fn wait_for_scale(&self, service: &str, replicas: RangeInclusive<u32>) -> Result<()> {
         wait::until_true(
             &format!("{replicas:?} replicas of {service}"),
-            2 * SETTLED,
+            2 * SETTLE_TIMEOUT,
             || {
-                let said = self.docker(&format!(
+                let output = self.docker(&format!(
                     "service ls -f name={service} --format {{{{.Replicas}}}}"
                 ))?;
                 ensure!(
                     replicas
                         .clone()
-                        .any(|count| said == format!("{count}/{count}")),
-                    "it has {said}"
+                        .any(|count| output == format!("{count}/{count}")),
+                    "it has {output}"
                 );
                 Ok(true)
             },
@@ -230,21 +230,29 @@ impl<'a> Shop<'a> {
     }
 
     fn explains(&self, service: &str, words: &str) -> Result<()> {
-        wait::until_true(&format!("the explanation {words:?}"), 2 * SETTLED, || {
-            let said = self
-                .managers
-                .flotilla(1, &format!("explain {service}"))?
-                .ok()?;
-            ensure!(said.contains(words), "it said {said:?}");
-            println!("{said}");
-            Ok(true)
-        })
+        wait::until_true(
+            &format!("the explanation {words:?}"),
+            2 * SETTLE_TIMEOUT,
+            || {
+                let output = self
+                    .managers
+                    .flotilla(1, &format!("explain {service}"))?
+                    .ok()?;
+                ensure!(output.contains(words), "it said {output:?}");
+                println!("{output}");
+                Ok(true)
+            },
+        )
     }
 
     fn shows(&self, path: &str, words: &str) -> Result<()> {
-        wait::until_true(&format!("{path} to show {words}"), SETTLED, || {
-            let text =
-                http::get(&self.managers.unix(self.managers.leader()?), path, SETTLED)?.text();
+        wait::until_true(&format!("{path} to show {words}"), SETTLE_TIMEOUT, || {
+            let text = http::get(
+                &self.managers.unix(self.managers.leader()?),
+                path,
+                SETTLE_TIMEOUT,
+            )?
+            .text();
             ensure!(text.contains(words), "it shows {text}");
             Ok(true)
         })
@@ -252,7 +260,7 @@ impl<'a> Shop<'a> {
 }
 
 fn answered(address: &str) -> Result<()> {
-    wait::until_true("an answer", SETTLED, || {
-        ask(address, PACE.patience).map(|_| true)
+    wait::until_true("an answer", SETTLE_TIMEOUT, || {
+        call(address, PACE.timeout).map(|_| true)
     })
 }

@@ -1,4 +1,4 @@
-//! A stack with every `deploy` key, as somebody in swarm mode has it: used, and updated while a host and the leading manager fail.
+//! A realistic stack with every `deploy` key, used and updated while a host and the leader fail.
 
 use std::path::Path;
 use std::thread::{self, JoinHandle};
@@ -11,35 +11,35 @@ use integration::managers::Managers;
 use integration::pool::words;
 use integration::wait;
 
-use crate::SETTLED;
-use crate::clients::{ANSWER, Clients, Pace, ask};
+use crate::SETTLE_TIMEOUT;
+use crate::clients::{ANSWER, Clients, Pace, call};
 
 const STACK: &str = include_str!("shop.yaml");
-/// Its services while all is well.
+/// The services of the healthy stack.
 const SERVICES: &str =
     "shop_agent 3/3\nshop_db 1/1\nshop_migrate 0/2 (2/2 completed)\nshop_web 4/4 (max 2 per node)";
 /// Its port at the managers.
 const PORT: u16 = 8098;
-/// 50 clients come in a second. None waits for a machine that is lost.
+/// 50 clients per second. None waits for a lost machine.
 const PACE: Pace = Pace {
-    patience: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
     pause: Duration::from_millis(20),
 };
 
-/// The shop as its owner sees it.
+/// An operator's handle on the stack.
 struct Shop<'a> {
     docker: Docker,
-    folder: &'a Path,
+    dir: &'a Path,
 }
 
 impl<'a> Shop<'a> {
-    /// The shop with its files in this folder, changed by one manager.
-    fn new(docker: &Docker, folder: &'a Path) -> Result<Self> {
-        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text);
+    /// Creates a handle that keeps its files in this directory and uses one manager.
+    fn new(docker: &Docker, dir: &'a Path) -> Result<Self> {
+        let write = |name: &str, text: &str| std::fs::write(dir.join(name), text);
         write("token", "t0ken")?;
         write("page", &format!("{ANSWER}\n{{{{env \"RELEASE\"}}}}\n"))?;
         let docker = docker.clone();
-        Ok(Self { docker, folder })
+        Ok(Self { docker, dir })
     }
 
     fn ok(&self, line: &str) -> Result<String> {
@@ -50,7 +50,7 @@ impl<'a> Shop<'a> {
 
     /// Deploys a release. The CLI waits until all of it runs.
     fn deploy(&self, release: &str) -> Result<JoinHandle<Result<String>>> {
-        let file = self.folder.join("stack.yaml");
+        let file = self.dir.join("stack.yaml");
         let stack = STACK.replace("RELEASE: one", &format!("RELEASE: {release}"));
         std::fs::write(&file, stack)?;
         let docker = self.docker.clone();
@@ -62,7 +62,8 @@ impl<'a> Shop<'a> {
         }))
     }
 
-    /// Updates it to a release, and has something fail once a client has met that. Only clients who came before may notice.
+    /// Updates to a release, and injects a fault once a client has seen it. Only clients that connected before the
+    /// fault may fail.
     fn update(
         &self,
         release: &str,
@@ -71,22 +72,22 @@ impl<'a> Shop<'a> {
     ) -> Result<()> {
         let clients = Clients::come(managers.map(address).into(), PACE);
         let deployed = self.deploy(release)?;
-        wait::until_true("a client to meet the new release", SETTLED, || {
-            Ok(ask(&address(managers[0]), PACE.patience)?.starts_with(release))
+        wait::until_true("a client to meet the new release", SETTLE_TIMEOUT, || {
+            Ok(call(&address(managers[0]), PACE.timeout)?.starts_with(release))
         })?;
         let failed = fault()?;
         ended(deployed)?;
         let lost = clients.lost_by(failed, release)?;
         println!("release {release}: {lost} clients were cut off");
         // The CLI monitors the tasks by its own clock, and may return just before the cluster records the end.
-        wait::until_true("the update to complete", SETTLED, || {
+        wait::until_true("the update to complete", SETTLE_TIMEOUT, || {
             let state = self.ok("service inspect -f {{.UpdateStatus.State}} shop_web")?;
             ensure!(state == "completed", "the update is {state}");
             Ok(true)
         })
     }
 
-    /// What a person does with it.
+    /// Exercises the stack as a user would.
     fn is_useful(&self) -> Result<()> {
         let db = self.ok("ps -q --filter name=shop_db")?;
         let secret = self.ok(&format!("exec {db} stat -c '%u %a' /run/secrets/password"))?;
@@ -111,12 +112,12 @@ fn ended(deployed: JoinHandle<Result<String>>) -> Result<String> {
 }
 
 pub(crate) fn outlives_faults(lab: &Lab) -> Result<()> {
-    let folder = tempfile::tempdir().context("no folder for temporary files")?;
+    let dir = tempfile::tempdir().context("no directory for temporary files")?;
     let mut managers = Managers::start(lab, 3)?;
     let leader = managers.leader()?;
     let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let host = |index: usize| lab.host(index);
-    let shop = Shop::new(managers.docker(other), folder.path())?;
+    let shop = Shop::new(managers.docker(other), dir.path())?;
     shop.ok("swarm init")?;
     for (index, label) in [
         (leader, "zone=a"),
@@ -146,12 +147,12 @@ pub(crate) fn outlives_faults(lab: &Lab) -> Result<()> {
         managers.kill(leader).map(|()| failed)
     })?;
 
-    wait::until_true("all of it to be as before", SETTLED, || {
+    wait::until_true("all of it to be as before", SETTLE_TIMEOUT, || {
         shop.is_useful().map(|()| true)
     })?;
     ensure!(shop.ok(addresses)? == before, "other addresses");
     shop.ok("stack rm shop")?;
-    wait::until_true("nothing to be left", SETTLED, || {
+    wait::until_true("nothing to be left", SETTLE_TIMEOUT, || {
         Ok(shop.ok("ps -aq")?.is_empty())
     })
 }

@@ -1,4 +1,5 @@
-//! Tasks on a manager's machine that bind the engine's socket: they find the manager there, as Traefik, Portainer and bots need it.
+//! Tasks on a manager's machine that bind the engine's socket reach the manager instead, as Traefik, Portainer and bots
+//! require.
 
 use anyhow::{Context, Result, ensure};
 use integration::flotilla::Flotilla;
@@ -6,9 +7,9 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, container_of, create, runs};
+use crate::{SETTLE_TIMEOUT, container_of, create, runs};
 
-/// The stock CLI comes from the host, with what it needs.
+/// The stock CLI and its dependencies are mounted from the host.
 const FILE: &str = "services:
   watcher: &watcher
     image: busybox
@@ -34,10 +35,10 @@ pub(crate) fn lead_to_the_manager(lab: &Lab) -> Result<()> {
     for (index, host) in lab.hosts().iter().enumerate() {
         let role = format!("node inspect -f {{{{.Spec.Role}}}} {}", host.name());
         let expected = if index == 0 { "manager" } else { "worker" };
-        pool.comes_to_say(&role, expected, SETTLED)?;
+        pool.wait_for_output(&role, expected, SETTLE_TIMEOUT)?;
     }
-    let folder = tempfile::tempdir().context("no folder for temporary files")?;
-    let path = folder.path().join("stack.yaml");
+    let dir = tempfile::tempdir().context("no directory for temporary files")?;
+    let path = dir.path().join("stack.yaml");
     std::fs::write(&path, FILE)?;
     pool.ok(&format!(
         "stack deploy --detach=true --resolve-image never -c {} bots",
@@ -46,16 +47,16 @@ pub(crate) fn lead_to_the_manager(lab: &Lab) -> Result<()> {
     runs(&pool, "bots_watcher", "1/1")?;
     runs(&pool, "bots_agent", "3/3")?;
     let nodes = "service ps --format {{.Node}} bots_watcher";
-    pool.says(nodes, lab.host(0).name())?;
+    pool.assert_output(nodes, lab.host(0).name())?;
     let watcher = pool.ok("ps -q --filter name=bots_watcher")?;
     let sees = |pool: &Pool| {
         let line = format!("exec {watcher} docker service ls --format {{{{.Name}}}}");
-        pool.comes_to_say(&line, "bots_agent\nbots_watcher", SETTLED)
+        pool.wait_for_output(&line, "bots_agent\nbots_watcher", SETTLE_TIMEOUT)
     };
     sees(&pool)?;
     let all = pool.ok(&format!("exec {watcher} docker ps -q"))?;
     ensure!(all.lines().count() == 4, "{all}");
-    // The container stays, and each start of the manager makes another socket.
+    // The container keeps running, while each manager start creates a new socket.
     pool.manager.stop()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
@@ -64,11 +65,11 @@ pub(crate) fn lead_to_the_manager(lab: &Lab) -> Result<()> {
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
     sees(&pool)?;
-    pool.says("ps -q --filter name=bots_watcher", &watcher)?;
+    pool.assert_output("ps -q --filter name=bots_watcher", &watcher)?;
     serves_other_tasks(&mut pool, lab)
 }
 
-/// The container of a service on a node.
+/// Returns the container of a service on a node.
 fn task_on(pool: &Pool, service: &str, node: &str) -> Result<String> {
     pool.ok(&format!(
         "ps -q --filter name={service} --filter node={node}"
@@ -80,20 +81,20 @@ fn serves_other_tasks(pool: &mut Pool, lab: &Lab) -> Result<()> {
     let (manager, worker) = (lab.host(0).name(), lab.host(1).name());
     let on_worker = task_on(pool, "bots_agent", worker)?;
     let line = format!("exec {on_worker} docker service ls");
-    pool.refuses(&line, "not a swarm manager")?;
+    pool.assert_error(&line, "not a swarm manager")?;
     let agent = task_on(pool, "bots_agent", manager)?;
     let inside = |line: &str| format!("exec {agent} docker {line}");
     let names = inside("service ls --format {{.Name}}");
-    pool.says(&names, "bots_agent\nbots_watcher")?;
+    pool.assert_output(&names, "bots_agent\nbots_watcher")?;
     let local = lab.host(0).docker(&["ps", "-q"])?;
-    pool.says(&inside("ps -q"), &local)?;
-    pool.says(&inside(&format!("exec {agent} echo hello")), "hello")?;
+    pool.assert_output(&inside("ps -q"), &local)?;
+    pool.assert_output(&inside(&format!("exec {agent} echo hello")), "hello")?;
     let info = inside("info -f '{{.Name}} {{.Swarm.ControlAvailable}} {{.Swarm.Nodes}}'");
-    pool.says(&info, &format!("{manager} true 3"))?;
+    pool.assert_output(&info, &format!("{manager} true 3"))?;
     // Traefik matches a service's networks by these IDs.
     let id = pool.ok("network ls -q -f name=bots_default")?;
-    pool.says(&inside("network ls -q -f scope=swarm"), &id)?;
-    pool.says(&inside("network ls -q -f name=bots_default"), &id)?;
+    pool.assert_output(&inside("network ls -q -f scope=swarm"), &id)?;
+    pool.assert_output(&inside("network ls -q -f name=bots_default"), &id)?;
 
     // The manager's host has the most containers, and still gets a task that is not pinned.
     let mounts = FILE.lines().filter_map(|line| {
@@ -112,7 +113,7 @@ fn serves_other_tasks(pool: &mut Pool, lab: &Lab) -> Result<()> {
         &format!("--name edge --read-only {mounts} busybox sleep 600"),
     )?;
     runs(pool, "edge", "1/1")?;
-    pool.says("service ps --format {{.Node}} edge", manager)?;
+    pool.assert_output("service ps --format {{.Node}} edge", manager)?;
     // The CLI rounds a relative time down to a whole second, so `0s` would leave out the latest events.
     let events = pool.ok(&inside(
         "events --since 10m --until=-1s --format '{{.Type}} {{.Action}}'",
@@ -134,13 +135,17 @@ fn serves_other_tasks(pool: &mut Pool, lab: &Lab) -> Result<()> {
     ensure!(seen.contains(&agent), "{seen}");
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("the read-only task to see the swarm", SETTLED, || {
-        let edge = container_of(pool, "edge")?;
-        Ok(pool
-            .ok(&format!("exec {edge} docker node ls -q"))?
-            .lines()
-            .count()
-            == 3)
-    })?;
-    pool.says(&info, &format!("{manager} true 3"))
+    wait::until_true(
+        "the read-only task to see the swarm",
+        SETTLE_TIMEOUT,
+        || {
+            let edge = container_of(pool, "edge")?;
+            Ok(pool
+                .ok(&format!("exec {edge} docker node ls -q"))?
+                .lines()
+                .count()
+                == 3)
+        },
+    )?;
+    pool.assert_output(&info, &format!("{manager} true 3"))
 }

@@ -1,4 +1,4 @@
-//! Stacks: several services from a compose file, at once.
+//! Stacks: several services deployed from one compose file.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SETTLED, container_of, runs, says_why, swarm};
+use crate::{SETTLE_TIMEOUT, container_of, runs, swarm, wait_for_task_error};
 
 const FILE: &str = "services:
   web:
@@ -22,7 +22,7 @@ const FILE: &str = "services:
       TIER: one
 ";
 
-/// Services that wait for each other. The test says when `db` is healthy and when `migrate` is done.
+/// Services with dependencies. The test controls when `db` is healthy and when `migrate` completes.
 const ORDERED: &str = "services:
   web:
     image: busybox
@@ -48,8 +48,8 @@ const NEEDED: &str = "  migrate:
 
 /// Deploys this file as the stack `shop`.
 fn deploy(pool: &Pool, file: &str) -> Result<String> {
-    let folder = tempfile::tempdir().context("no folder for temporary files")?;
-    let path = folder.path().join("stack.yaml");
+    let dir = tempfile::tempdir().context("no directory for temporary files")?;
+    let path = dir.path().join("stack.yaml");
     std::fs::write(&path, file)?;
     let path = path.display();
     pool.ok(&format!(
@@ -57,7 +57,7 @@ fn deploy(pool: &Pool, file: &str) -> Result<String> {
     ))
 }
 
-/// The containers of the stack, sorted.
+/// Returns the containers of the stack, sorted.
 fn containers(pool: &Pool) -> Result<Vec<String>> {
     let all = pool.ok("ps -q --filter label=com.docker.stack.namespace=shop")?;
     let mut all: Vec<_> = all.lines().map(str::to_owned).collect();
@@ -65,39 +65,39 @@ fn containers(pool: &Pool) -> Result<Vec<String>> {
     Ok(all)
 }
 
-pub(crate) fn whole_life(lab: &Lab) -> Result<()> {
+pub(crate) fn full_lifecycle(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     deploy(&pool, FILE)?;
     runs(&pool, "shop_web", "2/2")?;
     runs(&pool, "shop_db", "1/1")?;
-    pool.says("stack ls --format '{{.Name}} {{.Services}}'", "shop 2")?;
+    pool.assert_output("stack ls --format '{{.Name}} {{.Services}}'", "shop 2")?;
     let services = pool.ok("stack services --format {{.Name}} shop")?;
     ensure!(services.contains("shop_db"), "{services}");
     let tasks = pool.ok("stack ps --format {{.Name}} shop")?;
     ensure!(tasks.lines().count() == 3, "{tasks}");
     let web = containers(&pool)?;
-    wait::until_true("web to have read from db", SETTLED, || {
+    wait::until_true("web to have read from db", SETTLE_TIMEOUT, || {
         let first = pool.ok("ps -q --filter name=shop_web.1")?;
-        let said = pool.run(&format!("exec {first} wget -qO- localhost"))?;
-        Ok(said.stdout.trim() == "data")
+        let output = pool.run(&format!("exec {first} wget -qO- localhost"))?;
+        Ok(output.stdout.trim() == "data")
     })?;
-    // What has not changed stays as it is.
+    // Unchanged services are not restarted.
     deploy(&pool, FILE)?;
     std::thread::sleep(Duration::from_secs(3));
     ensure!(containers(&pool)? == web, "an unchanged stack was replaced");
     deploy(&pool, &FILE.replace("TIER: one", "TIER: two"))?;
-    wait::until_true("only db to be replaced", SETTLED, || {
+    wait::until_true("only db to be replaced", SETTLE_TIMEOUT, || {
         let now = containers(&pool)?;
         let same = now.iter().filter(|id| web.contains(id)).count();
         Ok(now.len() == 3 && same == 2)
     })?;
-    // Away, and back at once.
+    // Remove the stack and redeploy it immediately.
     pool.ok("stack rm --detach=true shop")?;
     deploy(&pool, FILE)?;
     runs(&pool, "shop_web", "2/2")?;
     pool.ok("stack rm shop")?;
-    pool.comes_to_say("network ls -q --filter name=shop", "", SETTLED)?;
-    pool.comes_to_say("ps -aq", "", SETTLED)
+    pool.wait_for_output("network ls -q --filter name=shop", "", SETTLE_TIMEOUT)?;
+    pool.wait_for_output("ps -aq", "", SETTLE_TIMEOUT)
 }
 
 pub(crate) fn in_order(lab: &Lab) -> Result<()> {
@@ -109,31 +109,33 @@ pub(crate) fn in_order(lab: &Lab) -> Result<()> {
         (format!("--label {label}=it"), "the service itself"),
         (format!("--container-label {label}=db"), "deploy.labels"),
     ] {
-        pool.refuses(
+        pool.assert_error(
             &format!("service create -d --no-resolve-image --name it {option} busybox"),
             why,
         )?;
     }
     deploy(&pool, ORDERED)?;
-    says_why(&pool, "shop_web", "waits for service shop_db to be created")?;
+    wait_for_task_error(&pool, "shop_web", "waits for service shop_db to be created")?;
     deploy(&pool, &format!("{ORDERED}{NEEDED}"))?;
     for (needed, waiting, state) in [
         ("shop_db", "shop_migrate", "be healthy"),
         ("shop_migrate", "shop_web", "complete"),
     ] {
-        let container = wait::until(needed, SETTLED, || container_of(&pool, needed).map(Some))?;
-        says_why(&pool, waiting, &format!("{needed} to {state}"))?;
-        pool.says(&format!("ps -aq -f name={waiting}"), "")?;
+        let container = wait::until(needed, SETTLE_TIMEOUT, || {
+            container_of(&pool, needed).map(Some)
+        })?;
+        wait_for_task_error(&pool, waiting, &format!("{needed} to {state}"))?;
+        pool.assert_output(&format!("ps -aq -f name={waiting}"), "")?;
         pool.ok(&format!("exec -d {container} touch /go"))?;
     }
     runs(&pool, "shop_web", "1/1")?;
     let web = container_of(&pool, "shop_web")?;
     deploy(&pool, ORDERED)?;
-    pool.says("stack services --format {{.Name}} shop", "shop_web")?;
-    pool.comes_to_say("ps -aq", &web, SETTLED)?;
-    // A restart waits for nobody.
+    pool.assert_output("stack services --format {{.Name}} shop", "shop_web")?;
+    pool.wait_for_output("ps -aq", &web, SETTLE_TIMEOUT)?;
+    // A restart does not wait for dependencies.
     pool.ok(&format!("kill {web}"))?;
-    wait::until_true("another task", SETTLED, || {
+    wait::until_true("another task", SETTLE_TIMEOUT, || {
         Ok(container_of(&pool, "shop_web")? != web)
     })
 }

@@ -1,4 +1,4 @@
-//! The rules by which tasks wait, move, stop and go back.
+//! The rules for pending tasks, moves, stops and rollbacks.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,11 +9,11 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
+use crate::connectivity::free_port;
 use crate::moves::runs_on;
-use crate::reached::free_port;
-use crate::{SETTLED, container_of, create, runs, says_why, swarm, update};
+use crate::{SETTLE_TIMEOUT, container_of, create, runs, swarm, update, wait_for_task_error};
 
-/// Longer than open connections have without the label.
+/// Longer than the default connection drain period.
 const BEYOND_THE_DEFAULT: Duration = Duration::from_secs(12);
 
 pub(crate) fn room(lab: &Lab) -> Result<()> {
@@ -42,7 +42,7 @@ pub(crate) fn room(lab: &Lab) -> Result<()> {
         &format!("--name second --reserve-memory {most} {rest}"),
     )?;
     for words in [host.name(), "memory", lab.host(1).name()] {
-        says_why(&pool, "second", words)?;
+        wait_for_task_error(&pool, "second", words)?;
     }
     pool.ok("service rm first")?;
     runs(&pool, "second", "1/1")?;
@@ -68,13 +68,13 @@ pub(crate) fn constraints(lab: &Lab) -> Result<()> {
     let rest = "--constraint node.labels.tier==one busybox sleep 600";
     create(&pool, &format!("--name one {rest}"))?;
     create(&pool, &format!("--name all --mode global {rest}"))?;
-    says_why(&pool, "one", "tier")?;
+    wait_for_task_error(&pool, "one", "tier")?;
     pool.ok(&format!("node update --label-add tier=one {first}"))?;
     runs(&pool, "one", "1/1")?;
     pool.ok(&format!("node update --label-add tier=one {second}"))?;
     runs(&pool, "all", "2/2")?;
     pool.ok(&format!("node update --label-rm tier {first}"))?;
-    wait::until_true("the tasks to leave their node", SETTLED, || {
+    wait::until_true("the tasks to leave their node", SETTLE_TIMEOUT, || {
         Ok(lab.host(0).docker(&["ps", "-q"])?.is_empty())
     })?;
     for service in ["one", "all"] {
@@ -95,9 +95,9 @@ pub(crate) fn rollback(lab: &Lab) -> Result<()> {
     let before = pool.ok("ps -q")?;
     update(&pool, "--args false web")?;
     let state = "service inspect -f '{{.UpdateStatus.State}} {{.Spec.TaskTemplate.ContainerSpec.Args}}' web";
-    pool.comes_to_say(state, "rollback_completed [sleep 600]", SETTLED)?;
+    pool.wait_for_output(state, "rollback_completed [sleep 600]", SETTLE_TIMEOUT)?;
     runs(&pool, "web", "2/2")?;
-    says_why(&pool, "web", "non-zero exit (1)")?;
+    wait_for_task_error(&pool, "web", "non-zero exit (1)")?;
     let now = pool.ok("ps -q")?;
     let untouched = now.lines().filter(|id| before.contains(id)).count();
     ensure!(untouched == 1, "{before}\nbecame\n{now}");
@@ -109,7 +109,7 @@ pub(crate) fn drain(lab: &Lab) -> Result<()> {
     let mut patient = connected(&pool, "patient", "10m")?;
     let mut hasty = connected(&pool, "hasty", "1s")?;
     pool.ok("service scale -d patient=0 hasty=0")?;
-    pool.comes_to_say("ps -q -f name=hasty", "", SETTLED)?;
+    pool.wait_for_output("ps -q -f name=hasty", "", SETTLE_TIMEOUT)?;
     ensure!(
         echoes(&mut hasty).is_err(),
         "a task that has stopped answers"
@@ -122,7 +122,7 @@ pub(crate) fn drain(lab: &Lab) -> Result<()> {
     });
     ensure!(!is_served, "a task that is to stop got a new connection");
     drop(patient);
-    pool.comes_to_say("ps -q", "", SETTLED)
+    pool.wait_for_output("ps -q", "", SETTLE_TIMEOUT)
 }
 
 /// Creates a service that echoes, and opens a connection to it.
@@ -133,9 +133,9 @@ fn connected(pool: &Pool, name: &str, drain: &str) -> Result<TcpStream> {
         pool,
         &format!("--name {name} {label} -p {port}:7 busybox nc -ll -p 7 -e cat"),
     )?;
-    wait::until("an echo", SETTLED, || {
+    wait::until("an echo", SETTLE_TIMEOUT, || {
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(SETTLED))?;
+        stream.set_read_timeout(Some(SETTLE_TIMEOUT))?;
         echoes(&mut stream)?;
         Ok(Some(stream))
     })

@@ -1,4 +1,4 @@
-//! Updates while clients come: each client connects anew, by one manager after the other, and none may fail.
+//! Updates under load: each client opens a new connection, round-robin across the managers, and none may fail.
 
 use std::time::Duration;
 
@@ -8,27 +8,27 @@ use integration::managers::Managers;
 use integration::pool::words;
 use integration::wait;
 
-use crate::SETTLED;
-use crate::clients::{Clients, Pace, ask};
+use crate::SETTLE_TIMEOUT;
+use crate::clients::{Clients, Pace, call};
 
-/// 200 clients come in a second. One may have to wait for a task that starts.
+/// 200 clients per second. A client may have to wait for a starting task.
 const PACE: Pace = Pace {
-    patience: Duration::from_secs(35),
+    timeout: Duration::from_secs(35),
     pause: Duration::from_millis(5),
 };
-/// The same while all wait for one task. A program that has just started does not take hundreds of connections in one moment.
+/// The pace while all clients wait for one task. A newly started server cannot accept hundreds of connections at once.
 const SLOW_PACE: Pace = Pace {
     pause: Duration::from_millis(50),
     ..PACE
 };
 const PORT: u16 = 8099;
-/// A server that ends at once when it is told to.
+/// A server that exits immediately when it is stopped.
 const SERVER: &str = "busybox sh -c 'echo here >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
 pub(crate) fn lose_no_connection(lab: &Lab) -> Result<()> {
     let managers = Managers::start(lab, 3)?;
-    // The CLI waits for ten tasks, one after the other.
-    let patient = managers.docker(0).clone().patience(5 * SETTLED);
+    // The CLI waits for ten tasks, sequentially.
+    let patient = managers.docker(0).clone().timeout(5 * SETTLE_TIMEOUT);
     let docker = |line: &str| {
         patient
             .finish(patient.command()?.args(words(line)), b"")?
@@ -44,14 +44,14 @@ pub(crate) fn lose_no_connection(lab: &Lab) -> Result<()> {
         .map(|host| format!("tcp://{}:{PORT}", host.address()))
         .collect();
     for address in &addresses {
-        wait::until_true("an answer by each manager", SETTLED, || {
-            Ok(ask(address, PACE.patience).is_ok())
+        wait::until_true("an answer by each manager", SETTLE_TIMEOUT, || {
+            Ok(call(address, PACE.timeout).is_ok())
         })?;
     }
     let during = |when: &str, pace: Pace, line: &str| {
         let clients = Clients::come(addresses.clone(), pace);
         let updated = docker(line);
-        clients.all_had_answers(when)?;
+        clients.assert_all_succeeded(when)?;
         updated
     };
     during(

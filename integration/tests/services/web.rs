@@ -15,10 +15,10 @@ use integration::pool::{Pool, words};
 use integration::{http, images, install, wait};
 
 use crate::clients::{Clients, Pace};
-use crate::reached::free_port;
-use crate::{SETTLED, container_of, create, runs, swarm, update};
+use crate::connectivity::free_port;
+use crate::{SETTLE_TIMEOUT, container_of, create, runs, swarm, update};
 
-/// A server that begins an answer with the status in the request's path, and then returns what it gets.
+/// A server that begins a response with the status in the request's path, and then returns what it gets.
 const ECHO: &str = r#"read -r _ path _; while read -r line && [ ${#line} -gt 1 ]; do :; done; printf "HTTP/1.1 ${path#/} Yes\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nfirst"; cat"#;
 
 /// Runs curl, and returns what it has printed.
@@ -34,14 +34,14 @@ pub(crate) fn curl(line: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Waits until curl prints these words.
-pub(crate) fn gets(line: &str, wanted: &str) -> Result<()> {
+/// Waits until curl prints this text.
+pub(crate) fn gets(line: &str, expected: &str) -> Result<()> {
     wait::until_true(
-        &format!("`curl {line}` to print {wanted:?}"),
-        SETTLED,
+        &format!("`curl {line}` to print {expected:?}"),
+        SETTLE_TIMEOUT,
         || {
-            let said = curl(line)?;
-            ensure!(said.contains(wanted), "it printed {said:?}");
+            let output = curl(line)?;
+            ensure!(output.contains(expected), "it printed {output:?}");
             Ok(true)
         },
     )
@@ -74,13 +74,17 @@ pub(crate) fn routes(lab: &Lab) -> Result<()> {
         ),
     )?;
     let other = |rest: &str| format!("service create -d --no-resolve-image {rest} nginx");
-    pool.refuses(&other(&routed("A.test/api/")), "in use by service api")?;
-    pool.refuses(&other(&format!("-p {port}:80")), "is already in use")?;
-    wait::until_true("one connection to lead to all tasks", SETTLED, || {
-        let said = curl(&at("-w %{num_connects}\\n a.test/[1-3]"))?;
-        let tasks: BTreeSet<_> = said.lines().filter(|it| it.starts_with("web")).collect();
-        Ok(tasks.len() == 3 && said.lines().filter(|it| *it == "0").count() == 2)
-    })?;
+    pool.assert_error(&other(&routed("A.test/api/")), "in use by service api")?;
+    pool.assert_error(&other(&format!("-p {port}:80")), "is already in use")?;
+    wait::until_true(
+        "one connection to lead to all tasks",
+        SETTLE_TIMEOUT,
+        || {
+            let output = curl(&at("-w %{num_connects}\\n a.test/[1-3]"))?;
+            let tasks: BTreeSet<_> = output.lines().filter(|it| it.starts_with("web")).collect();
+            Ok(tasks.len() == 3 && output.lines().filter(|it| *it == "0").count() == 2)
+        },
+    )?;
     gets(&at("a.test/api/1"), "here\napi")?;
     gets(&at("x.b.test"), "here\napi")?;
     gets(&at("-I a.test"), "content-length: 10")?;
@@ -95,7 +99,7 @@ pub(crate) fn routes(lab: &Lab) -> Result<()> {
     gets(&at("-i a.test/api"), "503 Service Unavailable")?;
     pool.ok("service rm api")?;
     gets(&at("a.test/api"), "here\nweb")?;
-    // A request that goes to a silent host, on a connection of before, is answered by another task.
+    // A request sent to an unreachable host over an existing connection is retried on another task.
     let to_all = at("-f --fail-early a.test/[1-6]");
     curl(&to_all)?;
     lab.host(1).cut()?;
@@ -112,8 +116,12 @@ pub(crate) fn carries_files(up: &str, down: &str, site: &str) -> Result<()> {
         "{up} -f -T {} {site}/files/it",
         file.path().display()
     ))?;
-    let came = curl(&format!("{down} {site}/files/it"))?;
-    ensure!(came.as_bytes() == sent, "{} other bytes came", came.len());
+    let received = curl(&format!("{down} {site}/files/it"))?;
+    ensure!(
+        received.as_bytes() == sent,
+        "{} other bytes came",
+        received.len()
+    );
     Ok(())
 }
 
@@ -132,9 +140,9 @@ fn streams_pass_and_are_counted(pool: &Pool, port: u16) -> Result<()> {
     )?;
     let counts = |name: &str, count: u8| {
         let line = format!("flotilla_service_{name}{{service=\"echo\"}} {count}");
-        wait::until_true(&line, SETTLED, || {
+        wait::until_true(&line, SETTLE_TIMEOUT, || {
             Ok(
-                http::get(&pool.manager.unix(), "/metrics?usage=0", SETTLED)?
+                http::get(&pool.manager.unix(), "/metrics?usage=0", SETTLE_TIMEOUT)?
                     .text()
                     .contains(&line),
             )
@@ -148,20 +156,20 @@ fn streams_pass_and_are_counted(pool: &Pool, port: u16) -> Result<()> {
 
 pub(crate) fn connect(address: &str) -> Result<TcpStream> {
     let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(SETTLED))?;
+    stream.set_read_timeout(Some(SETTLE_TIMEOUT))?;
     Ok(stream)
 }
 
-/// Sends a text, and reads until the wanted one has come.
-pub(crate) fn talk(stream: &mut TcpStream, text: &str, wanted: &str) -> Result<()> {
+/// Sends a text and reads until the expected text arrives.
+pub(crate) fn talk(stream: &mut TcpStream, text: &str, expected: &str) -> Result<()> {
     stream.write_all(text.as_bytes())?;
-    let (mut came, mut buffer) = (String::new(), [0; 1024]);
-    while !came.contains(wanted) {
+    let (mut received, mut buffer) = (String::new(), [0; 1024]);
+    while !received.contains(expected) {
         let length = stream
             .read(&mut buffer)
-            .with_context(|| format!("only {came:?} came"))?;
-        ensure!(length > 0, "the connection ended after {came:?}");
-        came.push_str(&String::from_utf8_lossy(&buffer[..length]));
+            .with_context(|| format!("only {received:?} came"))?;
+        ensure!(length > 0, "the connection ended after {received:?}");
+        received.push_str(&String::from_utf8_lossy(&buffer[..length]));
     }
     Ok(())
 }
@@ -169,7 +177,7 @@ pub(crate) fn talk(stream: &mut TcpStream, text: &str, wanted: &str) -> Result<(
 pub(crate) fn lose_no_request(lab: &Lab) -> Result<()> {
     lab.each(images::nginx)?;
     let managers = Managers::start(lab, 3)?;
-    let patient = managers.docker(0).clone().patience(5 * SETTLED);
+    let patient = managers.docker(0).clone().timeout(5 * SETTLE_TIMEOUT);
     let docker = |line: &str| {
         patient
             .finish(patient.command()?.args(words(line)), b"")?
@@ -190,7 +198,7 @@ pub(crate) fn lose_no_request(lab: &Lab) -> Result<()> {
         .iter()
         .try_for_each(|address| gets(address, "here"))?;
     let pace = Pace {
-        patience: SETTLED,
+        timeout: SETTLE_TIMEOUT,
         pause: Duration::from_millis(10),
     };
     let others = Clients::come(
@@ -202,7 +210,7 @@ pub(crate) fn lose_no_request(lab: &Lab) -> Result<()> {
         let staying = scope.spawn(|| stay(&addresses, pace.pause, &is_over));
         let updated = docker("service update --no-resolve-image --force web");
         is_over.store(true, Ordering::Relaxed);
-        others.all_had_answers("on new connections")?;
+        others.assert_all_succeeded("on new connections")?;
         let count = staying.join().map_err(|_| anyhow!("a client panicked"))??;
         ensure!(count > 20, "only {count} requests on kept connections");
         updated.map(drop)
@@ -215,7 +223,7 @@ pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) 
         .iter()
         .map(|it| connect(it))
         .collect::<Result<Vec<_>>>()?;
-    let (began, mut count) = (Instant::now(), 0_u32);
+    let (started, mut count) = (Instant::now(), 0_u32);
     while !is_over.load(Ordering::Relaxed) {
         for stream in &mut streams {
             talk(
@@ -224,7 +232,7 @@ pub(crate) fn stay(addresses: &[String], pause: Duration, is_over: &AtomicBool) 
                 "here\nweb\n",
             )?;
             count += 1;
-            thread::sleep((pause * count).saturating_sub(began.elapsed()));
+            thread::sleep((pause * count).saturating_sub(started.elapsed()));
         }
     }
     Ok(count)
@@ -262,7 +270,7 @@ pub(crate) fn proxy_protocol(lab: &Lab) -> Result<()> {
         "{bound}"
     );
     update(&pool, "--label-add com.flotilla.listen=127.0.0.2 v2")?;
-    wait::until_true("other addresses to be closed", SETTLED, || {
+    wait::until_true("other addresses to be closed", SETTLE_TIMEOUT, || {
         Ok(TcpStream::connect(("127.0.0.1", port)).is_err())
     })?;
     is_seen_at("127.0.0.2")

@@ -12,76 +12,75 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::SOON;
+use crate::WAIT_TIMEOUT;
 
-/// Time limit for a request to a node that is being lost. It waits until the node is marked as down (3 s), longer on
-/// a busy machine.
-const VERDICT: Duration = Duration::from_secs(10);
+/// Timeout for a request to a node that is being lost. It waits until the node is marked as down (3 s), longer on a
+/// busy machine.
+const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
         case(
-            "what_meets_a_node_as_it_is_cut_off_ends_as_stated",
+            "operations_during_a_partition_end_as_documented",
             |lab: &Lab| all_at_once(lab, Host::cut),
         ),
-        case(
-            "what_meets_a_node_as_it_hangs_ends_as_stated",
-            |lab: &Lab| all_at_once(lab, Host::hang),
-        ),
+        case("operations_during_a_hang_end_as_documented", |lab: &Lab| {
+            all_at_once(lab, Host::hang)
+        }),
     ]
 }
 
 /// The expected result of a command.
 #[derive(Clone, Copy, PartialEq)]
-enum Ends {
+enum Expected {
     /// It succeeds.
     Well,
     /// It fails and names the node.
-    Blaming,
+    NodeError,
 }
 
-use Ends::{Blaming, Well};
+use Expected::{NodeError, Well};
 
 /// `docker <line>` and its expected result when the node `HERE` is lost. `X` is a container there, for this line
 /// only.
-const OPERATIONS: &[(&str, Ends)] = &[
+const OPERATIONS: &[(&str, Expected)] = &[
     ("run -d --name=anywhere busybox sleep 600", Well),
     (
         "run -d --name=there -e constraint:node==HERE busybox sleep 600",
-        Blaming,
+        NodeError,
     ),
     (
         "run -d --name=beside --network=container:X busybox sleep 600",
-        Blaming,
+        NodeError,
     ),
     (
         "run -d --name=netted --network=net busybox sleep 600",
-        Blaming,
+        NodeError,
     ),
     (
         "run -d --name=stored -v data:/data busybox sleep 600",
-        Blaming,
+        NodeError,
     ),
-    ("stop -t 0 X", Blaming),
-    ("restart -t 0 X", Blaming),
-    ("kill X", Blaming),
-    ("pause X", Blaming),
-    ("rename X other", Blaming),
-    ("update --memory=64m --memory-swap=-1 X", Blaming),
-    ("exec X true", Blaming),
-    ("top X", Blaming),
-    ("diff X", Blaming),
-    ("commit X committed", Blaming),
-    ("cp X:/etc/passwd -", Blaming),
-    ("logs X", Blaming),
+    ("stop -t 0 X", NodeError),
+    ("restart -t 0 X", NodeError),
+    ("kill X", NodeError),
+    ("pause X", NodeError),
+    ("rename X other", NodeError),
+    ("update --memory=64m --memory-swap=-1 X", NodeError),
+    ("exec X true", NodeError),
+    ("top X", NodeError),
+    ("diff X", NodeError),
+    ("commit X committed", NodeError),
+    ("cp X:/etc/passwd -", NodeError),
+    ("logs X", NodeError),
     ("container inspect X", Well),
-    ("rm X", Blaming),
+    ("rm X", NodeError),
     ("rm -f X", Well),
     ("network create fresh", Well),
-    ("network connect free X", Blaming),
-    ("network disconnect net in-net", Blaming),
+    ("network connect free X", NodeError),
+    ("network disconnect net in-net", NodeError),
     ("volume create fresh", Well),
-    ("volume rm bound", Blaming),
+    ("volume rm bound", NodeError),
     ("volume rm -f loose", Well),
     ("ps -a", Well),
     ("images", Well),
@@ -135,15 +134,18 @@ fn all_at_once(lab: &Lab, lose: fn(&Host) -> Result<()>) -> Result<()> {
     settled(lab, &pool)
 }
 
-fn ends_so(pool: &Pool, line: &str, ends: Ends, node: &str) -> Result<()> {
+fn ends_so(pool: &Pool, line: &str, ends: Expected, node: &str) -> Result<()> {
     let output = pool.run(line)?;
     let took = output.took;
-    ensure!(took < VERDICT, "`docker {line}` took {took:?}: {output:?}");
+    ensure!(
+        took < NODE_DOWN_TIMEOUT,
+        "`docker {line}` took {took:?}: {output:?}"
+    );
     match ends {
         Well => output.ok().map(drop),
-        Blaming => {
-            let said = output.refusal()?;
-            ensure!(said.contains(node), "`docker {line}` said {said:?}");
+        NodeError => {
+            let text = output.error_text()?;
+            ensure!(text.contains(node), "`docker {line}` said {text:?}");
             Ok(())
         }
     }
@@ -157,7 +159,7 @@ fn settled(lab: &Lab, pool: &Pool) -> Result<()> {
     ] {
         wait::until_true(
             &format!("the {what} to be those of the engines"),
-            SOON,
+            WAIT_TIMEOUT,
             || {
                 let words: Vec<&str> = list.split(' ').collect();
                 let mut there = BTreeSet::new();

@@ -1,5 +1,5 @@
-//! The same commands for a cluster and for an engine in swarm mode: the stock CLI ends with the same code, and prints the same but
-//! for ids, names and times.
+//! Runs the same commands against a cluster and an engine in swarm mode. Exit codes and output must match, except for
+//! IDs, names and times.
 
 use anyhow::{Result, ensure};
 use integration::client::{Docker, Output};
@@ -74,7 +74,7 @@ const SAME: &[&str] = &[
     "service ls -q",
 ];
 
-/// Code and output, with what differs anyway made equal.
+/// Returns the exit code and the normalised output.
 fn result(output: &Output) -> String {
     let text = format!("{}\n{}{}", output.code, output.stdout, output.stderr);
     let mut shown = String::new();
@@ -96,7 +96,7 @@ fn run(docker: &Docker, line: &str) -> Result<String> {
 }
 
 fn without_kind(text: &str) -> String {
-    // `NotFound desc = …`: the plain sentence follows.
+    // The message follows `NotFound desc = `.
     match text.split_once(" desc = ") {
         Some((before, after)) => {
             let before = before.rsplit_once(' ').map_or("", |(before, _)| before);
@@ -108,22 +108,22 @@ fn without_kind(text: &str) -> String {
 
 pub(crate) fn agrees(lab: &Lab) -> Result<()> {
     let engine = lab.host(2).client();
-    let ours = Pool::of(&lab.endpoints()[..1], &[])?;
+    let actual = Pool::of(&lab.endpoints()[..1], &[])?;
     engine
         .run(&["swarm", "init", "--advertise-addr", "127.0.0.1"])?
         .ok()?;
-    let compared = compare(&ours, engine);
+    let compared = compare(&actual, engine);
     engine.run(&["swarm", "leave", "--force"])?.ok()?;
     let differences = compared?;
     ensure!(differences.is_empty(), "{}", differences.join("\n\n"));
     Ok(())
 }
 
-fn compare(ours: &Pool, engine: &Docker) -> Result<Vec<String>> {
-    ours.ok("swarm init")?;
+fn compare(actual: &Pool, engine: &Docker) -> Result<Vec<String>> {
+    actual.ok("swarm init")?;
     let mut differences = Vec::new();
     for line in SAME {
-        let (here, there) = (run(ours.docker(), line)?, run(engine, line)?);
+        let (here, there) = (run(actual.docker(), line)?, run(engine, line)?);
         if without_kind(&here) != without_kind(&there) {
             differences.push(format!(
                 "docker {line}\n  here: {here}\n  swarm mode: {there}"

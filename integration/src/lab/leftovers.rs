@@ -8,17 +8,17 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::claim::QUICK;
+use super::claim::COMMAND_TIMEOUT;
 use super::host::{Host, STOP};
 use crate::{http, wait};
 
 /// The image that hosts have from the start.
 const STANDARD_IMAGE: &str = "busybox:latest";
 
-/// Time limit for removals that are already in progress.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for removals that are already in progress.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kinds of objects, in the order of removal: the list, the member with the id, and the path to delete one.
+/// The kinds of objects, in the order of removal: the list, the member with the ID, and the path to delete one.
 const KINDS: [(&str, &str, &str); 3] = [
     ("/containers/json?all=1", "Id", "/containers/{}?force=1&v=1"),
     (
@@ -40,7 +40,7 @@ impl Host {
         eprintln!(
             "{}: {:?} stay: starting its engine again",
             self.name(),
-            self.leavings()?
+            self.leftovers()?
         );
         self.stop_engine()?;
         self.start_engine()?;
@@ -48,21 +48,21 @@ impl Host {
     }
 
     fn is_cleaned(&self) -> Result<()> {
-        wait::until_true(&format!("{} to be clean", self.name()), PATIENCE, || {
-            let mut left = self.leavings()?;
+        wait::until_true(&format!("{} to be clean", self.name()), TIMEOUT, || {
+            let mut left = self.leftovers()?;
             for path in &left {
                 self.remove(path)?;
             }
             if !left.is_empty() {
-                left = self.leavings()?;
+                left = self.leftovers()?;
             }
             ensure!(left.is_empty(), "{left:?} stay");
             Ok(true)
         })
     }
 
-    /// The paths of the leftover objects.
-    fn leavings(&self) -> Result<Vec<String>> {
+    /// Returns the paths of the leftover objects.
+    fn leftovers(&self) -> Result<Vec<String>> {
         let mut paths = Vec::new();
         for (list, key, path) in KINDS {
             let objects = self.list(list)?;
@@ -87,7 +87,7 @@ impl Host {
     }
 
     fn list(&self, path: &str) -> Result<Vec<Value>> {
-        let reply = http::get(&self.unix(), path, QUICK)?;
+        let reply = http::get(&self.unix(), path, COMMAND_TIMEOUT)?;
         ensure!(reply.status == 200, "{path}: {}", reply.text());
         let found = match reply.json()? {
             Value::Object(mut wrapped) => wrapped.remove("Volumes").unwrap_or_default(),
@@ -101,7 +101,7 @@ impl Host {
 
     fn remove(&self, path: &str) -> Result<()> {
         let reply = http::request(&self.unix(), "DELETE", path, b"", STOP)?;
-        // The object is in use or being removed; the caller looks again.
+        // The object is in use or being removed; the caller retries.
         ensure!(
             matches!(reply.status, 200 | 204 | 403 | 404 | 409),
             "{} does not remove {path}: {}",

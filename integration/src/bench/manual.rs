@@ -1,4 +1,4 @@
-//! What a person would do without a cluster: the same containers, made on the engines themselves.
+//! The baseline without a cluster: creates the same containers directly on the engines.
 
 use std::thread::scope;
 use std::time::Instant;
@@ -8,14 +8,14 @@ use anyhow::{Context, Result, anyhow};
 use super::Client;
 use crate::lab::Host;
 
-/// Number of creates at a time that one engine gets.
+/// Number of concurrent creates per engine.
 pub const AT_ONCE: usize = 4;
 
-/// Seconds that these engines need for as many creates and starts. Removes the containers.
-pub fn by_hand(hosts: &[Host], count: usize) -> Result<f64> {
+/// Returns the seconds that the engines need to create and start `count` containers, which are then removed.
+pub fn manual(hosts: &[Host], count: usize) -> Result<f64> {
     let workers = hosts.len() * AT_ONCE;
-    let begun = Instant::now();
-    let made = (0..workers).map(|worker| {
+    let started = Instant::now();
+    let created = (0..workers).map(|worker| {
         let host = &hosts[worker % hosts.len()];
         move || {
             let mut client = Client::connect(&host.unix())?;
@@ -25,8 +25,8 @@ pub fn by_hand(hosts: &[Host], count: usize) -> Result<f64> {
             Ok(())
         }
     });
-    at_once(made.collect())?;
-    let took = begun.elapsed().as_secs_f64();
+    at_once(created.collect())?;
+    let took = started.elapsed().as_secs_f64();
     for host in hosts {
         let all = host.docker(&["ps", "-q", "--filter", "name=hand"])?;
         let removal = ["rm", "-f"].into_iter().chain(all.split_whitespace());
@@ -35,7 +35,7 @@ pub fn by_hand(hosts: &[Host], count: usize) -> Result<f64> {
     Ok(took)
 }
 
-/// Does all of this at the same time.
+/// Runs all closures concurrently.
 pub fn at_once(work: Vec<impl FnOnce() -> Result<()> + Send>) -> Result<()> {
     scope(|scope| {
         let threads: Vec<_> = work.into_iter().map(|work| scope.spawn(work)).collect();
@@ -45,18 +45,19 @@ pub fn at_once(work: Vec<impl FnOnce() -> Result<()> + Send>) -> Result<()> {
     })
 }
 
-/// Creates and starts a container that may run anywhere. A node is a wish only, so that the container can move.
+/// Creates and starts a container. `node` is a soft constraint, so the container can be rescheduled.
 pub fn make(client: &mut Client, name: &str, node: Option<&str>) -> Result<String> {
-    let wish = node.map(|node| format!(r#""com.docker.swarm.constraints":"[\"node==~{node}\"]""#));
+    let preference =
+        node.map(|node| format!(r#""com.docker.swarm.constraints":"[\"node==~{node}\"]""#));
     let body = format!(
         r#"{{"Image":"busybox","Cmd":["sleep","100000"],"Labels":{{{}}},
             "HostConfig":{{"Memory":8388608,"RestartPolicy":{{"Name":"always"}}}}}}"#,
-        wish.unwrap_or_default()
+        preference.unwrap_or_default()
     );
     let path = format!("/containers/create?name={name}");
-    let answer = client.request("POST", &path, body.as_bytes(), 201)?;
-    let answer: serde_json::Value = serde_json::from_slice(answer)?;
-    let id = answer["Id"].as_str().context("no id")?.to_owned();
+    let response = client.request("POST", &path, body.as_bytes(), 201)?;
+    let response: serde_json::Value = serde_json::from_slice(response)?;
+    let id = response["Id"].as_str().context("no id")?.to_owned();
     client.request("POST", &format!("/containers/{id}/start"), b"", 204)?;
     Ok(id)
 }

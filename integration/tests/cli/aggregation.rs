@@ -1,4 +1,4 @@
-//! The answers of a cluster of several nodes about itself, and the features that it does not have yet.
+//! Aggregated responses of a multi-node cluster, and unsupported features.
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Case, case};
@@ -13,8 +13,8 @@ pub(crate) fn cases() -> Vec<Case> {
         case("version_names_engine_and_product", version),
         case("networks_are_listed_and_inspected", networks),
         case("volumes_are_listed_and_inspected", volumes),
-        case("what_would_span_nodes_is_refused_with_advice", not_yet),
-        case("swarm_commands_get_the_engines_answer", swarm),
+        case("cross_node_dependencies_are_rejected_with_advice", not_yet),
+        case("swarm_commands_get_the_engine_response", swarm),
         case("disk_usage_is_added_up", disk_usage),
         case("prunes_reach_every_node", prune),
     ]
@@ -24,7 +24,7 @@ fn info(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--cluster-name=test"])?;
     pool.ok("run -d -m 64m --cpus=0.5 --name=web busybox sleep 600")?;
     pool.ok("create busybox true")?;
-    let info = pool.ask("GET", "/info", b"")?.json()?;
+    let info = pool.call("GET", "/info", b"")?.json()?;
     ensure!(info["Name"] == "test" && info["Images"] == 1, "{info}");
     ensure!(
         info["Containers"] == 2 && info["ContainersRunning"] == 1,
@@ -49,9 +49,9 @@ fn version(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let shown = pool.ok("version")?;
     contains(&shown, "Server: Flotilla")?;
-    pool.says("version -f {{.Server.Version}}", &lab.host(0).version()?)?;
-    pool.says("version -f {{.Server.APIVersion}}", "1.51")?;
-    pool.says("version -f {{.Server.MinAPIVersion}}", "1.24")
+    pool.assert_output("version -f {{.Server.Version}}", &lab.host(0).version()?)?;
+    pool.assert_output("version -f {{.Server.APIVersion}}", "1.51")?;
+    pool.assert_output("version -f {{.Server.MinAPIVersion}}", "1.24")
 }
 
 fn networks(lab: &Lab) -> Result<()> {
@@ -63,17 +63,17 @@ fn networks(lab: &Lab) -> Result<()> {
         listed == ["bridge bridge local", "host host local", "none null local"],
         "{listed:?}"
     );
-    pool.says("network inspect -f {{.Name}} bridge", "bridge")?;
-    pool.refuses("network inspect nosuch", "network nosuch not found")?;
-    pool.refuses("network rm nosuch", "network nosuch not found")?;
-    pool.says("network ls -q --filter driver=nosuch", "")?;
+    pool.assert_output("network inspect -f {{.Name}} bridge", "bridge")?;
+    pool.assert_error("network inspect nosuch", "network nosuch not found")?;
+    pool.assert_error("network rm nosuch", "network nosuch not found")?;
+    pool.assert_output("network ls -q --filter driver=nosuch", "")?;
     let id = pool.ok("network inspect -f {{.Id}} bridge")?;
-    pool.says(&format!("network inspect -f {{{{.Name}}}} {id}"), "bridge")?;
-    pool.says("network ls -q --no-trunc --filter name=bridge", &id)?;
+    pool.assert_output(&format!("network inspect -f {{{{.Name}}}} {id}"), "bridge")?;
+    pool.assert_output("network ls -q --no-trunc --filter name=bridge", &id)?;
     by_any_id(lab, &pool)
 }
 
-/// Every engine has its own id for `bridge`. Each of these ids refers to all of them.
+/// Every engine has its own ID for `bridge`. Each of these IDs refers to all of them.
 fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
     for host in lab.hosts() {
         let name = host.name();
@@ -83,7 +83,7 @@ fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
     }
     for host in lab.hosts() {
         let id = host.docker(&["network", "inspect", "-f", "{{.Id}}", "bridge"])?;
-        let inspected = pool.ask("GET", &format!("/networks/{id}"), b"")?.json()?;
+        let inspected = pool.call("GET", &format!("/networks/{id}"), b"")?.json()?;
         let inside = inspected["Containers"].as_object();
         let inside = inside.context("no containers")?.len();
         ensure!(
@@ -91,7 +91,7 @@ fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
             "{inspected}"
         );
         for id in [&id, &id[..12]] {
-            pool.says(
+            pool.assert_output(
                 &format!("network ls --filter id={id} --format {{{{.Name}}}}"),
                 "bridge",
             )?;
@@ -99,7 +99,7 @@ fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
             ensure!(listed.lines().count() == pool.size(), "{listed}");
         }
     }
-    // Using one engine's id does not influence the placement.
+    // Using one engine's ID does not influence the placement.
     let first = lab
         .host(0)
         .docker(&["network", "inspect", "-f", "{{.Id}}", "bridge"])?;
@@ -112,16 +112,16 @@ fn by_any_id(lab: &Lab, pool: &Pool) -> Result<()> {
 
 fn volumes(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    pool.says("volume ls -q", "")?;
+    pool.assert_output("volume ls -q", "")?;
     pool.ok("run -d --name=it -v data:/data busybox sh -c 'echo kept >/data/it; sleep 600'")?;
-    pool.says("volume ls -q", "data")?;
-    pool.says(
+    pool.assert_output("volume ls -q", "data")?;
+    pool.assert_output(
         "volume inspect -f '{{.Name}} {{.Driver}}' data",
         "data local",
     )?;
-    pool.refuses("volume inspect nosuch", "no such volume: nosuch")
-        .or_else(|_| pool.refuses("volume inspect nosuch", "nosuch: no such volume"))
-        .or_else(|_| pool.refuses("volume inspect nosuch", "get nosuch: no such volume"))?;
+    pool.assert_error("volume inspect nosuch", "no such volume: nosuch")
+        .or_else(|_| pool.assert_error("volume inspect nosuch", "nosuch: no such volume"))
+        .or_else(|_| pool.assert_error("volume inspect nosuch", "get nosuch: no such volume"))?;
     let node = pool.node_of("it")?;
     // A container that uses the volume goes to the volume's node.
     for _ in 0..4 {
@@ -129,18 +129,21 @@ fn volumes(lab: &Lab) -> Result<()> {
         let id = pool.ok(line)?;
         ensure!(pool.node_of(&id)? == node, "it is away from its data");
     }
-    pool.refuses("volume rm data", "volume is in use")?;
+    pool.assert_error("volume rm data", "volume is in use")?;
     let all = pool.ok("ps -q")?.replace('\n', " ");
     pool.ok(&format!("rm -f {all}"))?;
-    pool.says("volume rm data", "data")?;
-    pool.says("volume ls -q", "")
+    pool.assert_output("volume rm data", "data")?;
+    pool.assert_output("volume ls -q", "")
 }
 
 fn not_yet(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let answer = pool.ask("POST", "/swarm/join", b"{}")?;
-    ensure!(answer.status == 501, "{answer:?}");
-    contains(&answer.message()?, "is not supported on a cluster endpoint")
+    let response = pool.call("POST", "/swarm/join", b"{}")?;
+    ensure!(response.status == 501, "{response:?}");
+    contains(
+        &response.message()?,
+        "is not supported on a cluster endpoint",
+    )
 }
 
 fn swarm(lab: &Lab) -> Result<()> {
@@ -156,18 +159,18 @@ fn swarm(lab: &Lab) -> Result<()> {
         "swarm join-token worker",
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let theirs = lab.host(0).client().run(&words)?.refusal()?;
-        let ours = pool.refusal(line)?;
+        let reference = lab.host(0).client().run(&words)?.error_text()?;
+        let actual = pool.error_text(line)?;
         ensure!(
-            ours == theirs,
-            "docker {line}: {ours:?}; an engine: {theirs:?}"
+            actual == reference,
+            "docker {line}: {actual:?}; an engine: {reference:?}"
         );
     }
-    pool.says(
+    pool.assert_output(
         "info -f '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}'",
         "inactive false",
     )?;
-    pool.says("plugin ls -q", "")
+    pool.assert_output("plugin ls -q", "")
 }
 
 fn disk_usage(lab: &Lab) -> Result<()> {
@@ -175,8 +178,8 @@ fn disk_usage(lab: &Lab) -> Result<()> {
     for _ in 0..3 {
         pool.ok("run -d busybox sleep 600")?;
     }
-    let usage = pool.ask("GET", "/system/df", b"")?.json()?;
-    let one = integration::wire::ask(&lab.host(0).tcp(), "GET", "/system/df", b"")?.json()?;
+    let usage = pool.call("GET", "/system/df", b"")?.json()?;
+    let one = integration::wire::call(&lab.host(0).tcp(), "GET", "/system/df", b"")?.json()?;
     let bytes = |usage: &serde_json::Value| usage["LayersSize"].as_u64().unwrap_or_default();
     ensure!(
         bytes(&one) > 0 && bytes(&usage) == 3 * bytes(&one),
@@ -204,16 +207,19 @@ fn prune(lab: &Lab) -> Result<()> {
         pruned.lines().filter(|line| line.len() == 64).count() == 4,
         "{pruned}"
     );
-    pool.says("ps -a --format {{.Names}}", "stays")?;
+    pool.assert_output("ps -a --format {{.Names}}", "stays")?;
     let pruned = pool.ok("volume prune -f")?;
     ensure!(
         pruned.lines().filter(|line| line.len() == 64).count() == 4,
         "{pruned}"
     );
-    pool.says("volume ls -q", "")?;
+    pool.assert_output("volume ls -q", "")?;
     // The names are free.
     pool.ok("run --name=a1 busybox true")?;
     contains(&pool.ok("system prune -f")?, "Total reclaimed space")?;
     contains(&pool.ok("image prune -f")?, "Total reclaimed space")?;
-    contains(&pool.ok("network prune -f").map(|said| said + ".")?, ".")
+    contains(
+        &pool.ok("network prune -f").map(|output| output + ".")?,
+        ".",
+    )
 }

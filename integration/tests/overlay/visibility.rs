@@ -1,22 +1,22 @@
-//! Clients see one network: the bridges and switches of its hosts are in no event, count or prune.
+//! Clients see a single network: per-host bridges and switches appear in no event, count or prune.
 
 use anyhow::{Result, ensure};
 use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::cluster::{FOLLOWS, nothing_is_left, reaches, run};
+use crate::cluster::{PROPAGATION_TIMEOUT, assert_no_leftovers, reaches, run};
 
 pub(crate) fn one_network(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let counts = "info -f '{{.Containers}} {{.ContainersRunning}} {{.Images}}'";
-    // A host may need a copy of busybox, which has another id in containerd's store.
+    // A host may need a copy of busybox, which has another ID in containerd's store.
     for host in lab.hosts() {
-        let made = pool.ok(&format!(
+        let created = pool.ok(&format!(
             "create -e constraint:node=={} busybox",
             host.name()
         ))?;
-        pool.ok(&format!("rm {made}"))?;
+        pool.ok(&format!("rm {created}"))?;
     }
     let images = pool.ok("info -f {{.Images}}")?;
     #[expect(
@@ -28,26 +28,26 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
     for index in 0..3 {
         run(lab, &pool, index, &format!("c{index}"), "")?;
     }
-    pool.says(counts, &format!("3 3 {images}"))?;
+    pool.assert_output(counts, &format!("3 3 {images}"))?;
     let usage = pool.ok("system df -v")?;
     ensure!(!usage.contains("switch"), "{usage}");
     let squatter = keep_switch_stopped(&pool, lab.host(2))?;
     let ended = pool.ok("create -e constraint:node==host3 busybox")?;
-    let pruned = pool.ask("POST", "/containers/prune", b"")?.json()?;
+    let pruned = pool.call("POST", "/containers/prune", b"")?.json()?;
     ensure!(
         pruned["ContainersDeleted"] == serde_json::json!([ended]),
         "{pruned}"
     );
     lab.host(2).docker(&["rm", "-f", &squatter])?;
     reaches(&pool, "c0", "c2", "c2")?;
-    pool.says(
+    pool.assert_output(
         "system prune -af --filter label=com.flotilla.switch",
         "Total reclaimed space: 0B",
     )?;
     reaches(&pool, "c1", "c2", "c2")?;
     pool.ok("rm -f c0 c1 c2")?;
-    nothing_is_left(lab)?;
-    pool.says("network prune -f", "Deleted Networks:\nov")?;
+    assert_no_leftovers(lab)?;
+    pool.assert_output("network prune -f", "Deleted Networks:\nov")?;
     let events = format!(
         "events --since {since} --until 0s -f type=network -f network=ov --format '{{{{.Action}}}} {{{{.Actor.Attributes.type}}}} {{{{.Actor.ID}}}}'"
     );
@@ -58,7 +58,7 @@ pub(crate) fn one_network(lab: &Lab) -> Result<()> {
         ("destroy", 1),
     ];
     let story = story.map(|(action, count)| format!("{action} overlay {id}\n").repeat(count));
-    pool.comes_to_say(&events, story.concat().trim(), FOLLOWS)
+    pool.wait_for_output(&events, story.concat().trim(), PROPAGATION_TIMEOUT)
 }
 
 /// Stops a host's switch, and gives its address to a container so that it cannot start. Returns that container.
@@ -85,7 +85,7 @@ fn keep_switch_stopped(pool: &Pool, host: &Host) -> Result<String> {
     host.docker(&["stop", &first])?;
     host.docker(&["start", &squatter])?;
     pool.manager.resume()?;
-    wait::until_true("a new switch", FOLLOWS, || {
+    wait::until_true("a new switch", PROPAGATION_TIMEOUT, || {
         let now = switch()?;
         Ok(!now.is_empty() && now != first)
     })?;

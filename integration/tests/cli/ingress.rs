@@ -1,4 +1,4 @@
-//! The entry point: published ports at the manager.
+//! Ingress: published ports on the manager.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -14,74 +14,75 @@ use integration::lab::{Host, Lab};
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::{SOON, contains};
+use crate::{WAIT_TIMEOUT, contains};
 
 pub(crate) fn cases() -> Vec<Case> {
     vec![
-        case("a_published_port_answers_at_the_manager_and_the_node", both),
-        case("a_port_on_ipv6_alone_is_its_nodes_own", on_ipv6_alone),
+        case("a_published_port_is_served_by_manager_and_node", both),
+        case("an_ipv6_only_port_is_local_to_its_node", on_ipv6_alone),
         case("a_port_on_a_nodes_address_goes_to_that_node", of_a_node),
-        case("a_port_is_open_once_its_container_is_told_to_run", at_once),
+        case("a_port_is_open_when_start_returns", at_once),
         case("random_ports_are_unique_and_kept", random),
-        case("a_chosen_port_that_is_taken_is_told", taken),
-        case("a_port_that_the_manager_has_is_not_chosen", own),
+        case("a_conflict_on_an_allocated_port_is_reported", taken),
+        case("a_port_in_use_on_the_manager_is_not_allocated", own),
         case("a_range_gives_one_of_its_ports", range),
-        case("containers_of_one_entry_are_balanced", balanced),
+        case("containers_sharing_a_port_are_load_balanced", balanced),
         case("a_dead_backend_is_skipped", dead),
         case("a_cut_node_is_skipped_at_once", cut),
-        case("an_unrelated_publisher_is_told_who_has_the_port", unrelated),
+        case("a_port_conflict_names_the_owner", unrelated),
         case("healthy_containers_are_reached_first", health),
-        case("long_streams_pass_whole_in_both_directions", long),
-        case("datagrams_are_passed_on", udp),
+        case("long_streams_arrive_intact_in_both_directions", long),
+        case("datagrams_are_forwarded", udp),
         case("compose_publishes_at_the_manager", compose),
         case("a_manager_beside_an_engine_leaves_its_ports_alone", beside),
-        case("the_entry_point_can_be_off", off),
+        case("ingress_can_be_disabled", off),
     ]
 }
 
-/// A server that answers with its host name, which here is the container's name.
-const WHO: &str = "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
+/// A server that responds with its host name, which here is the container's name.
+const HOSTNAME_SERVER: &str =
+    "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
-/// A port on which nobody listens, neither here nor on a host.
+/// Returns a port that is free on this machine and on all hosts.
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("[::]:0")?.local_addr()?.port())
 }
 
-/// The answer to one connection, to a host or the manager.
-fn ask(address: &str, port: u16) -> Result<String> {
+/// Returns the response to one connection, to a host or the manager.
+fn call(address: &str, port: u16) -> Result<String> {
     let address: SocketAddr = format!("{address}:{port}").parse()?;
-    let mut stream = TcpStream::connect_timeout(&address, SOON)?;
-    stream.set_read_timeout(Some(SOON))?;
+    let mut stream = TcpStream::connect_timeout(&address, WAIT_TIMEOUT)?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no answer")?;
     ensure!(head.contains(" 200 "), "{head}");
     Ok(body.trim().to_owned())
 }
 
 const MANAGER: &str = "127.0.0.1";
 
-fn comes_to_answer(address: &str, port: u16, who: &str) -> Result<()> {
-    wait::until_true(&format!("{who} at {address}:{port}"), SOON, || {
-        Ok(ask(address, port).is_ok_and(|answer| answer == who))
+fn wait_for_response(address: &str, port: u16, who: &str) -> Result<()> {
+    wait::until_true(&format!("{who} at {address}:{port}"), WAIT_TIMEOUT, || {
+        Ok(call(address, port).is_ok_and(|response| response == who))
     })
 }
 
 /// Waits until the port is closed.
-fn comes_to_refuse(port: u16) -> Result<()> {
-    wait::until_true(&format!("port {port} to be closed"), SOON, || {
+fn wait_until_refused(port: u16) -> Result<()> {
+    wait::until_true(&format!("port {port} to be closed"), WAIT_TIMEOUT, || {
         Ok(TcpStream::connect((MANAGER, port)).is_err())
     })
 }
 
-/// Counts the answers by container.
+/// Counts the responses by container.
 fn answers(port: u16, times: usize) -> Result<BTreeMap<String, usize>> {
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for _ in 0..times {
-        *answers.entry(ask(MANAGER, port)?).or_default() += 1;
+        *responses.entry(call(MANAGER, port)?).or_default() += 1;
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 fn address_of<'a>(lab: &'a Lab, node: &str) -> Result<&'a str> {
@@ -92,39 +93,43 @@ fn both(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let port = free_port()?;
     pool.ok(&format!(
-        "run -d --name=web --hostname=web -p {port}:80 {WHO}"
+        "run -d --name=web --hostname=web -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     let node = address_of(lab, &pool.node_of("web")?)?;
-    comes_to_answer(node, port, "web")?;
-    comes_to_answer(MANAGER, port, "web")?;
-    comes_to_answer("[::1]", port, "web")?;
+    wait_for_response(node, port, "web")?;
+    wait_for_response(MANAGER, port, "web")?;
+    wait_for_response("[::1]", port, "web")?;
     let shown = format!("{node}:{port}");
-    pool.says("port web 80", &shown)?;
+    pool.assert_output("port web 80", &shown)?;
     contains(
         &pool.ok("ps --format {{.Ports}}")?,
         &format!("{shown}->80/tcp"),
     )?;
     // The port is open only while the container runs.
     pool.ok("stop -t 0 web")?;
-    comes_to_refuse(port)?;
+    wait_until_refused(port)?;
     pool.ok("start web")?;
-    comes_to_answer(MANAGER, port, "web")?;
+    wait_for_response(MANAGER, port, "web")?;
     pool.ok("rm -f web")?;
-    comes_to_refuse(port)?;
+    wait_until_refused(port)?;
     // A port published on one address of the node is not opened at the manager.
-    pool.ok(&format!("run -d --name=own -p 127.0.0.1:{port}:80 {WHO}"))?;
-    wait::until("its server", SOON, || {
+    pool.ok(&format!(
+        "run -d --name=own -p 127.0.0.1:{port}:80 {HOSTNAME_SERVER}"
+    ))?;
+    wait::until("its server", WAIT_TIMEOUT, || {
         pool.ok("exec own wget -q -O - 127.0.0.1:80").map(Some)
     })?;
-    comes_to_refuse(port)
+    wait_until_refused(port)
 }
 
 fn on_ipv6_alone(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let port = free_port()?;
-    pool.ok(&format!("run -d --name=six -p '[::]:{port}:80' {WHO}"))?;
-    pool.says("port six", &format!("80/tcp -> [::]:{port}"))?;
-    pool.says("ps --format {{.Ports}}", &format!("[::]:{port}->80/tcp"))?;
+    pool.ok(&format!(
+        "run -d --name=six -p '[::]:{port}:80' {HOSTNAME_SERVER}"
+    ))?;
+    pool.assert_output("port six", &format!("80/tcp -> [::]:{port}"))?;
+    pool.assert_output("ps --format {{.Ports}}", &format!("[::]:{port}->80/tcp"))?;
     ensure!(
         TcpStream::connect((MANAGER, port)).is_err(),
         "the manager listens on it"
@@ -132,9 +137,9 @@ fn on_ipv6_alone(lab: &Lab) -> Result<()> {
     // The port is free in IPv4, even on the same node.
     let node = pool.node_of("six")?;
     pool.ok(&format!(
-        "run -d --name=four --hostname=four -p 0.0.0.0:{port}:80 -e constraint:node=={node} {WHO}"
+        "run -d --name=four --hostname=four -p 0.0.0.0:{port}:80 -e constraint:node=={node} {HOSTNAME_SERVER}"
     ))?;
-    comes_to_answer(MANAGER, port, "four")
+    wait_for_response(MANAGER, port, "four")
 }
 
 fn of_a_node(lab: &Lab) -> Result<()> {
@@ -143,33 +148,35 @@ fn of_a_node(lab: &Lab) -> Result<()> {
     for host in lab.hosts() {
         let (name, address) = (host.name(), host.address());
         pool.ok(&format!(
-            "run -d --name=on-{name} -p {address}:{port}:80 --hostname={name} {WHO}"
+            "run -d --name=on-{name} -p {address}:{port}:80 --hostname={name} {HOSTNAME_SERVER}"
         ))?;
-        comes_to_answer(address, port, name)?;
+        wait_for_response(address, port, name)?;
         let node = pool.node_of(&format!("on-{name}"))?;
         ensure!(node == name, "{address} of {name} is on {node}");
         let port = free_port()?;
-        pool.refuses(
-            &format!("run -p {address}:{port}:80 -e constraint:node!={name} {WHO}"),
+        pool.assert_error(
+            &format!("run -p {address}:{port}:80 -e constraint:node!={name} {HOSTNAME_SERVER}"),
             &format!("excluded by address {address}, which is on {name}"),
         )?;
     }
     // No node has this address. The container is created, and the engine's own error is shown.
-    let refusal = pool.refusal(&format!("run --name=lost -p 192.0.2.1:{port}:80 {WHO}"))?;
-    contains(&refusal, "cannot assign requested address")?;
+    let error_text = pool.error_text(&format!(
+        "run --name=lost -p 192.0.2.1:{port}:80 {HOSTNAME_SERVER}"
+    ))?;
+    contains(&error_text, "cannot assign requested address")?;
     let node = pool.node_of("lost")?;
-    contains(&refusal, &format!("(on node {node})"))
+    contains(&error_text, &format!("(on node {node})"))
 }
 
-/// As with an engine, the port is open before the start is answered, and closed before the stop is answered.
+/// As with an engine, the port opens before the start returns and closes before the stop returns.
 fn at_once(lab: &Lab) -> Result<()> {
     const ROUNDS: usize = 30;
     let pool = Pool::over(lab)?;
     let port = free_port()?;
     pool.ok(&format!("create --name=web -p {port}:80 busybox sleep 600"))?;
     let change = |change: &str| {
-        let answer = pool.ask("POST", &format!("/containers/web/{change}"), b"")?;
-        ensure!(answer.status == 204, "{change}: {}", answer.text());
+        let response = pool.call("POST", &format!("/containers/web/{change}"), b"")?;
+        ensure!(response.status == 204, "{change}: {}", response.text());
         // No server runs in the container, so a connection may end at once.
         let refused = TcpStream::connect((MANAGER, port)).err();
         Ok(refused.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused))
@@ -189,16 +196,16 @@ fn long(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     pool.ok("run -d --name=echo --stop-signal=KILL -p 80 busybox nc -ll -p 80 -e cat")?;
     let port = number(&pool, "echo")?;
-    wait::until("the first echo", SOON, || {
+    wait::until("the first echo", WAIT_TIMEOUT, || {
         let mut stream = TcpStream::connect((MANAGER, port))?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.write_all(b"?")?;
         Ok(Some(stream.read_exact(&mut [0])?))
     })?;
     let sent = noise(BYTES);
     for round in 0..3 {
         let stream = TcpStream::connect((MANAGER, port))?;
-        stream.set_read_timeout(Some(SOON))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let mut back = Vec::with_capacity(BYTES);
         std::thread::scope(|scope| {
             let up = scope.spawn(|| {
@@ -218,7 +225,7 @@ fn long(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// The host port of the container's port 80.
+/// Returns the host port of the container's port 80.
 fn number(pool: &Pool, name: &str) -> Result<u16> {
     let shown = pool.ok(&format!("port {name} 80"))?;
     let (_, number) = shown.rsplit_once(':').context("no port")?;
@@ -227,10 +234,10 @@ fn number(pool: &Pool, name: &str) -> Result<u16> {
 
 fn random(lab: &Lab) -> Result<()> {
     let mut pool = Pool::of(&lab.endpoints(), &["--random-ports=21000-21999"])?;
-    let names: Vec<String> = (0..12).map(|turn| format!("web-{turn}")).collect();
+    let names: Vec<String> = (0..12).map(|round| format!("web-{round}")).collect();
     let run = &|name: &str| {
         pool.ok(&format!(
-            "run -d --name={name} --hostname={name} -p 80 {WHO}"
+            "run -d --name={name} --hostname={name} -p 80 {HOSTNAME_SERVER}"
         ))
     };
     let ran: Result<Vec<_>> = std::thread::scope(|scope| {
@@ -248,19 +255,19 @@ fn random(lab: &Lab) -> Result<()> {
         let number = number(&pool, name)?;
         ensure!((21_000..22_000).contains(&number), "{name} has {number}");
         ensure!(ports.insert(number), "two have {number}");
-        comes_to_answer(MANAGER, number, name)?;
+        wait_for_response(MANAGER, number, name)?;
         nodes.insert(pool.node_of(name)?);
     }
     ensure!(nodes.len() == 3, "{nodes:?}");
     pool.ok(&format!(
-        "run -d --name=all --hostname=all -P --expose 80 {WHO}"
+        "run -d --name=all --hostname=all -P --expose 80 {HOSTNAME_SERVER}"
     ))?;
     let all = number(&pool, "all")?;
     ensure!(
         (21_000..22_000).contains(&all) && ports.insert(all),
         "-P got {all}"
     );
-    comes_to_answer(MANAGER, all, "all")?;
+    wait_for_response(MANAGER, all, "all")?;
     pool.ok("commit --change 'EXPOSE 80' all exposing")?;
     pool.ok("run -d --name=image --hostname=image -P exposing")?;
     let image = number(&pool, "image")?;
@@ -268,18 +275,18 @@ fn random(lab: &Lab) -> Result<()> {
         (21_000..22_000).contains(&image) && ports.insert(image),
         "-P got {image}"
     );
-    comes_to_answer(MANAGER, image, "image")?;
+    wait_for_response(MANAGER, image, "image")?;
     let before = number(&pool, "web-0")?;
     pool.ok("restart -t 0 web-0")?;
     ensure!(number(&pool, "web-0")? == before, "it has another port");
     pool.ok("stop -t 0 web-0")?;
     pool.ok("start web-0")?;
-    comes_to_answer(MANAGER, before, "web-0")?;
+    wait_for_response(MANAGER, before, "web-0")?;
     pool.manager.kill()?;
     pool.manager.start_again()?;
     pool.wait_until_ready(3)?;
     ensure!(number(&pool, "web-0")? == before, "it has another port");
-    comes_to_answer(MANAGER, before, "web-0")?;
+    wait_for_response(MANAGER, before, "web-0")?;
     // The port is reserved while the container is stopped, and free once it is removed.
     pool.ok("stop -t 0 web-0")?;
     let again = number_of_all(&pool, 6)?;
@@ -289,9 +296,9 @@ fn random(lab: &Lab) -> Result<()> {
 
 fn number_of_all(pool: &Pool, count: usize) -> Result<BTreeSet<u16>> {
     let mut numbers = BTreeSet::new();
-    for turn in 0..count {
-        let name = format!("more-{turn}");
-        pool.ok(&format!("run -d --name={name} -p 80 {WHO}"))?;
+    for round in 0..count {
+        let name = format!("more-{round}");
+        pool.ok(&format!("run -d --name={name} -p 80 {HOSTNAME_SERVER}"))?;
         numbers.insert(number(pool, &name)?);
     }
     Ok(numbers)
@@ -325,22 +332,24 @@ fn taken(lab: &Lab) -> Result<()> {
     let listen = "$s = IO::Socket::INET->new(LocalPort => 24000, Listen => 1) or die; sleep 60";
     let listener = Perl::start(host, &[], listen)?;
     let address: SocketAddr = format!("{}:24000", host.address()).parse()?;
-    wait::until_true("the listener", SOON, || {
+    wait::until_true("the listener", WAIT_TIMEOUT, || {
         Ok(TcpStream::connect(address).is_ok())
     })?;
-    let refused = pool.refusal(&format!("run -d --name=web --hostname=web -p 80 {WHO}"))?;
+    let refused = pool.error_text(&format!(
+        "run -d --name=web --hostname=web -p 80 {HOSTNAME_SERVER}"
+    ))?;
     contains(
         &refused,
         "the cluster chose host port 24000/tcp for this container",
     )?;
     contains(&refused, "remove the container and create it again")?;
-    pool.refuses(
-        &format!("run -d -p 80 {WHO}"),
+    pool.assert_error(
+        &format!("run -d -p 80 {HOSTNAME_SERVER}"),
         "all tcp ports from 24000 to 24000 are taken",
     )?;
     listener.end()?;
     pool.ok("start web")?;
-    comes_to_answer(MANAGER, 24_000, "web")
+    wait_for_response(MANAGER, 24_000, "web")
 }
 
 /// Something on the manager's machine listens on the port. Clients of the manager would reach it instead of the
@@ -357,35 +366,39 @@ fn own(lab: &Lab) -> Result<()> {
     let tcp = TcpListener::bind((ELSEWHERE, 24_100))?;
     let _udp = UdpSocket::bind((ELSEWHERE, 24_101))?;
     pool.ok(&format!(
-        "run -d --name=web --hostname=web -p 80 -p 53/udp {WHO}"
+        "run -d --name=web --hostname=web -p 80 -p 53/udp {HOSTNAME_SERVER}"
     ))?;
     ensure!(number(&pool, "web")? == 24_101, "{}", number(&pool, "web")?);
     contains(&pool.ok("port web 53/udp")?, ":24100")?;
-    comes_to_answer(ELSEWHERE, 24_101, "web")?;
+    wait_for_response(ELSEWHERE, 24_101, "web")?;
     ensure!(
         TcpStream::connect((MANAGER, 24_101)).is_err(),
         "it listens on other addresses"
     );
     // A request for exactly this port gets a warning, and gets the port once it is free.
-    let run = format!("run -d --name=asked --hostname=asked -p 24100:80 {WHO}");
-    let asked = pool.run(&run)?;
+    let run = format!("run -d --name=asked --hostname=asked -p 24100:80 {HOSTNAME_SERVER}");
+    let requested = pool.run(&run)?;
     contains(
-        &asked.stderr,
+        &requested.stderr,
         "port 24100/tcp is not open at the manager: something else on its machine listens there",
     )?;
     drop(tcp);
-    comes_to_answer(ELSEWHERE, 24_100, "asked")
+    wait_for_response(ELSEWHERE, 24_100, "asked")
 }
 
 fn range(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     for name in ["one", "two"] {
-        pool.ok(&format!("run -d --name={name} -p 22100-22101:80 {WHO}"))?;
+        pool.ok(&format!(
+            "run -d --name={name} -p 22100-22101:80 {HOSTNAME_SERVER}"
+        ))?;
     }
     let numbers = BTreeSet::from([number(&pool, "one")?, number(&pool, "two")?]);
     ensure!(numbers == BTreeSet::from([22_100, 22_101]), "{numbers:?}");
     // Both ports are taken in the cluster. The third container still gets one of them, on a node where it is free.
-    pool.ok(&format!("run -d --name=three -p 22100-22101:80 {WHO}"))?;
+    pool.ok(&format!(
+        "run -d --name=three -p 22100-22101:80 {HOSTNAME_SERVER}"
+    ))?;
     let third = number(&pool, "three")?;
     ensure!((22_100..=22_101).contains(&third), "{third}");
     Ok(())
@@ -406,7 +419,7 @@ fn three(lab: &Lab, port: u16) -> Result<Pool> {
     let all = ["web-a", "web-b", "web-c"].map(|name| pool.node_of(name));
     let nodes: BTreeSet<String> = all.into_iter().collect::<Result<_>>()?;
     ensure!(nodes.len() == 3, "{nodes:?}");
-    wait::until_true("all three to answer", SOON, || {
+    wait::until_true("all three to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6).is_ok_and(|answers| answers.len() == 3))
     })?;
     Ok(pool)
@@ -418,7 +431,9 @@ fn balanced(lab: &Lab) -> Result<()> {
     let counts = answers(port, 30)?;
     ensure!(counts.values().all(|count| *count == 10), "{counts:?}");
     pool.ok("rm -f web-b")?;
-    wait::until_true("two to answer", SOON, || Ok(answers(port, 4)?.len() == 2))?;
+    wait::until_true("two to answer", WAIT_TIMEOUT, || {
+        Ok(answers(port, 4)?.len() == 2)
+    })?;
     Ok(())
 }
 
@@ -429,27 +444,27 @@ fn dead(lab: &Lab) -> Result<()> {
     pool.ok("exec web-b killall -KILL httpd")?;
     let counts = answers(port, 30)?;
     ensure!(counts.keys().eq(["web-a", "web-c"]), "{counts:?}");
-    // The manager learns of an end no earlier than its clients, and still no new connection may fail.
+    // The manager learns of an exit no earlier than its clients, yet no new connection may fail.
     let ended = std::thread::scope(|scope| {
         let killed = scope.spawn(|| pool.ok("kill web-a"));
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(2) {
-            let asked = Instant::now();
-            if let Err(error) = ask(MANAGER, port) {
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_secs(2) {
+            let requested = Instant::now();
+            if let Err(error) = call(MANAGER, port) {
                 // A connection that was open when its container was killed is cut, as anywhere.
                 tolerate(&error)?;
             }
             ensure!(
-                asked.elapsed() < Duration::from_secs(6),
+                requested.elapsed() < Duration::from_secs(6),
                 "{:?}",
-                asked.elapsed()
+                requested.elapsed()
             );
         }
         killed.join().expect("no panic")
     });
     ended?;
     for _ in 0..10 {
-        ask(MANAGER, port)?;
+        call(MANAGER, port)?;
     }
     Ok(())
 }
@@ -467,13 +482,13 @@ fn cut(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     let pool = three(lab, port)?;
     let host = lab.host(1);
-    let (logged, begun) = (pool.manager.log().len(), Instant::now());
+    let (logged, started) = (pool.manager.log().len(), Instant::now());
     host.cut()?;
-    // Before the loss is noticed, connections skip the container on that node. Afterwards it is left out.
+    // Before the loss is detected, connections skip the container on that node. Afterwards it is left out.
     for _ in 0..24 {
-        let asked = Instant::now();
-        ask(MANAGER, port)?;
-        let took = asked.elapsed();
+        let requested = Instant::now();
+        call(MANAGER, port)?;
+        let took = requested.elapsed();
         ensure!(took < Duration::from_secs(3), "{took:?}");
     }
     // A backend that failed is ejected for five seconds, so only one connection in that time waits for it.
@@ -483,7 +498,7 @@ fn cut(lab: &Lab) -> Result<()> {
         .filter(|line| line.contains("skipped") && line.contains("node=host2"));
     let attempts = u64::try_from(attempts.count())?;
     ensure!(
-        attempts <= 1 + begun.elapsed().as_secs() / 5,
+        attempts <= 1 + started.elapsed().as_secs() / 5,
         "{attempts} connections waited for one lost node"
     );
     pool.wait_until_ready(2)?;
@@ -491,7 +506,7 @@ fn cut(lab: &Lab) -> Result<()> {
     ensure!(counts.len() == 2, "{counts:?}");
     host.heal()?;
     pool.wait_until_ready(3)?;
-    wait::until_true("all three to answer", SOON, || {
+    wait::until_true("all three to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6)?.len() == 3)
     })
 }
@@ -500,11 +515,11 @@ fn unrelated(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
     let port = free_port()?;
     pool.ok(&format!(
-        "run -d --name=first --hostname=first -p {port}:80 {WHO}"
+        "run -d --name=first --hostname=first -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    comes_to_answer(MANAGER, port, "first")?;
+    wait_for_response(MANAGER, port, "first")?;
     let second = pool.run(&format!(
-        "run -d --name=second --hostname=second -p {port}:80 {WHO}"
+        "run -d --name=second --hostname=second -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     let node = pool.node_of("second")?;
     ensure!(node != pool.node_of("first")?);
@@ -514,7 +529,7 @@ fn unrelated(lab: &Lab) -> Result<()> {
     )?;
     contains(&second.stderr, &format!("reached at {node}:{port} only"))?;
     second.ok()?;
-    comes_to_answer(address_of(lab, &node)?, port, "second")?;
+    wait_for_response(address_of(lab, &node)?, port, "second")?;
     let counts = answers(port, 6)?;
     ensure!(
         counts.len() == 1 && counts.contains_key("first"),
@@ -522,7 +537,7 @@ fn unrelated(lab: &Lab) -> Result<()> {
     );
     // Once the first is removed, the second gets the port.
     pool.ok("rm -f first")?;
-    comes_to_answer(MANAGER, port, "second")
+    wait_for_response(MANAGER, port, "second")
 }
 
 /// As on an engine, a container is reachable before its health check has passed. If another container is healthy,
@@ -533,7 +548,7 @@ fn health(lab: &Lab) -> Result<()> {
     let run = |name: &str| {
         pool.ok(&format!(
             "run -d --name={name} --hostname={name} --label com.flotilla.entry=web --stop-signal=KILL -p {port}:80 \
-             --health-cmd='test -e /well' --health-interval=300ms --health-retries=1 {WHO}"
+             --health-cmd='test -e /well' --health-interval=300ms --health-retries=1 {HOSTNAME_SERVER}"
         ))
     };
     run("one")?;
@@ -542,16 +557,22 @@ fn health(lab: &Lab) -> Result<()> {
         TcpStream::connect((MANAGER, port)).is_ok(),
         "the port is closed"
     );
-    comes_to_answer(MANAGER, port, "one")?;
-    pool.comes_to_say("inspect -f {{.State.Health.Status}} one", "unhealthy", SOON)?;
-    comes_to_answer(MANAGER, port, "one")?;
+    wait_for_response(MANAGER, port, "one")?;
+    pool.wait_for_output(
+        "inspect -f {{.State.Health.Status}} one",
+        "unhealthy",
+        WAIT_TIMEOUT,
+    )?;
+    wait_for_response(MANAGER, port, "one")?;
     run("two")?;
     pool.ok("exec two touch /well")?;
-    wait::until_true("the healthy one alone to answer", SOON, || {
+    wait::until_true("the healthy one alone to answer", WAIT_TIMEOUT, || {
         Ok(answers(port, 6)?.get("two") == Some(&6))
     })?;
     pool.ok("exec two rm /well")?;
-    wait::until_true("both to answer", SOON, || Ok(answers(port, 6)?.len() == 2))
+    wait::until_true("both to answer", WAIT_TIMEOUT, || {
+        Ok(answers(port, 6)?.len() == 2)
+    })
 }
 
 /// A server that returns every datagram.
@@ -565,7 +586,7 @@ fn udp(lab: &Lab) -> Result<()> {
         "run -d --name=echo --stop-signal=KILL -p {port}:7/udp busybox sleep 600"
     ))?;
     let host = lab.host_named(&pool.node_of("echo")?)?;
-    // The image has no program for UDP, so the host's perl answers in the container's network.
+    // The image has no UDP server, so the host's perl runs one in the container's network namespace.
     let pid = pool.ok("inspect -f {{.State.Pid}} echo")?;
     let echo = Perl::start(host, &["nsenter", "--net", "--target", &pid, "--"], ECHO)?;
     let clients: Vec<UdpSocket> = (0..3)
@@ -576,14 +597,14 @@ fn udp(lab: &Lab) -> Result<()> {
             Ok(socket)
         })
         .collect::<Result<_>>()?;
-    for (turn, client) in clients.iter().enumerate() {
-        let sent = format!("datagram {turn}");
-        wait::until_true("an echo", SOON, || {
+    for (round, client) in clients.iter().enumerate() {
+        let sent = format!("datagram {round}");
+        wait::until_true("an echo", WAIT_TIMEOUT, || {
             // A datagram is lost if nobody listens yet.
             let _ = client.send(sent.as_bytes());
             let mut buffer = [0; 100];
-            let came = client.recv(&mut buffer);
-            Ok(came.is_ok_and(|length| buffer[..length] == *sent.as_bytes()))
+            let received = client.recv(&mut buffer);
+            Ok(received.is_ok_and(|length| buffer[..length] == *sent.as_bytes()))
         })?;
     }
     pool.ok("rm -f echo")?;
@@ -612,21 +633,21 @@ services:
     );
     let project = Project::new(&pool, "it", &file)?;
     project.ok("up -d")?;
-    comes_to_answer(MANAGER, port, "web")?;
+    wait_for_response(MANAGER, port, "web")?;
     let shown = project.ok("port any 80")?;
     let (_, number) = shown.rsplit_once(':').context("no port")?;
     let number = number.parse()?;
-    wait::until(&shown, SOON, || ask(MANAGER, number).map(Some))?;
+    wait::until(&shown, WAIT_TIMEOUT, || call(MANAGER, number).map(Some))?;
     project.is_up_to_date()?;
     // Recreated, it keeps the port, and there is no warning about its predecessor.
-    let anew = project.run("up -d --force-recreate web")?;
+    let recreated = project.run("up -d --force-recreate web")?;
     ensure!(
-        anew.code == 0 && !anew.stderr.contains("of the cluster leads"),
-        "{anew:?}"
+        recreated.code == 0 && !recreated.stderr.contains("of the cluster leads"),
+        "{recreated:?}"
     );
-    comes_to_answer(MANAGER, port, "web")?;
+    wait_for_response(MANAGER, port, "web")?;
     project.ok("down -t 0")?;
-    comes_to_refuse(port)
+    wait_until_refused(port)
 }
 
 /// A manager that runs on host 1 itself, for the engines of host 1 and 2.
@@ -637,38 +658,38 @@ fn beside(lab: &Lab) -> Result<()> {
     let port = 8080;
     let on = |host: &Host, name: &str| {
         pool.ok(&format!(
-            "run -d --name={name} --hostname={name} -e constraint:node=={} --stop-signal=KILL -p {port}:80 {WHO}",
+            "run -d --name={name} --hostname={name} -e constraint:node=={} --stop-signal=KILL -p {port}:80 {HOSTNAME_SERVER}",
             host.name()
         ))
     };
     // Containers on another node are reached through the manager's host.
     on(there, "far")?;
-    comes_to_answer(there.address(), port, "far")?;
-    comes_to_answer(here.address(), port, "far")?;
+    wait_for_response(there.address(), port, "far")?;
+    wait_for_response(here.address(), port, "far")?;
     // A container on the manager's own host gets the port, although the manager listened on it.
     on(here, "near")?;
-    comes_to_answer(here.address(), port, "near")?;
+    wait_for_response(here.address(), port, "near")?;
     pool.ok("restart -t 0 near")?;
-    comes_to_answer(here.address(), port, "near")?;
+    wait_for_response(here.address(), port, "near")?;
     // It keeps the port while it is stopped, and while its engine is down and returns.
     pool.ok("stop -t 0 near")?;
     std::thread::sleep(Duration::from_secs(2));
     ensure!(
-        ask(here.address(), port).is_err(),
+        call(here.address(), port).is_err(),
         "the manager took the port"
     );
     pool.ok("start near")?;
-    comes_to_answer(here.address(), port, "near")?;
+    wait_for_response(here.address(), port, "near")?;
     pool.ok("update --restart=always near")?;
     here.kill_engine()?;
     std::thread::sleep(Duration::from_secs(2));
     here.recover()?;
-    comes_to_answer(here.address(), port, "near")?;
+    wait_for_response(here.address(), port, "near")?;
     pool.wait_until_ready(2)?;
     // Once it is removed, the other container gets the port immediately.
     pool.ok("rm -f near")?;
-    let said = ask(here.address(), port)?;
-    ensure!(said == "far", "{said}");
+    let output = call(here.address(), port)?;
+    ensure!(output == "far", "{output}");
     Ok(())
 }
 
@@ -676,8 +697,8 @@ fn off(lab: &Lab) -> Result<()> {
     let pool = Pool::of(&lab.endpoints(), &["--entry-point=off"])?;
     let port = free_port()?;
     pool.ok(&format!(
-        "run -d --name=web --hostname=web -p {port}:80 {WHO}"
+        "run -d --name=web --hostname=web -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
-    comes_to_answer(address_of(lab, &pool.node_of("web")?)?, port, "web")?;
-    comes_to_refuse(port)
+    wait_for_response(address_of(lab, &pool.node_of("web")?)?, port, "web")?;
+    wait_until_refused(port)
 }

@@ -11,18 +11,18 @@
 //! know every second host by its DNS name. A [`Host`] can lose its power, network or engine, and the switch can drop or delay
 //! chosen [`Traffic`].
 //!
-//! The lab changes nothing on this machine except one link, one folder and one control group per lab, and a limit on
+//! The lab changes nothing on this machine except one link, one directory and one cgroup per lab, and a limit on
 //! inotify that ten engines need. The machine's firewall sees only traffic between the machine and the lab.
 //!
-//! **Invariant**: a lab ends with its owner. [`Lab::end`] or `Drop` ends it cleanly. Otherwise each host's first
-//! process sees its pipe close, and the next lab cleans up the folder.
+//! **Invariant**: a lab stops with its owner. [`Lab::end`] or `Drop` ends it cleanly. Otherwise each host's first
+//! process sees its pipe close, and the next lab cleans up the directory.
 
 mod authority;
 mod claim;
 mod delay;
 mod faults;
 mod host;
-mod leavings;
+mod leftovers;
 mod machine;
 mod name_server;
 pub(crate) mod network;
@@ -53,7 +53,7 @@ pub use crate::install::{EngineVersion, Unavailable};
 
 use crate::install;
 use crate::process::{self, Process};
-use claim::{Claim, QUICK};
+use claim::{COMMAND_TIMEOUT, Claim};
 
 const BRIDGE: &str = "lab";
 const INOTIFY: &str = "/proc/sys/fs/inotify/max_user_instances";
@@ -68,7 +68,7 @@ pub struct HostSpec {
     pub bare: bool,
     /// Labels of the engine: `disk=ssd`.
     pub labels: Vec<String>,
-    /// Further flags of the engine.
+    /// Additional flags of the engine.
     pub flags: Vec<String>,
     /// The oldest API version that its engine speaks, such as `1.44`; `None` for the engine's own.
     pub oldest_api: Option<&'static str>,
@@ -83,7 +83,7 @@ pub struct HostSpec {
 }
 
 impl HostSpec {
-    /// A host with the old engine.
+    /// Returns a host with the old engine.
     #[must_use]
     pub fn old() -> Self {
         Self {
@@ -167,12 +167,12 @@ impl HostSpec {
 pub struct Spec {
     /// Its hosts, in order.
     pub hosts: Vec<HostSpec>,
-    /// True if logs and data are kept in the lab folder, under `kept`, when the lab ends.
+    /// True if logs and data are kept in the lab directory, under `kept`, when the lab ends.
     pub keep: bool,
 }
 
 impl Spec {
-    /// A lab of this many hosts with the current engine and the standard image.
+    /// Returns a lab of this many hosts with the current engine and the standard image.
     #[must_use]
     pub fn hosts(count: usize) -> Self {
         Self {
@@ -189,7 +189,7 @@ impl Spec {
     }
 }
 
-/// The reason why no lab can run here, as far as that is known without a download.
+/// Returns the reason why no lab can run here, as far as that is known without a download.
 #[must_use]
 pub fn unavailable() -> Option<Unavailable> {
     install::impossible()
@@ -213,7 +213,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Starts all hosts at once and waits until their engines answer. The error is [`Unavailable`] (see
+    /// Starts all hosts at once and waits until their engines respond. The error is [`Unavailable`] (see
     /// [`anyhow::Error::downcast_ref`]) if no lab can run here, and anything else if it should have worked.
     pub fn start(spec: &Spec) -> Result<Self> {
         let image = install::busybox()?;
@@ -248,7 +248,7 @@ impl Lab {
         fs::write(lab.resolv_conf(), lab.name_server.resolv_conf())?;
         lab.authority.write_client(&lab.tls())?;
         if let Some(programs) = ssh {
-            lab.ssh = Some(Ssh::new(programs, lab.claim.folder.join("ssh"))?);
+            lab.ssh = Some(Ssh::new(programs, lab.claim.dir.join("ssh"))?);
         }
         lab.connect(switch)?;
         for (index, (host, engine)) in spec.hosts.iter().zip(engines).enumerate() {
@@ -260,13 +260,13 @@ impl Lab {
                 engine,
                 lab.ssh.as_ref().map(|ssh| ssh.root().to_owned()),
             )?;
-            fs::copy(lab.resolv_conf(), host.folder().join("resolv.conf"))?;
+            fs::copy(lab.resolv_conf(), host.dir().join("resolv.conf"))?;
             let names = [host.address(), host.name(), &host.dns_name()];
             if host.spec().tls {
                 host.certify(&lab.authority, &names)?;
             }
             if let Some(ssh) = lab.ssh.as_ref().filter(|_| host.spec().ssh) {
-                ssh.prepare_host(host.folder(), &names.join(","))?;
+                ssh.prepare_host(host.dir(), &names.join(","))?;
             }
             lab.hosts.push(host);
         }
@@ -283,13 +283,13 @@ impl Lab {
         Ok(lab)
     }
 
-    /// The host with this index, from 0. The first one is called `host1`.
+    /// Returns the host with this index, from 0. The first one is called `host1`.
     #[must_use]
     pub fn host(&self, index: usize) -> &Host {
         &self.hosts[index]
     }
 
-    /// The host with this name. Fails if there is none.
+    /// Returns the host with this name. Fails if there is none.
     pub fn host_named(&self, name: &str) -> Result<&Host> {
         let mut hosts = self.hosts.iter();
         hosts
@@ -297,7 +297,7 @@ impl Lab {
             .with_context(|| format!("the lab has no host {name}"))
     }
 
-    /// All hosts.
+    /// Returns all hosts.
     #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
@@ -309,7 +309,7 @@ impl Lab {
         format!("10.{}.0.1", self.claim.number)
     }
 
-    /// The name server that hosts and managers use.
+    /// Returns the name server that hosts and managers use.
     #[must_use]
     pub fn name_server(&self) -> &NameServer {
         &self.name_server
@@ -321,7 +321,7 @@ impl Lab {
     }
 
     fn resolv_conf(&self) -> PathBuf {
-        self.claim.folder.join("resolv.conf")
+        self.claim.dir.join("resolv.conf")
     }
 
     fn reset_name_server(&self) {
@@ -329,13 +329,13 @@ impl Lab {
         self.name_server.reset(self.hosts.iter().map(record));
     }
 
-    /// The folder with the files of a client that all engines with TLS accept, as for `DOCKER_CERT_PATH`.
+    /// Returns the directory with the files of a client that all engines with TLS accept, as for `DOCKER_CERT_PATH`.
     #[must_use]
     pub fn tls(&self) -> PathBuf {
-        self.claim.folder.join("tls")
+        self.claim.dir.join("tls")
     }
 
-    /// The authority that issued the certificates.
+    /// Returns the CA that issued the certificates.
     #[must_use]
     pub fn authority(&self) -> &Authority {
         &self.authority
@@ -346,19 +346,19 @@ impl Lab {
         self.ssh.as_ref().context("no host of this lab has `sshd`")
     }
 
-    /// The engines' endpoints for a manager: see [`Host::endpoint`].
+    /// Returns the engines' endpoints for a manager: see [`Host::endpoint`].
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.hosts.iter().map(Host::endpoint).collect()
     }
 
-    /// The lab's folder. Has a folder per host with `dockerd.log` and `data`.
+    /// Returns the lab's directory. Has a directory per host with `dockerd.log` and `data`.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.claim.folder
+    pub fn dir(&self) -> &Path {
+        &self.claim.dir
     }
 
-    /// The name of the machine's link into the lab.
+    /// Returns the name of the machine's link into the lab.
     #[must_use]
     pub fn link(&self) -> String {
         self.claim.link()
@@ -389,10 +389,11 @@ impl Lab {
         })
     }
 
-    /// The remains of this lab on this machine: processes, links, mounts, groups, files. Empty after it has ended.
+    /// Returns the remains of this lab on this machine: processes, links, mounts, groups, files. Empty after it has
+    /// ended.
     pub fn remains(&self) -> Vec<String> {
-        let folder = self.claim.folder.display().to_string();
-        let mut remains: Vec<String> = process::mentioning(&format!("{folder}/"))
+        let dir = self.claim.dir.display().to_string();
+        let mut remains: Vec<String> = process::mentioning(&format!("{dir}/"))
             .into_iter()
             .filter(|pid| i64::from(*pid) != i64::from(std::process::id()))
             .map(|pid| format!("process {pid}"))
@@ -402,7 +403,7 @@ impl Lab {
             .flatten()
             .flatten();
         let mut paths = vec![
-            self.claim.folder.clone(),
+            self.claim.dir.clone(),
             Path::new("/sys/class/net").join(self.link()),
         ];
         paths.push(Path::new("/sys/fs/cgroup").join(self.claim.group()));
@@ -431,7 +432,7 @@ impl Lab {
                 scope.spawn(|| host.end());
             }
         });
-        // The process may have ended already.
+        // The process may have exited already.
         drop(switch.kill());
         drop(switch.wait());
         self.claim.release(self.keep)
@@ -488,7 +489,7 @@ fn start_switch(claim: &Claim) -> Result<(Child, Process, NameServer)> {
 }
 
 fn ip(arguments: &[&str]) -> Result<String> {
-    process::succeed(Command::new("ip").args(arguments), QUICK)
+    process::succeed(Command::new("ip").args(arguments), COMMAND_TIMEOUT)
 }
 
 /// Runs `ip` in the network of another process.
@@ -499,7 +500,7 @@ fn ip_at(process: Process, arguments: &[&str]) -> Result<String> {
         .arg(format!("--net={}", network.display()))
         .arg("ip")
         .args(arguments);
-    process::succeed(&mut command, QUICK)
+    process::succeed(&mut command, COMMAND_TIMEOUT)
 }
 
 /// Raises the limit on inotify instances. About eight engines use up the default.

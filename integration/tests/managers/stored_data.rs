@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow, ensure};
 use flotilla_model::admin_api::{self, Node};
 use integration::flotilla::Flotilla;
 use integration::lab::{ClientNetwork, Lab};
-use integration::managers::SETTLED;
+use integration::managers::SETTLE_TIMEOUT;
 use integration::{http, install, wait};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
             starting.into_iter().map(join).collect::<Result<Vec<_>>>()
         })?;
         let docker = managers[0].docker()?;
-        wait::until_true("a leader", SETTLED, || {
+        wait::until_true("a leader", SETTLE_TIMEOUT, || {
             let seen = http::get(&managers[0].unix(), admin_api::MANAGERS, REQUEST_TIMEOUT)?;
             let seen: Vec<admin_api::Manager> = serde_json::from_slice(&seen.body)?;
             Ok(seen
@@ -117,7 +117,7 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
                 ("service", "agent nightly web"),
             ] {
                 // Only the manager that took the request shows its result at once.
-                wait::until_true("each manager to list the same", SETTLED, || {
+                wait::until_true("each manager to list the same", SETTLE_TIMEOUT, || {
                     let names = docker.run(&[kind, "ls", "--format", "{{.Name}}"])?.ok()?;
                     ensure!(names.lines().eq(expected.split(' ')), "{kind}s: {names}");
                     Ok(true)
@@ -128,7 +128,7 @@ pub(crate) fn three_managers(_: &Lab) -> Result<()> {
     })
 }
 
-/// A manager, not yet started, with a copy of one directory of a release's fixture.
+/// Returns a manager, not yet started, with a copy of one directory of a release's fixture.
 fn manager_on(release: &str, directory: &str, arguments: &[&str]) -> Result<Flotilla> {
     // Without any engine in its arguments, a manager might assume that of this machine.
     let engines = ["tcp://127.0.0.1:2375".to_owned()];

@@ -1,4 +1,4 @@
-//! Finding a container by every kind of name and id, and by list filters.
+//! Finding a container by every kind of name and ID, and by list filters.
 
 use anyhow::{Context, Result, ensure};
 use integration::harness::{Case, case};
@@ -11,14 +11,14 @@ pub(crate) fn cases() -> Vec<Case> {
     vec![
         case("a_container_is_found_by_all_its_names", by_all_names),
         case("an_ambiguous_prefix_is_refused", ambiguous),
-        case("what_nobody_knows_is_not_found", unknown),
+        case("unknown_objects_are_not_found", unknown),
         case("names_that_look_like_paths_are_names", strange_names),
         case("lists_are_filtered_as_on_one_engine", filters),
         case("lists_are_limited_over_all_nodes", limits),
-        case("names_carry_the_node_if_asked_for", names_with_node),
-        case("a_name_that_is_anothers_is_taken_back", misnamed),
-        case("twins_made_behind_our_back_are_told_apart", twins),
-        case("what_is_shared_is_found_by_all_its_names", shared),
+        case("names_include_the_node_if_configured", names_with_node),
+        case("a_conflicting_out_of_band_rename_is_reverted", misnamed),
+        case("out_of_band_duplicates_are_distinguished", twins),
+        case("dependencies_resolve_by_every_name", shared),
     ]
 }
 
@@ -38,23 +38,23 @@ fn by_all_names(lab: &Lab) -> Result<()> {
         format!("{node_id}/web"),
     ];
     for name in &names {
-        pool.says(&format!("exec {name} echo hi"), "hi")
+        pool.assert_output(&format!("exec {name} echo hi"), "hi")
             .context(name.clone())?;
-        pool.says(&format!("container inspect -f {{{{.Id}}}} {name}"), &id)?;
+        pool.assert_output(&format!("container inspect -f {{{{.Id}}}} {name}"), &id)?;
     }
     let other = lab.hosts().iter().find(|host| host.name() != node);
     let other = other.context("no other host")?.name();
-    pool.refuses(
+    pool.assert_error(
         &format!("stop {other}/web"),
         &format!("No such container: {other}/web"),
     )?;
-    pool.refuses("stop we", "No such container: we")?;
-    pool.says(&format!("rm -f {node}/web"), &format!("{node}/web"))
+    pool.assert_error("stop we", "No such container: we")?;
+    pool.assert_output(&format!("rm -f {node}/web"), &format!("{node}/web"))
 }
 
 fn ambiguous(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    // Seventeen ids have only sixteen possible first digits, so two of them begin with the same one.
+    // Seventeen IDs have only sixteen possible first digits, so two of them begin with the same one.
     let mut ids: Vec<String> = Vec::new();
     let prefix = loop {
         let id = pool.ok("create busybox true")?;
@@ -64,12 +64,12 @@ fn ambiguous(lab: &Lab) -> Result<()> {
         }
         ids.push(id);
     };
-    pool.refuses(
+    pool.assert_error(
         &format!("start {prefix}"),
         &format!("multiple IDs found with provided prefix: {prefix}"),
     )?;
-    let answer = pool.ask("GET", &format!("/containers/{prefix}/json"), b"")?;
-    ensure!(answer.status == 400, "{answer:?}");
+    let response = pool.call("GET", &format!("/containers/{prefix}/json"), b"")?;
+    ensure!(response.status == 400, "{response:?}");
     Ok(())
 }
 
@@ -95,16 +95,16 @@ fn unknown(lab: &Lab) -> Result<()> {
         "port nosuch",
         "stats --no-stream nosuch",
     ] {
-        let refusal = pool.refusal(line)?;
-        let wanted = if line.contains('/') && !line.contains(':') {
+        let error_text = pool.error_text(line)?;
+        let expected = if line.contains('/') && !line.contains(':') {
             "No such container: nosuch/nosuch"
         } else {
             "No such container: nosuch"
         };
-        contains(&refusal, wanted).with_context(|| format!("docker {line}"))?;
+        contains(&error_text, expected).with_context(|| format!("docker {line}"))?;
     }
-    // The CLI asks for every kind of object, and then prints its own message.
-    pool.refuses("inspect nosuch", "no such object: nosuch")
+    // The CLI requests every kind of object, and then prints its own message.
+    pool.assert_error("inspect nosuch", "no such object: nosuch")
 }
 
 fn strange_names(lab: &Lab) -> Result<()> {
@@ -119,12 +119,12 @@ fn strange_names(lab: &Lab) -> Result<()> {
         "start",
     ] {
         let id = pool.ok(&format!("run -d --name={name} busybox sleep 600"))?;
-        pool.says(&format!("inspect -f {{{{.Id}}}} {name}"), &id)?;
-        pool.says(&format!("exec {name} echo hi"), "hi")?;
-        pool.says(&format!("stop -t 0 {name}"), name)?;
-        pool.says(&format!("rm {name}"), name)?;
+        pool.assert_output(&format!("inspect -f {{{{.Id}}}} {name}"), &id)?;
+        pool.assert_output(&format!("exec {name} echo hi"), "hi")?;
+        pool.assert_output(&format!("stop -t 0 {name}"), name)?;
+        pool.assert_output(&format!("rm {name}"), name)?;
     }
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 fn filters(lab: &Lab) -> Result<()> {
@@ -174,18 +174,18 @@ fn filters(lab: &Lab) -> Result<()> {
         ("--filter network=bridge", "one\ntwo"),
         ("--filter health=none", "one\ntwo"),
     ];
-    let check = |line: &str, wanted: &str| {
+    let check = |line: &str, expected: &str| {
         let listed = pool.ok(&format!("ps {line} --format {{{{.Names}}}}"))?;
         let mut names: Vec<&str> = listed.lines().collect();
         names.sort_unstable();
         ensure!(
-            names.join("\n") == wanted,
-            "ps {line}: {names:?}, not {wanted:?}"
+            names.join("\n") == expected,
+            "ps {line}: {names:?}, not {expected:?}"
         );
         Ok(())
     };
-    for (line, wanted) in table {
-        check(line, wanted)?;
+    for (line, expected) in table {
+        check(line, expected)?;
     }
     check(&format!("--filter id={first}"), "one")?;
     check(&format!("--filter id={}", &first[..9]), "one")?;
@@ -195,14 +195,14 @@ fn filters(lab: &Lab) -> Result<()> {
         &on_node,
     )?;
     check("-a --filter node=nosuch", "")?;
-    pool.refuses("ps --filter nosuch=x", "invalid filter 'nosuch'")?;
-    pool.refuses(
+    pool.assert_error("ps --filter nosuch=x", "invalid filter 'nosuch'")?;
+    pool.assert_error(
         "ps --filter status=nosuch",
         "invalid filter 'status=nosuch'",
     )?;
-    pool.refuses("ps --filter since=nosuch", "No such container: nosuch")?;
-    pool.says("ps -q --no-trunc --filter name=one", &first)?;
-    pool.says("ps -q --filter name=one", &first[..12])?;
+    pool.assert_error("ps --filter since=nosuch", "No such container: nosuch")?;
+    pool.assert_output("ps -q --no-trunc --filter name=one", &first)?;
+    pool.assert_output("ps -q --filter name=one", &first[..12])?;
     let size = pool.ok("ps -s --filter name=one --format {{.Size}}")?;
     contains(&size, "virtual")
 }
@@ -213,11 +213,11 @@ fn limits(lab: &Lab) -> Result<()> {
         pool.ok(&format!("create --name={name} busybox true"))?;
     }
     let names = "--format {{.Names}}";
-    pool.says(&format!("ps -n 3 {names}"), "c5\nc4\nc3")?;
-    pool.says(&format!("ps -l {names}"), "c5")?;
-    pool.says(&format!("ps -a {names}"), "c5\nc4\nc3\nc2\nc1")?;
-    pool.says(&format!("ps -n 2 --filter before=c4 {names}"), "c3\nc2")?;
-    pool.says(&format!("ps {names}"), "")
+    pool.assert_output(&format!("ps -n 3 {names}"), "c5\nc4\nc3")?;
+    pool.assert_output(&format!("ps -l {names}"), "c5")?;
+    pool.assert_output(&format!("ps -a {names}"), "c5\nc4\nc3\nc2\nc1")?;
+    pool.assert_output(&format!("ps -n 2 --filter before=c4 {names}"), "c3\nc2")?;
+    pool.assert_output(&format!("ps {names}"), "")
 }
 
 fn names_with_node(lab: &Lab) -> Result<()> {
@@ -227,22 +227,26 @@ fn names_with_node(lab: &Lab) -> Result<()> {
     let node = pool.node_of("web")?;
     // The CLI shows a name with a slash only with `--no-trunc`.
     let both = format!("{node}/web,web");
-    noded.comes_to_say("ps --no-trunc --format {{.Names}}", &both, crate::SOON)?;
-    noded.says("ps --format {{.Names}}", "web")?;
-    let list = noded.ask("GET", "/containers/json", b"")?.json()?;
+    noded.wait_for_output(
+        "ps --no-trunc --format {{.Names}}",
+        &both,
+        crate::WAIT_TIMEOUT,
+    )?;
+    noded.assert_output("ps --format {{.Names}}", "web")?;
+    let list = noded.call("GET", "/containers/json", b"")?.json()?;
     let names = serde_json::json!([format!("/{node}/web")]);
     ensure!(list[0]["Names"] == names, "{list}");
-    noded.says("inspect -f {{.Name}} web", &format!("/{node}/web"))?;
+    noded.assert_output("inspect -f {{.Name}} web", &format!("/{node}/web"))?;
     for filter in [
         "web".to_owned(),
         "^/web$".to_owned(),
         format!("^/{node}/web$"),
     ] {
         let line = format!("ps --no-trunc --filter name={filter} --format {{{{.Names}}}}");
-        noded.says(&line, &both)?;
+        noded.assert_output(&line, &both)?;
     }
-    noded.says(&format!("exec {node}/web echo hi"), "hi")?;
-    pool.says("ps --format {{.Names}}", "web")
+    noded.assert_output(&format!("exec {node}/web echo hi"), "hi")?;
+    pool.assert_output("ps --format {{.Names}}", "web")
 }
 
 fn misnamed(lab: &Lab) -> Result<()> {
@@ -251,22 +255,26 @@ fn misnamed(lab: &Lab) -> Result<()> {
     pool.ok("run -d --name=db -e constraint:node==host2 busybox sleep 600")?;
     let host = lab.host(0);
     let id = pool.ok("inspect -f {{.Id}} web")?;
-    let named = |wanted: &str| {
-        let named = || Ok(host.docker(&["inspect", "-f", "{{.Name}}", &id])? == wanted);
-        integration::wait::until_true(&format!("it is called {wanted}"), crate::SOON, named)
+    let named = |expected: &str| {
+        let named = || Ok(host.docker(&["inspect", "-f", "{{.Name}}", &id])? == expected);
+        integration::wait::until_true(
+            &format!("it is called {expected}"),
+            crate::WAIT_TIMEOUT,
+            named,
+        )
     };
     // The name is free on its own node, but another container of the cluster has it.
     host.docker(&["rename", "web", "db"])?;
     named("/web")?;
-    pool.comes_to_say(
+    pool.wait_for_output(
         &format!("inspect -f {{{{.Name}}}} {id}"),
         "/web",
-        crate::SOON,
+        crate::WAIT_TIMEOUT,
     )?;
-    pool.says("inspect -f {{.Node.Name}} db", "host2")?;
+    pool.assert_output("inspect -f {{.Node.Name}} db", "host2")?;
     // A rename to a free name is adopted.
     host.docker(&["rename", "web", "site"])?;
-    pool.comes_to_say("inspect -f {{.Id}} site", &id, crate::SOON)?;
+    pool.wait_for_output("inspect -f {{.Id}} site", &id, crate::WAIT_TIMEOUT)?;
     named("/site")
 }
 
@@ -276,27 +284,27 @@ fn twins(lab: &Lab) -> Result<()> {
         host.docker(&["run", "-d", "--name=twin", "busybox", "sleep", "600"])?;
     }
     let both = "ps -q --filter name=twin";
-    integration::wait::until_true("both to be seen", crate::SOON, || {
+    integration::wait::until_true("both to be seen", crate::WAIT_TIMEOUT, || {
         Ok(pool.ok(both)?.lines().count() == 2)
     })?;
-    let refusal = pool.refusal("stop -t 0 twin")?;
-    contains(&refusal, "container name twin exists on host1 and host2")?;
-    contains(&refusal, "host1/twin, host2/twin")?;
-    pool.says("stop -t 0 host2/twin", "host2/twin")?;
+    let error_text = pool.error_text("stop -t 0 twin")?;
+    contains(&error_text, "container name twin exists on host1 and host2")?;
+    contains(&error_text, "host1/twin, host2/twin")?;
+    pool.assert_output("stop -t 0 host2/twin", "host2/twin")?;
     ensure!(
         lab.host(0).docker(&["ps", "-q"])?.lines().count() == 1,
         "the wrong one stopped"
     );
-    let refusal = pool.refusal("run --name=twin busybox true")?;
+    let error_text = pool.error_text("run --name=twin busybox true")?;
     contains(
-        &refusal,
+        &error_text,
         "The container name \"/twin\" is already in use by container",
     )?;
     for share in SHARES {
         let line = format!("create {}", share.replace("NAME", "twin"));
-        let refusal = pool.refusal(&line)?;
+        let error_text = pool.error_text(&line)?;
         contains(
-            &refusal,
+            &error_text,
             "container name twin exists on host1 and host2: use host1/twin, host2/twin or an ID",
         )
         .context(line)?;
@@ -325,13 +333,13 @@ fn shared(lab: &Lab) -> Result<()> {
     let qualified = format!("host2/{}", &id[..12]);
     for name in ["shared", "host2/shared", &qualified] {
         for share in SHARES {
-            // Name servers do not know containers by id.
+            // Name servers do not know containers by ID.
             if share.contains("ping -c 1 shared") && name == qualified {
                 continue;
             }
             let line = share.replace("NAME", name);
             pool.ok(&format!("run --name=with {line}"))?;
-            pool.says("inspect -f {{.Node.Name}} with", "host2")
+            pool.assert_output("inspect -f {{.Node.Name}} with", "host2")
                 .with_context(|| line.clone())?;
             pool.ok("rm with")?;
         }

@@ -1,11 +1,11 @@
-//! A proxy in front of a real engine that falsifies its answers until it is told to stop.
+//! A proxy that corrupts a real engine's responses until it is switched to pass-through.
 //!
-//! Most false answers are still JSON: numbers out of range, invalid strings, missing members or members of another
-//! type, repeated lists, and truncated answers. Streams with a program's output pass unchanged.
+//! Most corrupted responses are still JSON: out-of-range numbers, invalid strings, missing or mistyped fields, and
+//! repeated lists. Others are truncated. Program output streams pass unchanged.
 //!
-//! **Invariant**: requests to the engine are never changed, only answers.
+//! **Invariant**: requests are never modified.
 
-mod lies;
+mod mutations;
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,28 +30,28 @@ use tokio::sync::{Mutex, watch};
 
 type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 
-/// A proxy in front of one engine. It ends with its owner.
+/// A proxy in front of one engine. It stops with its owner.
 #[derive(Debug)]
-pub struct Liar {
+pub struct CorruptingProxy {
     endpoint: String,
-    /// False once it is honest. Earlier connections end then.
-    lying: watch::Sender<bool>,
-    mouth: Arc<Mouth>,
+    /// Set to false when corruption stops, which closes the existing connections.
+    corrupting: watch::Sender<bool>,
+    proxy_state: Arc<ProxyState>,
     _runtime: Runtime,
 }
 
 /// The state that all connections share.
 #[derive(Debug)]
-struct Mouth {
+struct ProxyState {
     engine: String,
-    lying: watch::Receiver<bool>,
+    corrupting: watch::Receiver<bool>,
     seed: u64,
     answers: AtomicU64,
-    first_id_was_false: OnceLock<bool>,
+    first_id_was_corrupted: OnceLock<bool>,
 }
 
-impl Liar {
-    /// Listens in front of `tcp://address:port`. With the same seed, the n-th answer is changed in the same way.
+impl CorruptingProxy {
+    /// Starts a proxy for `tcp://address:port`. The seed determines how the n-th response is corrupted.
     pub fn before(engine: &str, seed: u64) -> Result<Self> {
         let engine = engine
             .strip_prefix("tcp://")
@@ -67,15 +67,15 @@ impl Liar {
             .block_on(TcpListener::bind("127.0.0.1:0"))
             .context("no port to lie at")?;
         let endpoint = format!("tcp://{}", listener.local_addr()?);
-        let (lying, seen) = watch::channel(true);
-        let mouth = Arc::new(Mouth {
+        let (corrupting, seen) = watch::channel(true);
+        let proxy_state = Arc::new(ProxyState {
             engine,
-            lying: seen,
+            corrupting: seen,
             seed,
             answers: AtomicU64::new(0),
-            first_id_was_false: OnceLock::new(),
+            first_id_was_corrupted: OnceLock::new(),
         });
-        let shared = Arc::clone(&mouth);
+        let shared = Arc::clone(&proxy_state);
         runtime.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 tokio::spawn(serve(client, Arc::clone(&shared)));
@@ -83,89 +83,89 @@ impl Liar {
         });
         Ok(Self {
             endpoint,
-            lying,
-            mouth,
+            corrupting,
+            proxy_state,
             _runtime: runtime,
         })
     }
 
-    /// Its address: `tcp://127.0.0.1:port`.
+    /// Returns its address: `tcp://127.0.0.1:port`.
     #[must_use]
     pub fn endpoint(&self) -> String {
         self.endpoint.clone()
     }
 
-    /// Returns true if the first readable engine ID that it reported was false. A manager identifies the node by that ID.
+    /// Returns true if the first readable engine ID was corrupted. A manager identifies the node by that ID.
     #[must_use]
-    pub fn first_id_was_false(&self) -> bool {
-        self.mouth.first_id_was_false.get() == Some(&true)
+    pub fn first_id_was_corrupted(&self) -> bool {
+        self.proxy_state.first_id_was_corrupted.get() == Some(&true)
     }
 
-    /// Passes all answers unchanged from now on. Ends streams with false content.
-    pub fn be_honest(&self) {
-        self.lying.send_replace(false);
+    /// Forwards all further responses unchanged, and closes the corrupted streams.
+    pub fn stop_corrupting(&self) {
+        self.corrupting.send_replace(false);
     }
 }
 
 /// Serves a client's connection over one connection to the engine.
-async fn serve(client: TcpStream, mouth: Arc<Mouth>) {
-    let Ok(engine) = TcpStream::connect(&mouth.engine).await else {
+async fn serve(client: TcpStream, proxy_state: Arc<ProxyState>) {
+    let Ok(engine) = TcpStream::connect(&proxy_state.engine).await else {
         return;
     };
-    // Without this each answer waits for an acknowledgement. If it fails, the connection is only slower.
+    // Without this each response waits for an acknowledgement. If it fails, the connection is only slower.
     drop(client.set_nodelay(true).and(engine.set_nodelay(true)));
-    let Ok((ask, connection)) = handshake::<_, Incoming>(TokioIo::new(engine)).await else {
+    let Ok((call, connection)) = handshake::<_, Incoming>(TokioIo::new(engine)).await else {
         return;
     };
     tokio::spawn(connection.with_upgrades());
-    let (ask, lying) = (Arc::new(Mutex::new(ask)), mouth.lying.clone());
+    let (call, corrupting) = (Arc::new(Mutex::new(call)), proxy_state.corrupting.clone());
     let service = service_fn(move |request| {
-        let (ask, mouth) = (Arc::clone(&ask), Arc::clone(&mouth));
-        async move { Ok::<_, Infallible>(mouth.answer(&ask, request).await) }
+        let (call, proxy_state) = (Arc::clone(&call), Arc::clone(&proxy_state));
+        async move { Ok::<_, Infallible>(proxy_state.answer(&call, request).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(client), service)
         .with_upgrades();
     tokio::select! {
-        // A broken connection is noticed at both ends.
+        // A broken connection is detected at both ends.
         _ = connection => {}
-        () = honesty(lying) => {}
+        () = corruption_stopped(corrupting) => {}
     }
 }
 
-/// Resolves when the proxy becomes honest. Never resolves for a connection that began honest.
-async fn honesty(mut lying: watch::Receiver<bool>) {
-    let was_lying = *lying.borrow_and_update();
-    if !was_lying || lying.changed().await.is_err() {
+/// Resolves when corruption stops. Never resolves for a connection opened after that.
+async fn corruption_stopped(mut corrupting: watch::Receiver<bool>) {
+    let was_corrupting = *corrupting.borrow_and_update();
+    if !was_corrupting || corrupting.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-impl Mouth {
+impl ProxyState {
     async fn answer(
         self: Arc<Self>,
-        ask: &Mutex<SendRequest<Incoming>>,
+        call: &Mutex<SendRequest<Incoming>>,
         mut request: Request<Incoming>,
     ) -> Response<Body> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
         let upgraded = hyper::upgrade::on(&mut request);
-        let answer = match ask.lock().await.send_request(request).await {
-            Ok(answer) => answer,
+        let response = match call.lock().await.send_request(request).await {
+            Ok(response) => response,
             Err(failed) => return bad_gateway(&failed),
         };
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            return passed_on(answer, upgraded);
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return passed_on(response, upgraded);
         }
-        let is_json = answer
+        let is_json = response
             .headers()
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
-        if method == Method::HEAD || !is_json || !*self.lying.borrow() {
-            return answer.map(|body| body.boxed_unsync());
+        if method == Method::HEAD || !is_json || !*self.corrupting.borrow() {
+            return response.map(|body| body.boxed_unsync());
         }
         if path.ends_with("/events") || path.ends_with("/wait") {
-            return answer.map(|body| {
+            return response.map(|body| {
                 let changed = move |frame: hyper::body::Frame<Bytes>| {
                     frame.map_data(|data| self.changed(&data))
                 };
@@ -174,9 +174,9 @@ impl Mouth {
         }
         if path.ends_with("/stats") || path.ends_with("/images/create") || path.ends_with("/build")
         {
-            return answer.map(|body| body.boxed_unsync());
+            return response.map(|body| body.boxed_unsync());
         }
-        let (mut head, body) = answer.into_parts();
+        let (mut head, body) = response.into_parts();
         head.headers.remove(CONTENT_LENGTH);
         head.headers.remove(TRANSFER_ENCODING);
         let original = match body.collect().await {
@@ -187,18 +187,18 @@ impl Mouth {
         if path.ends_with("/info")
             && let Some(id) = engine_id(&changed)
         {
-            self.first_id_was_false
+            self.first_id_was_corrupted
                 .get_or_init(|| Some(id) != engine_id(&original));
         }
         Response::from_parts(head, whole(changed))
     }
 
-    /// The answer, unchanged or falsified.
-    fn changed(&self, answer: &Bytes) -> Bytes {
+    /// Returns the response body, possibly corrupted.
+    fn changed(&self, response: &Bytes) -> Bytes {
         let number = self.answers.fetch_add(1, Ordering::Relaxed);
         let mut random =
             StdRng::seed_from_u64(self.seed.wrapping_mul(1_000_003).wrapping_add(number));
-        lies::changed(&mut random, answer).map_or_else(|| answer.clone(), Into::into)
+        mutations::changed(&mut random, response).map_or_else(|| response.clone(), Into::into)
     }
 }
 
@@ -209,16 +209,19 @@ fn engine_id(info: &[u8]) -> Option<String> {
 }
 
 /// Forwards a hijacked connection unchanged in both directions.
-fn passed_on(mut answer: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -> Response<Body> {
-    let engine = hyper::upgrade::on(&mut answer);
+fn passed_on(
+    mut response: Response<Incoming>,
+    client: hyper::upgrade::OnUpgrade,
+) -> Response<Body> {
+    let engine = hyper::upgrade::on(&mut response);
     tokio::spawn(async move {
         if let (Ok(client), Ok(engine)) = (client.await, engine.await) {
             let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
-            // A broken connection is noticed at both ends.
+            // A broken connection is detected at both ends.
             drop(tokio::io::copy_bidirectional(&mut client, &mut engine).await);
         }
     });
-    answer.map(|_| whole(Bytes::new()))
+    response.map(|_| whole(Bytes::new()))
 }
 
 fn whole(body: Bytes) -> Body {
@@ -228,7 +231,7 @@ fn whole(body: Bytes) -> Body {
 }
 
 fn bad_gateway(failed: &hyper::Error) -> Response<Body> {
-    let mut answer = Response::new(whole(failed.to_string().into()));
-    *answer.status_mut() = StatusCode::BAD_GATEWAY;
-    answer
+    let mut response = Response::new(whole(failed.to_string().into()));
+    *response.status_mut() = StatusCode::BAD_GATEWAY;
+    response
 }

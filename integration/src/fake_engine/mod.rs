@@ -1,10 +1,9 @@
 //! Fake engines in this process, for tests with more engines and containers than a machine can run.
 //!
-//! They are the simulation's engines (`fake_engine`), served on real sockets. They support the part of the
-//! Engine API that a manager uses, with the answers of a real engine 28.5.2. `tests/fake_engine.rs` compares them
-//! with one.
+//! They are the simulation's engines (`fake_engine`), served on real sockets. They support the part of the Engine API
+//! that a manager uses, with the responses of a real engine 28.5.2. `tests/fake_engine.rs` compares them with one.
 //!
-//! **Invariant**: a fleet ends with its owner: its runtime, its sockets and its followers are dropped with it.
+//! **Invariant**: a fleet stops with its owner: its runtime, its sockets and its followers are dropped with it.
 
 mod control;
 mod paced;
@@ -30,7 +29,7 @@ pub use socket::{Condition, Transport};
 
 use fake_engine::Identity;
 
-use serve::{Behind, Shared};
+use serve::{ServedEngine, Shared};
 use socket::Address;
 
 /// The specification of a fleet.
@@ -67,7 +66,7 @@ impl Default for Spec {
 }
 
 impl Spec {
-    /// A fleet with this many engines, each with this many containers.
+    /// Returns a fleet with this many engines, each with this many containers.
     #[must_use]
     pub fn sized(engines: usize, containers: usize) -> Self {
         Self {
@@ -78,7 +77,7 @@ impl Spec {
     }
 }
 
-/// Capacity of each engine, high enough that room never runs out.
+/// Capacity of each engine, high enough never to run out.
 const CPUS: u64 = 4096;
 const MEMORY_BYTES: u64 = 16 << 40;
 /// Number of threads of a fleet. A real fleet has at least as many.
@@ -89,24 +88,24 @@ const THREADS: usize = 2;
 pub struct Fleet {
     engines: Vec<Arc<Engine>>,
     endpoints: Vec<String>,
-    behind: Vec<Arc<Behind>>,
+    behind: Vec<Arc<ServedEngine>>,
     shared: Arc<Shared>,
     runtime: Option<Runtime>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Fleet {
     /// Starts the engines.
     pub fn start(spec: &Spec) -> Result<Self> {
         allow_descriptors()?;
-        let folder = tempfile::Builder::new().prefix("fake-engines").tempdir();
+        let dir = tempfile::Builder::new().prefix("fake-engines").tempdir();
         let mut fleet = Self {
             engines: Vec::new(),
             endpoints: Vec::new(),
             behind: Vec::new(),
             shared: Arc::new(Shared::new(spec)),
             runtime: Some(runtime()?),
-            folder: folder.context("no folder for sockets")?,
+            dir: dir.context("no directory for sockets")?,
         };
         for number in 0..spec.engines {
             let added = fleet.add(spec, number);
@@ -118,8 +117,8 @@ impl Fleet {
     fn add(&mut self, spec: &Spec, number: usize) -> Result<()> {
         let engine = Engine::new(identity(number), spec.containers, spec.labelled);
         let engine = Arc::new(engine);
-        let behind = Behind::new(Arc::clone(&engine), Arc::clone(&self.shared));
-        let mut address = Address::new(spec.transport, self.folder.path(), number);
+        let behind = ServedEngine::new(Arc::clone(&engine), Arc::clone(&self.shared));
+        let mut address = Address::new(spec.transport, self.dir.path(), number);
         let listener = self.runtime().block_on(address.bind())?;
         self.endpoints.push(address.to_string());
         let serving = socket::serve(listener, address, Arc::clone(&behind));
@@ -134,19 +133,19 @@ impl Fleet {
         runtime.expect("only a dropped fleet has no runtime")
     }
 
-    /// The engines, in the order of their endpoints.
+    /// Returns the engines, in the order of their endpoints.
     #[must_use]
     pub fn engines(&self) -> &[Arc<Engine>] {
         &self.engines
     }
 
-    /// The engines' endpoints.
+    /// Returns the engines' endpoints.
     #[must_use]
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
 
-    /// The engines as a manager's `--engine` takes them: `NAME=ENDPOINT`.
+    /// Returns the engines as a manager's `--engine` takes them: `NAME=ENDPOINT`.
     #[must_use]
     pub fn members(&self) -> Vec<String> {
         let all = self.engines.iter().zip(&self.endpoints);
@@ -154,7 +153,7 @@ impl Fleet {
             .collect()
     }
 
-    /// Has an engine fail or recover. It keeps its containers.
+    /// Injects or clears an engine fault. The engine keeps its containers.
     pub fn set(&self, index: usize, condition: Condition) {
         self.behind[index].condition.send_replace(condition);
     }
@@ -164,32 +163,32 @@ impl Fleet {
         self.shared.set_create_and_start(durations);
     }
 
-    /// Opens a port by which other programs cause faults and count requests. Returns its URL.
+    /// Opens a port through which other programs inject faults and count requests. Returns its URL.
     pub fn open_control_port(&self) -> Result<String> {
         let (behind, shared) = (self.behind.clone(), Arc::clone(&self.shared));
         self.runtime().block_on(control::open(behind, shared))
     }
 
-    /// The requests to all engines so far, by route.
+    /// Returns the requests to all engines so far, by route.
     #[must_use]
     pub fn by_route(&self) -> Requests {
         self.shared.requests.read()
     }
 
-    /// Number of containers inspected so far.
+    /// Returns the number of containers inspected so far.
     #[must_use]
     pub fn inspects(&self) -> u64 {
         self.by_route().of(Operation::ContainerInspect)
     }
 
-    /// Number of other requests so far, without pings and event streams.
+    /// Returns the number of other requests so far, without pings and event streams.
     #[must_use]
     pub fn requests(&self) -> u64 {
         let requests = self.by_route();
         requests.work() - requests.of(Operation::ContainerInspect)
     }
 
-    /// Number of images pulled so far, and the maximum at the same time.
+    /// Returns the number of images pulled so far, and the maximum at the same time.
     #[must_use]
     pub fn pulls(&self) -> (u64, u64) {
         self.shared.pulls.counts()

@@ -1,7 +1,8 @@
-//! Hosts that fail again and again, in all ways that come to mind, while work on them moves back and forth. After each fault
-//! everything runs once, what has data on a host has stayed there, and only stopped, replaced containers are left.
+//! Repeated host failures of many kinds, with containers rescheduled back and forth. After each fault every container
+//! runs exactly once, containers with local data have not moved, and the only leftovers are stopped, replaced
+//! containers.
 //!
-//! `ROUNDS` is the number of times that each fault happens (default 1).
+//! `ROUNDS` is the number of repetitions of each fault (default 1).
 
 use std::collections::BTreeSet;
 use std::thread::{scope, sleep};
@@ -12,14 +13,14 @@ use integration::lab::{Host, Lab};
 use integration::managers::Managers;
 use integration::{harness, wait};
 
-use super::{MOVED, SETTLED, ended, is_retired, not_kept, running};
+use super::{MOVE_TIMEOUT, SETTLE_TIMEOUT, ended, is_retired, not_kept, running};
 
-/// The containers that may run anywhere. Those of the first two share a network.
+/// The containers that can be rescheduled. The first two share a network.
 const MOVABLE: [&str; 6] = ["web", "api", "w1", "w2", "w3", "w4"];
 /// The container whose data is on its host.
 const DB: &str = "db";
 
-/// A fault of one or both hosts, after which they are as before.
+/// Injects a fault on one or both hosts, then restores them.
 type Fault = fn(&Work<'_, '_>, &Host, &Host) -> Result<()>;
 
 const FAULTS: [(&str, Fault); 6] = [
@@ -79,7 +80,7 @@ const FAULTS: [(&str, Fault); 6] = [
     }),
 ];
 
-/// One manager beside the first host, which stays, and work on the two others.
+/// One manager on the first host, which never fails, and a workload on the other two.
 struct Work<'of, 'lab> {
     managers: &'of Managers<'lab>,
     /// The first host. It is drained unless both others are lost, so that work moves to a host that fails too.
@@ -113,7 +114,7 @@ pub(super) fn again(lab: &Lab) -> Result<()> {
     managers.clear(0)
 }
 
-/// Only the engine of the lost host hangs, since the manager beside it is needed for a majority.
+/// Only the host's engine hangs, because its manager is needed for the quorum.
 pub(super) fn leader_dies(lab: &Lab) -> Result<()> {
     const COUNT: usize = 20;
     let mut managers = Managers::start(lab, 3)?;
@@ -133,15 +134,21 @@ pub(super) fn leader_dies(lab: &Lab) -> Result<()> {
     };
     let leader = managers.leader()?;
     lost.hang()?;
-    wait::until_true("the first replacement", MOVED, || Ok(replaced()? > 0))?;
+    wait::until_true(
+        "the first replacement",
+        MOVE_TIMEOUT,
+        || Ok(replaced()? > 0),
+    )?;
     managers.kill(leader)?;
     ensure!(replaced()? < COUNT, "the leader had finished");
-    wait::until_true("all replacements", 2 * MOVED, || Ok(replaced()? == COUNT))?;
+    wait::until_true("all replacements", 2 * MOVE_TIMEOUT, || {
+        Ok(replaced()? == COUNT)
+    })?;
     lost.resume()?;
     managers.revive(leader)?;
     wait::until_true(
         "the old containers to be stopped and renamed",
-        2 * MOVED,
+        2 * MOVE_TIMEOUT,
         || Ok(not_kept(lost)?.is_empty()),
     )?;
     managers.until_settled()?;
@@ -166,7 +173,7 @@ impl Work<'_, '_> {
         self.managers.flotilla(0, &line)?.ok().map(drop)
     }
 
-    /// Brings all work to the hosts that are to fail. Fails unless each has some that can move.
+    /// Moves the workload to the hosts that will fail. Fails unless each gets a reschedulable container.
     fn spread(&self, victims: [&Host; 2]) -> Result<()> {
         if !self.all_have_work(victims)? {
             self.node("undrain", self.spare)?;
@@ -217,19 +224,19 @@ impl Work<'_, '_> {
         Ok(())
     }
 
-    /// Short containers, one after the other. An engine that restarts may refuse one, but none may hang or stay.
+    /// Runs short-lived containers sequentially. A restarting engine may reject one, but none may hang or leak.
     fn load(&self) -> Result<()> {
         for _ in 0..10 {
-            let said = self.managers.run(0, "run --rm busybox echo done")?;
+            let output = self.managers.run(0, "run --rm busybox echo done")?;
             ensure!(
-                said.stdout.trim() == "done" || !said.stderr.is_empty(),
-                "a container ended without a word: {said:?}"
+                output.stdout.trim() == "done" || !output.stderr.is_empty(),
+                "a container ended without a word: {output:?}"
             );
         }
         Ok(())
     }
 
-    /// The running containers with their nodes, as the manager lists them.
+    /// Returns the running containers with their nodes, as the manager lists them.
     fn running(&self) -> Result<BTreeSet<(String, String)>> {
         let listed = self.ok("ps --format '{{.Names}} {{.Label \"com.flotilla.node\"}}'")?;
         let lines = listed.lines().filter_map(|line| line.split_once(' '));
@@ -239,15 +246,15 @@ impl Work<'_, '_> {
     }
 
     fn until_down(&self, host: &Host) -> Result<()> {
-        wait::until_true("the loss to be noticed", SETTLED, || {
+        wait::until_true("the loss to be noticed", SETTLE_TIMEOUT, || {
             let state = self.managers.state_seen_by(0, host.name())?;
             Ok(state == flotilla_model::admin_api::State::Down)
         })
     }
 
-    /// Waits until everything that may move runs on other hosts than these.
+    /// Waits until all reschedulable containers run on other hosts.
     fn until_none_runs_on(&self, lost: &[&Host]) -> Result<()> {
-        wait::until_true("the work to run elsewhere", MOVED, || {
+        wait::until_true("the work to run elsewhere", MOVE_TIMEOUT, || {
             let running = self.running()?;
             let is_lost = |node: &str| lost.iter().any(|host| host.name() == node);
             let elsewhere = running.iter().filter(|(_, node)| !is_lost(node));
@@ -260,16 +267,16 @@ impl Work<'_, '_> {
         })
     }
 
-    /// Waits until the engines have each container once, and all run. Any other is a stopped one that was replaced.
+    /// Waits until each container runs exactly once on the engines. Any others must be stopped, replaced containers.
     fn is_whole(&self, home: &Host) -> Result<()> {
         self.managers.until_settled()?;
-        let wanted: BTreeSet<_> = MOVABLE.iter().chain([&DB]).copied().collect();
-        wait::until_true("everything to run once", SETTLED, || {
+        let expected: BTreeSet<_> = MOVABLE.iter().chain([&DB]).copied().collect();
+        wait::until_true("everything to run once", SETTLE_TIMEOUT, || {
             let (_, engines) = self.managers.until_agreed()?;
             let all = engines.iter().flat_map(|engine| &engine.containers);
             let all = all.filter(|it| !is_retired(it));
             let names: Vec<_> = all.clone().map(|it| it.name.as_str()).collect();
-            let once = names.len() == wanted.len() && wanted == names.iter().copied().collect();
+            let once = names.len() == expected.len() && expected == names.iter().copied().collect();
             ensure!(once, "the engines have {names:?}");
             let ended: Vec<_> = all.filter(|it| !it.is_up).map(|it| &it.name).collect();
             ensure!(ended.is_empty(), "{ended:?} do not run");
@@ -278,8 +285,8 @@ impl Work<'_, '_> {
         let running = self.running()?;
         let is_home = running.contains(&(DB.to_owned(), home.name().to_owned()));
         ensure!(is_home, "{DB} has left its data: {running:?}");
-        // A host that was off for a moment resets the connections of before, and one command fails for it.
-        wait::until_true("the data to be there", SETTLED, || {
+        // A rebooted host resets its old connections, which fails one command.
+        wait::until_true("the data to be there", SETTLE_TIMEOUT, || {
             let starts = self.ok(&format!("exec {DB} cat /data/starts"))?;
             ensure!(starts.starts_with("kept"), "its data is gone");
             Ok(true)

@@ -1,4 +1,4 @@
-//! What operators do on purpose: maintenance, drains, the removal of a node, and rebalancing.
+//! Planned operations: maintenance, drains, node removal and rebalancing.
 
 use std::process::Command;
 use std::thread::{scope, sleep};
@@ -14,8 +14,8 @@ use integration::wait;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
-    MOVED, WHO, answers, ended, free_port, not_kept, only_on, page, running, runs_elsewhere,
-    undrain_all,
+    HOSTNAME_SERVER, MOVE_TIMEOUT, answers, ended, free_port, not_kept, only_on, page, running,
+    runs_elsewhere, undrain_all,
 };
 
 /// The pause between two requests of a steady client.
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 fn run_on(pool: &Pool, host: &Host, name: &str) -> Result<String> {
     let node = host.name();
     let id = pool.ok(&format!(
-        "run -d --name {name} --restart always --stop-timeout 0 -e constraint:node==~{node} {WHO}"
+        "run -d --name {name} --restart always --stop-timeout 0 -e constraint:node==~{node} {HOSTNAME_SERVER}"
     ))?;
     ensure!(pool.node_of(name)? == node, "{name} is elsewhere");
     Ok(id)
@@ -49,11 +49,11 @@ pub(super) fn maintenance(lab: &Lab) -> Result<()> {
     pool.wait_until_ready(2)?;
     other.power_off()?;
     // It was lost later, so the first one would have moved by now.
-    wait::until_true("the witness to move", MOVED, || {
+    wait::until_true("the witness to move", MOVE_TIMEOUT, || {
         Ok(pool.node_of("witness")? == lab.host(2).name())
     })?;
     runs_elsewhere(&pool, "witness", other)?;
-    pool.says("inspect -f {{.Id}} web", &id)?;
+    pool.assert_output("inspect -f {{.Id}} web", &id)?;
     announce("1s")?;
     runs_elsewhere(&pool, "web", announced)
 }
@@ -91,11 +91,9 @@ networks:
     let drain = || {
         pool.flotilla(&format!("node drain {}", host.name()))?
             .ok()?;
-        wait::until_true(
-            "web to leave",
-            MOVED,
-            || Ok(running(host, "shop-web")? == 0),
-        )?;
+        wait::until_true("web to leave", MOVE_TIMEOUT, || {
+            Ok(running(host, "shop-web")? == 0)
+        })?;
         ensure!(running(host, "shop-writer")? == 2, "a writer has left");
         shop.ok("up -d --no-recreate --scale web=2 --scale writer=3")?;
         pool.flotilla(&format!("node drain --wait {}", host.name()))?
@@ -105,7 +103,7 @@ networks:
     holds_during(drain, || {
         ensure!(page(port).context("a request has failed")? == "web");
         for service in ["shop-web", "shop-writer"] {
-            // The drained host comes first, so that no move falls between two looks.
+            // Query the drained host first, so that a move between two queries is not miscounted.
             let each = lab.hosts().iter().map(|host| running(host, service));
             let count: usize = each.sum::<Result<_>>()?;
             ensure!(count >= 2, "only {count} of {service} run");
@@ -116,7 +114,7 @@ networks:
     Ok(())
 }
 
-/// Checks something again and again until the work is done.
+/// Repeats a check until the operation finishes.
 fn holds_during(
     work: impl FnOnce() -> Result<()> + Send,
     check: impl Fn() -> Result<()>,
@@ -142,17 +140,17 @@ pub(super) fn interrupted_and_removed(lab: &Lab) -> Result<()> {
         &["node", "drain", "--wait", node],
         "waiting for the end of job",
     )?;
-    pool.says("inspect -f {{.State.Running}} job", "true")?;
+    pool.assert_output("inspect -f {{.State.Running}} job", "true")?;
     pool.ok("rm -f job")?;
     run_on(&pool, host, "web")?;
     pool.flotilla(&format!("node rm {node}"))?.ok()?;
-    pool.says("inspect -f {{.State.Running}} web", "true")?;
+    pool.assert_output("inspect -f {{.State.Running}} web", "true")?;
     let left = not_kept(host)?;
     ensure!(left.is_empty(), "{left:?} stays");
     pool.wait_until_ready(2)
 }
 
-/// Runs `flotilla`, and presses Ctrl-C once it has said something.
+/// Runs `flotilla` and sends Ctrl-C once it has printed `after`.
 fn interrupt(pool: &Pool, arguments: &[&str], after: &str) -> Result<()> {
     let output = tempfile::NamedTempFile::new()?;
     let mut command = Command::new(flotilla::binary()?);
@@ -160,13 +158,13 @@ fn interrupt(pool: &Pool, arguments: &[&str], after: &str) -> Result<()> {
         .args(arguments)
         .env("FLOTILLA_HOST", pool.manager.unix());
     let mut child = command.stdout(output.reopen()?).spawn()?;
-    let said = wait::until_true(after, MOVED, || {
+    let text = wait::until_true(after, MOVE_TIMEOUT, || {
         Ok(std::fs::read_to_string(output.path())?.contains(after))
     });
     kill_process(Pid::from_child(&child), Signal::INT)?;
-    let status = wait::until("its end", MOVED, || Ok(child.try_wait()?));
+    let status = wait::until("its end", MOVE_TIMEOUT, || Ok(child.try_wait()?));
     child.kill()?;
-    ensure!(said.and(status)?.success(), "it has failed");
+    ensure!(text.and(status)?.success(), "it has failed");
     Ok(())
 }
 
@@ -178,29 +176,31 @@ pub(super) fn rebalanced(lab: &Lab) -> Result<()> {
     let (pool, full) = (Pool::behind(manager, 3)?, lab.host(0));
     only_on(lab, &pool, full)?;
     let run = "run -d --restart always --stop-timeout 0";
-    let db = pool.ok(&format!("{run} --name app-db -v data:/data {WHO}"))?;
+    let db = pool.ok(&format!(
+        "{run} --name app-db -v data:/data {HOSTNAME_SERVER}"
+    ))?;
     for number in 1..=5 {
-        pool.ok(&format!("{run} --name app{number} {WHO}"))?;
+        pool.ok(&format!("{run} --name app{number} {HOSTNAME_SERVER}"))?;
     }
     undrain_all(lab, &pool)?;
-    let says = |line: &str, wanted: &str, on_full: usize| {
-        let said = pool.flotilla(line)?.ok()?;
-        ensure!(said.contains(wanted), "{line}: {said}");
+    let assert_output = |line: &str, expected: &str, on_full: usize| {
+        let output = pool.flotilla(line)?.ok()?;
+        ensure!(output.contains(expected), "{line}: {output}");
         let count = running(full, "app")?;
-        ensure!(count == on_full, "{count} are left after {line}: {said}");
+        ensure!(count == on_full, "{count} are left after {line}: {output}");
         Ok(())
     };
-    says("rebalance --dry-run", "less than 10 minutes ago", 6)?;
+    assert_output("rebalance --dry-run", "less than 10 minutes ago", 6)?;
     clock.set(11 * 60)?;
-    says("rebalance --dry-run", "6 -> 2", 6)?;
-    says(
+    assert_output("rebalance --dry-run", "6 -> 2", 6)?;
+    assert_output(
         "rebalance --max-moves 1",
         "as many as --max-moves allows",
         5,
     )?;
-    says("rebalance", "Nothing to move", 2)?;
+    assert_output("rebalance", "Nothing to move", 2)?;
     for host in lab.hosts() {
         ensure!(running(host, "app")? == 2, "{}", host.name());
     }
-    pool.says("inspect -f {{.Id}} app-db", &db)
+    pool.assert_output("inspect -f {{.Id}} app-db", &db)
 }

@@ -1,10 +1,10 @@
 //! Provides the engines, the stock CLI and the image.
 //!
-//! If this machine has a recent engine, that one is used. Otherwise the packages are unpacked, not installed, below
-//! the lab folder. This happens once per machine; other processes wait meanwhile. Only `iproute2`, `iptables`,
-//! `procps`, `libfaketime`, Chromium and, for clients in other languages, `python3-venv`, `nodejs` and `npm` are installed.
+//! If this machine has a recent engine, that one is used. Otherwise the packages are unpacked, not installed, below the
+//! lab directory. This happens once per machine; other processes wait meanwhile. Only `iproute2`, `iptables`, `procps`,
+//! `libfaketime`, Chromium and, for clients in other languages, `python3-venv`, `nodejs` and `npm` are installed.
 //!
-//! **Invariant**: a folder with its final name is complete; an incomplete folder has another name.
+//! **Invariant**: a directory with its final name is complete; an incomplete directory has another name.
 
 mod clients;
 mod sources;
@@ -30,8 +30,8 @@ const OLD_SUITE: &str = "bookworm";
 /// Debian suites that may have the recent engine, in order of preference.
 const NEW_SUITES: [&str; 2] = ["forky", "sid"];
 const RECENT_MAJOR: u32 = 28;
-const QUICK: Duration = Duration::from_secs(20);
-const PATIENT: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The engine version of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -55,28 +55,28 @@ impl fmt::Display for Unavailable {
 
 impl std::error::Error for Unavailable {}
 
-/// The programs of one engine: a root folder with `usr/bin`, `usr/sbin` and so on.
+/// The programs of one engine: a root directory with `usr/bin`, `usr/sbin` and so on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Engine {
     root: PathBuf,
 }
 
 impl Engine {
-    /// The root folder; `/` for the machine's own programs.
+    /// Returns the root directory; `/` for the machine's own programs.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The folders with programs, in order of preference.
+    /// Returns the directories with programs, in order of preference.
     #[must_use]
     pub fn programs(&self) -> Vec<PathBuf> {
         ["usr/local/sbin", "usr/local/bin", "usr/sbin", "usr/bin"]
-            .map(|folder| self.root.join(folder))
+            .map(|dir| self.root.join(dir))
             .to_vec()
     }
 
-    /// The folders with plugins of the CLI (compose, buildx).
+    /// Returns the directories with plugins of the CLI (compose, buildx).
     #[must_use]
     pub fn plugins(&self) -> Vec<PathBuf> {
         [
@@ -85,30 +85,30 @@ impl Engine {
             "usr/libexec",
             "usr/lib",
         ]
-        .map(|folder| self.root.join(folder).join("docker/cli-plugins"))
+        .map(|dir| self.root.join(dir).join("docker/cli-plugins"))
         .to_vec()
     }
 
-    /// The path of one program.
+    /// Returns the path of one program.
     pub fn program(&self, name: &str) -> Result<PathBuf> {
         let found = self
             .programs()
             .into_iter()
-            .map(|folder| folder.join(name))
+            .map(|dir| dir.join(name))
             .find(|path| path.is_file());
         found.with_context(|| format!("there is no `{name}` below {}", self.root.display()))
     }
 }
 
-/// The lab folder: `$FLOTILLA_LAB_DIR`, else `/var/tmp/flotilla-lab`. It must be short, because socket paths are
-/// limited.
+/// Returns the lab directory: `$FLOTILLA_LAB_DIR`, else `/var/tmp/flotilla-lab`. It must be short, because socket paths
+/// are limited.
 #[must_use]
 pub fn folder() -> PathBuf {
     std::env::var_os("FLOTILLA_LAB_DIR")
         .map_or_else(|| PathBuf::from("/var/tmp/flotilla-lab"), PathBuf::from)
 }
 
-/// The reason why no lab can run here, as far as that is known without a download.
+/// Returns the reason why no lab can run here, as far as that is known without a download.
 #[must_use]
 pub fn impossible() -> Option<Unavailable> {
     static ANSWER: OnceLock<Option<Unavailable>> = OnceLock::new();
@@ -147,7 +147,7 @@ fn examine() -> Option<Unavailable> {
         "-c",
         script,
     ]);
-    match process::succeed(&mut probe, QUICK) {
+    match process::succeed(&mut probe, COMMAND_TIMEOUT) {
         Ok(_) => None,
         Err(error) => Some(Unavailable(format!(
             "a lab needs namespaces and overlayfs, which this machine refuses (in a container: run it privileged): {error:#}"
@@ -155,7 +155,7 @@ fn examine() -> Option<Unavailable> {
     }
 }
 
-/// The programs of one engine version. Installs them if needed.
+/// Returns the programs of one engine version. Installs them if needed.
 pub fn engine(version: EngineVersion) -> Result<Engine, Unavailable> {
     type Known = Vec<(EngineVersion, Result<Engine, Unavailable>)>;
     static KNOWN: Mutex<Known> = Mutex::new(Vec::new());
@@ -174,26 +174,27 @@ pub fn engine(version: EngineVersion) -> Result<Engine, Unavailable> {
     engine
 }
 
-/// The image `busybox:latest` as a file for `docker load`; its id is the same on every engine.
+/// Returns the image `busybox:latest` as a file for `docker load`; its ID is the same on every engine.
 pub fn busybox() -> Result<PathBuf, Unavailable> {
     engine(EngineVersion::Current)?;
     let path = folder().join("busybox.tar");
-    let made = if path.is_file() {
+    let created = if path.is_file() {
         Ok(())
     } else {
-        locked(|| make_busybox(&path))
+        locked(|| build_busybox(&path))
     };
-    made.map(|()| path)
+    created
+        .map(|()| path)
         .map_err(|error| Unavailable(format!("the busybox image cannot be made: {error:#}")))
 }
 
-/// The path of Docker's registry program.
+/// Returns the path of Docker's registry program.
 pub fn registry() -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
     let root = folder().join("registry");
-    let made = locked(|| {
+    let created = locked(|| {
         if root.is_dir() {
             Ok(())
         } else {
@@ -201,53 +202,55 @@ pub fn registry() -> Result<PathBuf, Unavailable> {
         }
     });
     let program = root.join("usr/bin/docker-registry");
-    made.map(|()| program)
+    created
+        .map(|()| program)
         .map_err(|error| Unavailable(format!("the registry cannot be installed: {error:#}")))
 }
 
-/// The programs of OpenSSH, for client and server.
+/// Returns the programs of OpenSSH, for client and server.
 pub fn ssh() -> Result<Engine, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
     let root = folder().join("ssh");
-    let made = locked(|| {
+    let created = locked(|| {
         if root.is_dir() {
             Ok(())
         } else {
             unpack_ssh(&root)
         }
     });
-    made.map(|()| Engine { root })
+    created
+        .map(|()| Engine { root })
         .map_err(|error| Unavailable(format!("OpenSSH cannot be installed: {error:#}")))
 }
 
-/// The folder with nginx as `usr/sbin/nginx`, and with `nginx.tar`, the files of an image of it.
+/// Returns the directory with nginx as `usr/sbin/nginx`, and with `nginx.tar`, the files of an image of it.
 pub fn nginx() -> Result<PathBuf, Unavailable> {
     client("nginx", |root| {
-        say("fetching nginx (about 1 MB)");
+        print_line("fetching nginx (about 1 MB)");
         fs::create_dir_all(root)?;
         Archive::open(OLD_SUITE)?.unpack(&["nginx"], root)?;
         let mut make = Command::new("sh");
-        make.args(["-c", include_str!("install/nginx.sh"), "image"]);
-        process::succeed(make.arg(root), PATIENT).map(drop)
+        make.args(["-c", include_str!("nginx.sh"), "image"]);
+        process::succeed(make.arg(root), INSTALL_TIMEOUT).map(drop)
     })
 }
 
-/// The folder with `pebble`, an ACME authority for tests, and its name server `pebble-challtestsrv`.
+/// Returns the directory with `pebble`, an ACME test CA, and its name server `pebble-challtestsrv`.
 pub fn pebble() -> Result<PathBuf, Unavailable> {
     let root = client("pebble", |root| {
-        say("fetching pebble (about 5 MB)");
+        print_line("fetching pebble (about 5 MB)");
         fs::create_dir_all(root)?;
         Archive::open(OLD_SUITE)?.unpack(&["pebble"], root)
     })?;
     Ok(root.join("usr/bin"))
 }
 
-/// The folder with a `pebble` that has ACME Renewal Information, which the one of [`pebble`] lacks.
+/// Returns the directory with a `pebble` that has ACME Renewal Information, which the one of [`pebble`] lacks.
 pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
     let root = client("recent-pebble", |root| {
-        say("fetching a recent pebble (about 5 MB)");
+        print_line("fetching a recent pebble (about 5 MB)");
         fs::create_dir_all(root)?;
         let unpack = |suite| Archive::open(suite)?.unpack(&["pebble"], root);
         unpack(NEW_SUITES[0]).or_else(|_| unpack(NEW_SUITES[1]))
@@ -255,148 +258,151 @@ pub fn recent_pebble() -> Result<PathBuf, Unavailable> {
     Ok(root.join("usr/bin"))
 }
 
-/// The path of curl.
+/// Returns the path of curl.
 pub fn curl() -> Result<PathBuf, Unavailable> {
     packaged("curl")
 }
 
-/// The path of wrk, which puts HTTP servers under load.
+/// Returns the path of wrk, which puts HTTP servers under load.
 pub fn wrk() -> Result<PathBuf, Unavailable> {
     packaged("wrk")
 }
 
-/// The path of strace, which can kill a program at a chosen system call.
+/// Returns the path of strace, which can kill a program at a chosen system call.
 pub fn strace() -> Result<PathBuf, Unavailable> {
     packaged("strace")
 }
 
-/// Counts the instructions of a program.
+/// Returns the path of valgrind, which counts a program's instructions.
 pub fn valgrind() -> Result<PathBuf, Unavailable> {
     packaged("valgrind")
 }
 
-/// The compiler for programs with the musl C library, which Alpine images use.
+/// Returns the compiler for programs with the musl C library, which Alpine images use.
 pub fn musl_gcc() -> Result<PathBuf, Unavailable> {
     let program = PathBuf::from("/usr/bin/musl-gcc");
     if !program.is_file() {
-        say("installing musl-tools with apt-get");
-        let made = locked(|| install_packages(&["musl-tools"]));
-        made.map_err(|error| Unavailable(format!("musl-tools cannot be installed: {error:#}")))?;
+        print_line("installing musl-tools with apt-get");
+        let created = locked(|| install_packages(&["musl-tools"]));
+        created
+            .map_err(|error| Unavailable(format!("musl-tools cannot be installed: {error:#}")))?;
     }
     Ok(program)
 }
 
-/// The program of the package with the same name, which is installed if it is missing.
+/// Returns the program of the package with the same name, which is installed if it is missing.
 fn packaged(name: &str) -> Result<PathBuf, Unavailable> {
     let program = Path::new("/usr/bin").join(name);
     if !program.is_file() {
-        say(&format!("installing {name} with apt-get"));
-        let made = locked(|| install_packages(&[name]));
-        made.map_err(|error| Unavailable(format!("{name} cannot be installed: {error:#}")))?;
+        print_line(&format!("installing {name} with apt-get"));
+        let created = locked(|| install_packages(&[name]));
+        created.map_err(|error| Unavailable(format!("{name} cannot be installed: {error:#}")))?;
     }
     Ok(program)
 }
 
-/// The library that gives a program another time of day.
+/// Returns the path of libfaketime, which fakes a program's wall clock.
 pub fn faketime() -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
     let installed = || {
-        let folders = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
-        let mut paths = folders.map(|folder| folder.path().join("faketime/libfaketime.so.1"));
+        let dirs = fs::read_dir("/usr/lib").ok()?.filter_map(Result::ok);
+        let mut paths = dirs.map(|dir| dir.path().join("faketime/libfaketime.so.1"));
         paths.find(|path| path.is_file())
     };
-    let made = locked(|| {
+    let created = locked(|| {
         if installed().is_none() {
-            say("installing libfaketime with apt-get");
+            print_line("installing libfaketime with apt-get");
             install_packages(&["libfaketime"])?;
         }
         installed().context("its package has no library")
     });
-    made.map_err(|error| Unavailable(format!("libfaketime cannot be installed: {error:#}")))
+    created.map_err(|error| Unavailable(format!("libfaketime cannot be installed: {error:#}")))
 }
 
-/// The path of docker-compose 1.29.2, the last version in Python, in its own environment.
+/// Returns the path of docker-compose 1.29.2, the last version in Python, in its own environment.
 pub fn old_compose() -> Result<PathBuf, Unavailable> {
     let root = client("old-compose", install_old_compose)?;
     Ok(root.join("bin/docker-compose"))
 }
 
-/// The Python of an environment with docker-py 5.
+/// Returns the Python of an environment with docker-py 5.
 pub fn docker_py_5() -> Result<PathBuf, Unavailable> {
-    // The old compose brings it along.
+    // It is a dependency of the old compose.
     let root = client("old-compose", install_old_compose)?;
     Ok(root.join("bin/python"))
 }
 
-/// The Python of an environment with docker-py 7.
+/// Returns the Python of an environment with docker-py 7.
 pub fn docker_py() -> Result<PathBuf, Unavailable> {
     let root = client("docker-py", install_docker_py)?;
     Ok(root.join("bin/python"))
 }
 
-/// A folder in which `node` finds dockerode 5.
+/// Returns a directory in which `node` finds dockerode 5.
 pub fn dockerode() -> Result<PathBuf, Unavailable> {
     client("dockerode", install_dockerode)
 }
 
-/// The Python of an environment with testcontainers 4.
+/// Returns the Python of an environment with testcontainers 4.
 pub fn testcontainers_python() -> Result<PathBuf, Unavailable> {
     let root = client("testcontainers-python", install_testcontainers_python)?;
     Ok(root.join("bin/python"))
 }
 
-/// A folder in which `node` finds testcontainers 10.
+/// Returns a directory in which `node` finds testcontainers 10.
 pub fn testcontainers_node() -> Result<PathBuf, Unavailable> {
     client("testcontainers-node", install_testcontainers_node)
 }
 
-/// A folder in which `node` finds playwright-core and axe-core. `chromium-headless-shell` is on the path then.
+/// Returns a directory in which `node` finds playwright-core and axe-core. `chromium-headless-shell` is on the path
+/// then.
 pub fn browser() -> Result<PathBuf, Unavailable> {
     client("browser", install_browser)
 }
 
-/// The folder of a client library. Installs it if needed.
+/// Returns the directory of a client library. Installs it if needed.
 fn client(name: &str, install: fn(&Path) -> Result<()>) -> Result<PathBuf, Unavailable> {
     if let Some(reason) = impossible() {
         return Err(reason);
     }
     let root = folder().join(name);
-    let made = locked(|| {
+    let created = locked(|| {
         if root.join(INSTALLED).is_file() {
             return Ok(());
         }
         install(&root)?;
         fs::write(root.join(INSTALLED), "").context("cannot mark it as installed")
     });
-    made.map(|()| root)
+    created
+        .map(|()| root)
         .map_err(|error| Unavailable(format!("{name} cannot be installed: {error:#}")))
 }
 
-/// Marks a complete installation by pip or npm. Such a folder cannot be moved, so it has its final name from the
+/// Marks a complete installation by pip or npm. Such a directory cannot be moved, so it has its final name from the
 /// start.
 const INSTALLED: &str = "installed";
 
 fn install_docker_py(root: &Path) -> Result<()> {
-    make_environment(root)?;
-    say("installing docker-py with pip");
+    create_venv(root)?;
+    print_line("installing docker-py with pip");
     pip(root, &["docker~=7.1"])
 }
 
 fn install_testcontainers_python(root: &Path) -> Result<()> {
-    make_environment(root)?;
-    say("installing testcontainers with pip");
+    create_venv(root)?;
+    print_line("installing testcontainers with pip");
     pip(root, &["testcontainers~=4.15"])
 }
 
 fn install_dockerode(root: &Path) -> Result<()> {
-    say("installing dockerode with npm");
+    print_line("installing dockerode with npm");
     npm(root, &["dockerode@5", "tar-stream@3"])
 }
 
 fn install_testcontainers_node(root: &Path) -> Result<()> {
-    say("installing testcontainers with npm");
+    print_line("installing testcontainers with npm");
     // The last version that Debian's Node can run.
     npm(root, &["testcontainers@10"])
 }
@@ -404,10 +410,10 @@ fn install_testcontainers_node(root: &Path) -> Result<()> {
 fn install_browser(root: &Path) -> Result<()> {
     let machine = Engine { root: "/".into() };
     if machine.program("chromium-headless-shell").is_err() {
-        say("installing chromium with apt-get");
+        print_line("installing chromium with apt-get");
         install_packages(&["chromium-headless-shell", "fonts-liberation"])?;
     }
-    say("installing playwright-core and axe-core with npm");
+    print_line("installing playwright-core and axe-core with npm");
     // Debian's Node can run this playwright. A newer axe may have new rules.
     npm(root, &["playwright-core@1.56", "axe-core@4.14"])
 }
@@ -415,7 +421,7 @@ fn install_browser(root: &Path) -> Result<()> {
 fn npm(root: &Path, packages: &[&str]) -> Result<()> {
     let machine = Engine { root: "/".into() };
     if machine.program("node").is_err() || machine.program("npm").is_err() {
-        say("installing nodejs and npm with apt-get");
+        print_line("installing nodejs and npm with apt-get");
         install_packages(&["nodejs", "npm"])?;
     }
     fs::create_dir_all(root).with_context(|| format!("cannot create {}", root.display()))?;
@@ -425,13 +431,13 @@ fn npm(root: &Path, packages: &[&str]) -> Result<()> {
         .args(["--omit=optional", "--prefix"])
         .arg(root)
         .args(packages);
-    process::succeed(&mut npm, PATIENT).map(drop)
+    process::succeed(&mut npm, INSTALL_TIMEOUT).map(drop)
 }
 
 fn install_old_compose(root: &Path) -> Result<()> {
-    make_environment(root)?;
-    say("installing docker-compose 1.29.2 with pip");
-    // It asks for PyYAML below 6, which can no longer be built. The newer version works too.
+    create_venv(root)?;
+    print_line("installing docker-compose 1.29.2 with pip");
+    // It requires PyYAML below 6, which no longer builds. The newer version works too.
     pip(
         root,
         &["--no-deps", "docker-compose==1.29.2", "docker==5.0.3"],
@@ -458,22 +464,26 @@ fn install_old_compose(root: &Path) -> Result<()> {
 }
 
 /// Creates an empty Python environment.
-fn make_environment(root: &Path) -> Result<()> {
+fn create_venv(root: &Path) -> Result<()> {
     // A minimal Debian has neither Python nor `venv`.
-    let mut makes_environments = Command::new("python3");
-    makes_environments.args(["-c", "import venv, ensurepip"]);
-    if process::succeed(&mut makes_environments, QUICK).is_err() {
-        say("installing python3-venv with apt-get");
+    let mut venv_check = Command::new("python3");
+    venv_check.args(["-c", "import venv, ensurepip"]);
+    if process::succeed(&mut venv_check, COMMAND_TIMEOUT).is_err() {
+        print_line("installing python3-venv with apt-get");
         install_packages(&["python3-venv"])?;
     }
     let mut venv = Command::new("python3");
-    process::succeed(venv.args(["-m", "venv", "--clear"]).arg(root), PATIENT).map(drop)
+    process::succeed(
+        venv.args(["-m", "venv", "--clear"]).arg(root),
+        INSTALL_TIMEOUT,
+    )
+    .map(drop)
 }
 
 fn pip(root: &Path, packages: &[&str]) -> Result<()> {
     let mut pip = Command::new(root.join("bin/pip"));
     pip.args(["install", "-q", "--disable-pip-version-check"]);
-    process::succeed(pip.args(packages), PATIENT).map(drop)
+    process::succeed(pip.args(packages), INSTALL_TIMEOUT).map(drop)
 }
 
 fn prepare(version: EngineVersion) -> Result<Engine> {
@@ -501,7 +511,7 @@ fn prepare(version: EngineVersion) -> Result<Engine> {
 }
 
 /// Runs `work` while no other process of this machine installs anything. Runs it in this program's original network,
-/// because a [`ClientNetwork`](crate::lab::ClientNetwork) has no way out.
+/// because a [`ClientNetwork`](crate::lab::ClientNetwork) has no external route.
 fn locked<T: Send>(work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     let _lock = lock("install.lock")?;
     let outside = || network::leave().and_then(|()| work());
@@ -521,10 +531,10 @@ impl Drop for Lock {
 
 /// Waits for a lock in the lab directory and takes it.
 pub(crate) fn lock(name: &str) -> Result<Lock> {
-    let folder = folder();
-    fs::create_dir_all(&folder)
-        .with_context(|| format!("cannot create {}; set FLOTILLA_LAB_DIR", folder.display()))?;
-    let path = folder.join(name);
+    let dir = folder();
+    fs::create_dir_all(&dir)
+        .with_context(|| format!("cannot create {}; set FLOTILLA_LAB_DIR", dir.display()))?;
+    let path = dir.join(name);
     let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     file.lock()
         .with_context(|| format!("cannot lock {}", path.display()))?;
@@ -536,7 +546,7 @@ fn of_this_machine() -> Option<Engine> {
     let version = |program: &str, arguments: &[&str]| {
         process::succeed(
             Command::new(engine.program(program).ok()?).args(arguments),
-            QUICK,
+            COMMAND_TIMEOUT,
         )
         .ok()
     };
@@ -550,13 +560,13 @@ fn of_this_machine() -> Option<Engine> {
     complete.then_some(engine)
 }
 
-/// The major version in `Docker version 28.5.2+dfsg4, build …`: 28.
+/// Returns the major version in `Docker version 28.5.2+dfsg4, build …`: 28.
 fn major(text: &str) -> Option<u32> {
     let (_, rest) = text.split_once("version ")?;
     rest.split('.').next()?.parse().ok()
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     eprintln!("lab: {line}");
 }
 
@@ -579,7 +589,7 @@ fn install_tools() -> Result<()> {
     if missing.is_empty() {
         return Ok(());
     }
-    say(&format!("installing {} with apt-get", missing.join(", ")));
+    print_line(&format!("installing {} with apt-get", missing.join(", ")));
     install_packages(&missing)
 }
 
@@ -588,11 +598,11 @@ fn install_packages(packages: &[&str]) -> Result<()> {
         let mut apt = apt_get(None);
         apt.args(["install", "-y", "-q", "--no-install-recommends"])
             .args(packages);
-        process::succeed(&mut apt, PATIENT)
+        process::succeed(&mut apt, INSTALL_TIMEOUT)
     };
     // A fresh machine has empty package lists.
     if install().is_err() {
-        process::succeed(apt_get(None).args(["update", "-q"]), PATIENT)?;
+        process::succeed(apt_get(None).args(["update", "-q"]), INSTALL_TIMEOUT)?;
         install().with_context(|| {
             format!("install {} by hand, then try again", packages.join(" and "))
         })?;
@@ -626,7 +636,7 @@ fn unpack_current(root: &Path) -> Result<()> {
                 if major(&format!("version {version}"))
                     .is_some_and(|major| major >= RECENT_MAJOR) =>
             {
-                say(&format!(
+                print_line(&format!(
                     "fetching docker {version}, compose and buildx (about 90 MB)"
                 ));
                 let new = [
@@ -660,14 +670,14 @@ fn unpack_old(root: &Path) -> Result<()> {
     let version = archive
         .version("docker.io")?
         .with_context(|| format!("{OLD_SUITE} has no docker.io"))?;
-    say(&format!(
+    print_line(&format!(
         "fetching the old engine, docker {version} (about 70 MB)"
     ));
     whole(root, |root| {
         archive.unpack(&["docker.io", "containerd", "runc", "tini"], root)?;
         let libraries = process::succeed(
             Command::new("ldd").arg(root.join("usr/sbin/dockerd")),
-            QUICK,
+            COMMAND_TIMEOUT,
         )?;
         if libraries.contains("not found") {
             install_packages(&["libdevmapper1.02.1"])?;
@@ -677,19 +687,20 @@ fn unpack_old(root: &Path) -> Result<()> {
 }
 
 fn unpack_registry(root: &Path) -> Result<()> {
-    say("fetching a registry (about 5 MB)");
+    print_line("fetching a registry (about 5 MB)");
     let archive = Archive::open(OLD_SUITE)?;
     whole(root, |root| archive.unpack(&["docker-registry"], root))
 }
 
 /// Unpacks OpenSSH. An unpacked server does not start by itself. Only libraries are really installed.
 fn unpack_ssh(root: &Path) -> Result<()> {
-    say("fetching OpenSSH (about 2 MB)");
+    print_line("fetching OpenSSH (about 2 MB)");
     let archive = Archive::open(OLD_SUITE)?;
     whole(root, |root| {
         archive.unpack(&["openssh-server", "openssh-client"], root)?;
         let lacks = |program: &str| {
-            let libraries = process::succeed(Command::new("ldd").arg(root.join(program)), QUICK)?;
+            let libraries =
+                process::succeed(Command::new("ldd").arg(root.join(program)), COMMAND_TIMEOUT)?;
             Ok::<_, anyhow::Error>(libraries.contains("not found"))
         };
         if lacks("usr/sbin/sshd")? || lacks("usr/bin/ssh")? {
@@ -699,11 +710,11 @@ fn unpack_ssh(root: &Path) -> Result<()> {
     })
 }
 
-fn make_busybox(path: &Path) -> Result<()> {
+fn build_busybox(path: &Path) -> Result<()> {
     if path.is_file() {
         return Ok(());
     }
-    say("making the busybox image");
+    print_line("making the busybox image");
     let work = folder().join("busybox.partial");
     whole(&work.join("root"), |root| {
         Archive::open(OLD_SUITE)?.unpack(&["busybox-static"], root)
@@ -714,15 +725,15 @@ fn make_busybox(path: &Path) -> Result<()> {
         .find(|path| path.is_file())
         .context("busybox-static holds no busybox")?;
     let mut make = Command::new("sh");
-    make.args(["-c", include_str!("install/image.sh"), "image"])
+    make.args(["-c", include_str!("image.sh"), "image"])
         .arg(program)
         .current_dir(&work);
-    process::succeed(&mut make, QUICK)?;
+    process::succeed(&mut make, COMMAND_TIMEOUT)?;
     fs::rename(work.join("busybox.tar"), path).context("cannot put the image in its place")?;
     fs::remove_dir_all(&work).with_context(|| format!("cannot remove {}", work.display()))
 }
 
-/// Fills a folder under a temporary name and renames it when it is complete.
+/// Fills a directory under a temporary name and renames it when it is complete.
 fn whole(root: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let partial = root.with_extension("partial");
     if partial.exists() {
@@ -738,24 +749,24 @@ fn whole(root: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
 /// A suite of the machine's package archive, with its own package lists.
 struct Archive {
     suite: &'static str,
-    folder: PathBuf,
+    dir: PathBuf,
     config: PathBuf,
 }
 
 impl Archive {
     fn open(suite: &'static str) -> Result<Self> {
-        let folder = folder().join("apt").join(suite);
+        let dir = folder().join("apt").join(suite);
         let archive = Self {
             suite,
-            config: folder.join("apt.conf"),
-            folder,
+            config: dir.join("apt.conf"),
+            dir,
         };
-        let fresh = archive.folder.join("fresh");
+        let fresh = archive.dir.join("fresh");
         if fresh.is_file() {
             return Ok(archive);
         }
         for part in ["sources", "lists/partial", "cache/archives/partial", "none"] {
-            fs::create_dir_all(archive.folder.join(part))
+            fs::create_dir_all(archive.dir.join(part))
                 .context("cannot create the package folders")?;
         }
         let source = sources::derive(&machine_sources(), &codename()?, suite).ok_or_else(|| {
@@ -763,9 +774,9 @@ impl Archive {
                 "this machine has no package source of its Debian release to derive `{suite}` from"
             )
         })?;
-        fs::write(archive.folder.join("sources/suite.sources"), source)
+        fs::write(archive.dir.join("sources/suite.sources"), source)
             .context("cannot write the package source")?;
-        let at = archive.folder.display();
+        let at = archive.dir.display();
         let config = format!(
             "Dir::Etc::SourceList \"/dev/null\";\nDir::Etc::SourceParts \"{at}/sources\";\n\
              Dir::Etc::Preferences \"/dev/null\";\nDir::Etc::PreferencesParts \"{at}/none\";\n\
@@ -779,9 +790,13 @@ impl Archive {
     }
 
     fn read_lists(&self) -> Result<()> {
-        say(&format!("reading the package lists of {}", self.suite));
+        print_line(&format!("reading the package lists of {}", self.suite));
         let mut update = apt_get(Some(&self.config));
-        process::succeed(update.args(["update", "-q", "--error-on=any"]), PATIENT).map(drop)
+        process::succeed(
+            update.args(["update", "-q", "--error-on=any"]),
+            INSTALL_TIMEOUT,
+        )
+        .map(drop)
     }
 
     fn version(&self, package: &str) -> Result<Option<String>> {
@@ -789,7 +804,7 @@ impl Archive {
         show.env("APT_CONFIG", &self.config)
             .env("LC_ALL", "C")
             .args(["policy", package]);
-        let text = process::succeed(&mut show, QUICK)?;
+        let text = process::succeed(&mut show, COMMAND_TIMEOUT)?;
         let candidate = text
             .lines()
             .find_map(|line| line.trim().strip_prefix("Candidate:"));
@@ -799,11 +814,11 @@ impl Archive {
     }
 
     fn unpack(&self, packages: &[&str], root: &Path) -> Result<()> {
-        let debs = self.folder.join("debs");
+        let debs = self.dir.join("debs");
         if debs.exists() {
-            fs::remove_dir_all(&debs).context("cannot empty the download folder")?;
+            fs::remove_dir_all(&debs).context("cannot empty the download directory")?;
         }
-        fs::create_dir_all(&debs).context("cannot create the download folder")?;
+        fs::create_dir_all(&debs).context("cannot create the download directory")?;
         let fetch = || {
             let mut download = apt_get(Some(&self.config));
             process::succeed(
@@ -811,7 +826,7 @@ impl Archive {
                     .args(["download", "-q"])
                     .args(packages)
                     .current_dir(&debs),
-                PATIENT,
+                INSTALL_TIMEOUT,
             )
         };
         // Old lists refer to versions that no longer exist.
@@ -819,11 +834,14 @@ impl Archive {
             self.read_lists()?;
             fetch().with_context(|| format!("cannot fetch packages of {}", self.suite))?;
         }
-        for deb in fs::read_dir(&debs).context("cannot read the download folder")? {
-            let deb = deb.context("cannot read the download folder")?.path();
-            process::succeed(Command::new("dpkg").arg("-x").arg(&deb).arg(root), PATIENT)?;
+        for deb in fs::read_dir(&debs).context("cannot read the download directory")? {
+            let deb = deb.context("cannot read the download directory")?.path();
+            process::succeed(
+                Command::new("dpkg").arg("-x").arg(&deb).arg(root),
+                INSTALL_TIMEOUT,
+            )?;
         }
-        fs::remove_dir_all(&debs).context("cannot empty the download folder")
+        fs::remove_dir_all(&debs).context("cannot empty the download directory")
     }
 }
 

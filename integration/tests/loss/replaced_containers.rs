@@ -1,11 +1,14 @@
-//! What becomes of a rescheduled container on its former host.
+//! The lifecycle of a replaced container on its former host.
 
 use anyhow::{Result, ensure};
 use integration::compose::Project;
 use integration::lab::Lab;
 use integration::pool::Pool;
 
-use super::{MOVED, SETTLED, WHO, answers, free_port, host_of, running, runs_elsewhere};
+use super::{
+    HOSTNAME_SERVER, MOVE_TIMEOUT, SETTLE_TIMEOUT, answers, free_port, host_of, running,
+    runs_elsewhere,
+};
 
 const PROJECT: &str = r"
 services:
@@ -28,18 +31,18 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     runs_elsewhere(&pool, web, host)?;
     host.heal()?;
     let all = "ps -a --filter label=com.flotilla.superseded --format '{{.Names}} {{.State}}'";
-    pool.comes_to_say(all, &format!("{kept} exited"), MOVED)?;
+    pool.wait_for_output(all, &format!("{kept} exited"), MOVE_TIMEOUT)?;
     pool.wait_until_ready(3)?;
     shop.is_up_to_date()?;
 
-    // A program that holds the old id reaches the replacement. The kept container is listed under another id.
+    // A program that holds the old ID reaches the replacement. The kept container is listed under another ID.
     let alias = pool.ok("ps -aq --filter label=com.flotilla.superseded")?;
     for (id, name) in [(&old, web), (&alias, kept)] {
-        pool.says(
+        pool.assert_output(
             &format!("inspect -f {{{{.Name}}}} {id}"),
             &format!("/{name}"),
         )?;
-        pool.says(
+        pool.assert_output(
             &format!("ps -a --filter id={id} --format {{{{.Names}}}}"),
             name,
         )?;
@@ -50,7 +53,7 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
         "{inspected} is listed as {alias}"
     );
 
-    // An engine starts containers with the policy `always` before it answers, even stopped ones.
+    // An engine starts containers with the policy `always` before it responds, even stopped ones.
     host.stop_engine()?;
     host.start_engine()?;
     ensure!(running(host, web)? == 0, "it has started by itself");
@@ -60,11 +63,15 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     let second = host_of(lab, &pool, web)?.name();
     pool.flotilla(&format!("node drain --wait {second}"))?
         .ok()?;
-    pool.comes_to_say(all, &format!("{kept}-2 exited\n{kept} exited"), SETTLED)?;
+    pool.wait_for_output(
+        all,
+        &format!("{kept}-2 exited\n{kept} exited"),
+        SETTLE_TIMEOUT,
+    )?;
     shop.ok("down")?;
-    pool.says("network ls -q --filter name=shop", "")?;
+    pool.assert_output("network ls -q --filter name=shop", "")?;
 
-    pool.says(&format!("logs {kept}"), &note)?;
+    pool.assert_output(&format!("logs {kept}"), &note)?;
     let directory = tempfile::tempdir()?;
     let copy = directory.path().join("note");
     pool.ok(&format!("cp {kept}:/note {}", copy.display()))?;
@@ -73,9 +80,9 @@ pub(super) fn kept(lab: &Lab) -> Result<()> {
     // A container that a user has started does not expire.
     pool.ok(&format!("start {kept}-2"))?;
     pool.flotilla("settings keep-replaced=1s")?.ok()?;
-    pool.comes_to_say(all, &format!("{kept}-2 running"), SETTLED)?;
+    pool.wait_for_output(all, &format!("{kept}-2 running"), SETTLE_TIMEOUT)?;
     pool.ok(&format!("rm -f {kept}-2"))?;
-    pool.says("ps -aq", "")
+    pool.assert_output("ps -aq", "")
 }
 
 pub(super) fn cancelled(lab: &Lab) -> Result<()> {
@@ -83,7 +90,7 @@ pub(super) fn cancelled(lab: &Lab) -> Result<()> {
     let port = free_port()?;
     pool.ok("network create front")?;
     let id = pool.ok(&format!(
-        "run -d --name web --hostname web --restart always --network front -p {port}:80 {WHO}"
+        "run -d --name web --hostname web --restart always --network front -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     let host = host_of(lab, &pool, "web")?;
     let facts =
@@ -96,14 +103,14 @@ pub(super) fn cancelled(lab: &Lab) -> Result<()> {
     }
     host.cut()?;
     let state = format!("ps -a --filter id={id} --format {{{{.State}}}}");
-    pool.comes_to_say(&state, "restarting", MOVED)?;
+    pool.wait_for_output(&state, "restarting", MOVE_TIMEOUT)?;
     host.heal()?;
     pool.wait_until_ready(3)?;
     for other in others() {
         other.docker(&["rm", "web"])?;
     }
-    pool.comes_to_say("ps -aq --no-trunc", &id, SETTLED)?;
-    pool.says(&facts, &before)?;
+    pool.wait_for_output("ps -aq --no-trunc", &id, SETTLE_TIMEOUT)?;
+    pool.assert_output(&facts, &before)?;
     answers(port, "web")?;
-    pool.says("run --rm --network front busybox wget -qO- web", "web")
+    pool.assert_output("run --rm --network front busybox wget -qO- web", "web")
 }

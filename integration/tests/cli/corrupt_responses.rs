@@ -1,23 +1,23 @@
-//! Engines with nonsensical answers: no client hangs and nothing breaks. Once the answers are correct again, the
-//! manager's state matches the engines.
+//! Corrupted engine responses neither hang clients nor break the manager. Once responses are valid again, the manager's
+//! state matches the engines.
 //!
-//! `SEEDS` is the number of clusters to test, one after the other. `FIRST` is the first seed.
+//! `SEEDS` is the number of clusters to test sequentially. `FIRST` is the first seed.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use integration::client::Docker;
+use integration::corruption::CorruptingProxy;
 use integration::harness::{self, Case, case};
 use integration::lab::{Host, Lab};
-use integration::liar::Liar;
 use integration::pool::Pool;
 use integration::wait;
 
-use crate::SOON;
+use crate::WAIT_TIMEOUT;
 
-/// Time limit for any answer that involves no waiting. A create may be tried on each node.
-const PATIENCE: Duration = Duration::from_secs(25);
+/// Timeout for any response that involves no waiting. A create may be tried on each node.
+const TIMEOUT: Duration = Duration::from_secs(25);
 
 const COMMANDS: &[&str] = &[
     "run -d --name=one busybox sleep 60",
@@ -48,37 +48,40 @@ const COMMANDS: &[&str] = &[
 ];
 
 pub(crate) fn cases() -> Vec<Case> {
-    vec![case("engines_that_lie_break_nothing", |lab: &Lab| {
-        let first = harness::number("FIRST", 1)?;
-        let seeds = harness::number("SEEDS", 1)?;
-        for seed in first..first + seeds {
-            lied_to(lab, seed).with_context(|| format!("FIRST={seed} SEEDS=1"))?;
-            lab.recover()?;
-        }
-        Ok(())
-    })]
+    vec![case(
+        "corrupt_engine_responses_break_nothing",
+        |lab: &Lab| {
+            let first = harness::number("FIRST", 1)?;
+            let seeds = harness::number("SEEDS", 1)?;
+            for seed in first..first + seeds {
+                corrupted_responses(lab, seed).with_context(|| format!("FIRST={seed} SEEDS=1"))?;
+                lab.recover()?;
+            }
+            Ok(())
+        },
+    )]
 }
 
-fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
+fn corrupted_responses(lab: &Lab, seed: u64) -> Result<()> {
     let engines: Vec<_> = lab.hosts().iter().map(Host::tcp).collect();
     let liars = engines
         .iter()
         .zip(seed * 10..)
-        .map(|(engine, seed)| Liar::before(engine, seed))
+        .map(|(engine, seed)| CorruptingProxy::before(engine, seed))
         .collect::<Result<Vec<_>>>()?;
-    let endpoints: Vec<String> = liars.iter().map(Liar::endpoint).collect();
+    let endpoints: Vec<String> = liars.iter().map(CorruptingProxy::endpoint).collect();
     let pool = Pool::begun(&endpoints, &[])?;
     for line in COMMANDS {
         // The command may succeed or fail.
-        let begun = Instant::now();
+        let started = Instant::now();
         pool.run(line)?;
-        let took = begun.elapsed();
-        ensure!(took < PATIENCE, "`docker {line}` took {took:?}");
+        let took = started.elapsed();
+        ensure!(took < TIMEOUT, "`docker {line}` took {took:?}");
     }
     for liar in &liars {
-        liar.be_honest();
+        liar.stop_corrupting();
     }
-    for liar in liars.iter().filter(|liar| liar.first_id_was_false()) {
+    for liar in liars.iter().filter(|liar| liar.first_id_was_corrupted()) {
         replace_node(&pool, &liar.endpoint())?;
     }
     pool.wait_until_ready(engines.len())?;
@@ -86,7 +89,7 @@ fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
         .iter()
         .map(|engine| Docker::new(engine))
         .collect::<Result<Vec<_>>>()?;
-    wait::until_true("the lists to be those of the engines", SOON, || {
+    wait::until_true("the lists to be those of the engines", WAIT_TIMEOUT, || {
         let mut there = BTreeSet::new();
         for host in &hosts {
             there.extend(listed(&host.run(&["ps", "-aq", "--no-trunc"])?.ok()?));
@@ -97,9 +100,9 @@ fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
     if !all.is_empty() {
         pool.ok(&format!("rm -f {}", Vec::from_iter(all).join(" ")))?;
     }
-    // Because of a false answer, a hidden volume may exist twice now, and is then refused.
+    // A corrupted response may have hidden a volume, which then exists twice and is rejected.
     for name in ["one", "two", "three", "other"] {
-        pool.says(&format!("run --rm --name={name} busybox echo fine"), "fine")?;
+        pool.assert_output(&format!("run --rm --name={name} busybox echo fine"), "fine")?;
     }
     let log = pool.manager.log();
     let panicked = log.lines().find(|line| line.contains("panicked"));
@@ -111,10 +114,10 @@ fn lied_to(lab: &Lab, seed: u64) -> Result<()> {
 /// and follows the advice in that error.
 fn replace_node(pool: &Pool, endpoint: &str) -> Result<()> {
     let rejection = format!("the engine at {endpoint} is not the one that node");
-    wait::until_true("the changed engine ID to be rejected", SOON, || {
+    wait::until_true("the changed engine ID to be rejected", WAIT_TIMEOUT, || {
         Ok(pool.ok("info")?.contains(&rejection))
     })?;
-    let nodes = pool.ask("GET", "/flotilla/v1/nodes", b"")?.json()?;
+    let nodes = pool.call("GET", "/flotilla/v1/nodes", b"")?.json()?;
     let mut nodes = nodes.as_array().into_iter().flatten();
     let node = nodes.find(|node| node["Endpoint"] == endpoint);
     let id = node

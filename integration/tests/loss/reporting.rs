@@ -1,18 +1,19 @@
-//! What the dashboard and the metrics say of a lost host.
+//! How the dashboard and the metrics report a lost host.
 
 use anyhow::{Context as _, Result};
 use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::wait;
 
-use super::{MOVED, host_of};
+use super::{MOVE_TIMEOUT, host_of};
 
 const WRITER: &str = "busybox sh -c 'echo hello | tee /greeting; exec sleep 600'";
 
-pub(super) fn told(lab: &Lab) -> Result<()> {
+pub(super) fn loss_is_reported(lab: &Lab) -> Result<()> {
     let pool = Pool::over(lab)?;
-    let shows =
-        |page: &str, words: &str| says(&pool, &format!("/flotilla/dashboard/{page}"), words);
+    let shows = |page: &str, words: &str| {
+        assert_output(&pool, &format!("/flotilla/dashboard/{page}"), words)
+    };
     pool.ok(&format!("run -dt --name web --restart always {WRITER}"))?;
     let host = host_of(lab, &pool, "web")?;
     let lost = host.name();
@@ -20,7 +21,7 @@ pub(super) fn told(lab: &Lab) -> Result<()> {
     pool.ok(&format!(
         "service create -d --name api --replicas 3 {WRITER}"
     ))?;
-    pool.comes_to_say("service ls --format {{.Replicas}}", "3/3", MOVED)?;
+    pool.wait_for_output("service ls --format {{.Replicas}}", "3/3", MOVE_TIMEOUT)?;
     shows("files?container=web", ">etc/</a>")?;
     shows("files?container=web&path=/greeting", "<pre>hello")?;
     shows(
@@ -38,24 +39,24 @@ pub(super) fn told(lab: &Lab) -> Result<()> {
         "logs?container=web",
         &format!("{now}</span> <b>web</b> hello"),
     )?;
-    says(
+    assert_output(
         &pool,
         "/metrics",
         r#"flotilla_moves_total{reason="lost"} 1"#,
     )?;
-    says(
+    assert_output(
         &pool,
         "/metrics",
         r#"flotilla_service_tasks{service="api",kind="running"} 3"#,
     )
 }
 
-/// Waits until the answer at `path` has these words.
-fn says(pool: &Pool, path: &str, words: &str) -> Result<()> {
-    let mut said = String::new();
-    let waited = wait::until_true(&format!("{path} to say {words}"), MOVED, || {
-        said = pool.ask("GET", path, b"")?.text();
-        Ok(said.contains(words))
+/// Waits until the response for `path` contains this text.
+fn assert_output(pool: &Pool, path: &str, words: &str) -> Result<()> {
+    let mut output = String::new();
+    let waited = wait::until_true(&format!("{path} to say {words}"), MOVE_TIMEOUT, || {
+        output = pool.call("GET", path, b"")?.text();
+        Ok(output.contains(words))
     });
-    waited.context(said)
+    waited.context(output)
 }

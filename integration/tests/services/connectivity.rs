@@ -1,4 +1,4 @@
-//! How tasks are reached: by ports, by names, and by what they write.
+//! Access to tasks through ports, DNS names and logs.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -9,57 +9,62 @@ use integration::lab::Lab;
 use integration::pool::Pool;
 use integration::{http, wait};
 
-use crate::{SETTLED, create, runs, swarm, update};
+use crate::{SETTLE_TIMEOUT, create, runs, swarm, update};
 
-/// A server that answers with its host name.
-const WHO: &str = "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
+/// A server that responds with its host name.
+const HOSTNAME_SERVER: &str =
+    "busybox sh -c 'hostname >/tmp/index.html; exec httpd -f -p 80 -h /tmp'";
 
 pub(crate) fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("[::]:0")?.local_addr()?.port())
 }
 
-/// Waits until a server at this address has answered with so many names.
+/// Waits until this address has returned this many distinct host names.
 fn answer(address: &str, names: usize) -> Result<()> {
     let mut seen = BTreeSet::new();
-    wait::until_true(&format!("{names} tasks at {address}"), SETTLED, || {
-        let reply = http::get(&format!("tcp://{address}"), "/", Duration::from_secs(5));
-        seen.extend(reply.map(|reply| reply.text().trim().to_owned()));
-        Ok(seen.len() == names)
-    })
+    wait::until_true(
+        &format!("{names} tasks at {address}"),
+        SETTLE_TIMEOUT,
+        || {
+            let reply = http::get(&format!("tcp://{address}"), "/", Duration::from_secs(5));
+            seen.extend(reply.map(|reply| reply.text().trim().to_owned()));
+            Ok(seen.len() == names)
+        },
+    )
 }
 
 pub(crate) fn ports(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     let port = free_port()?;
     pool.ok(&format!(
-        "service create --no-resolve-image --name web --replicas 3 -p {port}:80 {WHO}"
+        "service create --no-resolve-image --name web --replicas 3 -p {port}:80 {HOSTNAME_SERVER}"
     ))?;
     answer(&format!("127.0.0.1:{port}"), 3)?;
     let shown = pool.ok("service ls --format {{.Ports}}")?;
     ensure!(shown == format!("*:{port}->80/tcp"), "{shown}");
     let taken = format!("service create --no-resolve-image --name other -p {port}:80 busybox");
-    pool.refuses(
+    pool.assert_error(
         &taken,
         &format!("port '{port}' is already in use by service 'web'"),
     )?;
     pool.ok(&format!("create --name plain -p {port}:80 busybox"))?;
-    pool.refuses("start plain", "is already in use by service web")?;
+    pool.assert_error("start plain", "is already in use by service web")?;
     pool.ok("rm plain")?;
     // A port that the cluster chooses.
     pool.ok(&format!(
-        "service create --no-resolve-image --detach --name any -p 80 {WHO}"
+        "service create --no-resolve-image --detach --name any -p 80 {HOSTNAME_SERVER}"
     ))?;
     let chosen = pool.ok("service inspect -f '{{(index .Endpoint.Ports 0).PublishedPort}}' any")?;
     answer(&format!("127.0.0.1:{chosen}"), 1)?;
     // The port of each task's own node.
     pool.ok(&format!(
-        "service create --no-resolve-image --name own --mode global --publish published=8080,target=80,mode=host {WHO}"
+        "service create --no-resolve-image --name own --mode global --publish published=8080,target=80,mode=host {HOSTNAME_SERVER}"
     ))?;
     for host in lab.hosts() {
         answer(&format!("{}:8080", host.address()), 1)?;
     }
     pool.ok("service rm web")?;
-    wait::until_true("the port to be closed", SETTLED, || {
+    wait::until_true("the port to be closed", SETTLE_TIMEOUT, || {
         Ok(TcpListener::bind(("0.0.0.0", port)).is_ok())
     })
 }
@@ -67,11 +72,11 @@ pub(crate) fn ports(lab: &Lab) -> Result<()> {
 pub(crate) fn host_ports(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     let nodes = lab.hosts().len();
-    pool.ok(&format!("run -d --name plain -p 8080:80 {WHO}"))?;
+    pool.ok(&format!("run -d --name plain -p 8080:80 {HOSTNAME_SERVER}"))?;
     let ports = "-p 81 -p published=8080,target=80,mode=host";
     create(
         &pool,
-        &format!("--name web --replicas {nodes} {ports} {WHO}"),
+        &format!("--name web --replicas {nodes} {ports} {HOSTNAME_SERVER}"),
     )?;
     runs(&pool, "web", &format!("{}/{nodes}", nodes - 1))?;
     let errors = pool.ok("service ps --no-trunc --format {{.Error}} web")?;
@@ -86,23 +91,25 @@ pub(crate) fn host_ports(lab: &Lab) -> Result<()> {
     // Each new task takes over the port of the one that it replaces.
     update(&pool, "--force --update-monitor 1s web")?;
     let state = "service inspect -f {{.UpdateStatus.State}} web";
-    pool.comes_to_say(state, "completed", SETTLED)?;
+    pool.wait_for_output(state, "completed", SETTLE_TIMEOUT)?;
     for host in lab.hosts() {
         answer(&format!("{}:8080", host.address()), 1)?;
     }
     Ok(())
 }
 
-/// Waits until a name means so many addresses for a container of the network `ov`.
+/// Waits until a name resolves to this many addresses in the network `ov`.
 fn means(pool: &Pool, name: &str, addresses: usize) -> Result<()> {
-    let ask = format!("exec asks nslookup -type=a {name}.");
+    let call = format!("exec asks nslookup -type=a {name}.");
     wait::until_true(
         &format!("{name} to mean {addresses} addresses"),
-        SETTLED,
+        SETTLE_TIMEOUT,
         || {
-            let said = pool.run(&ask)?.stdout;
-            let answer = said.split_once("\n\n").map_or("", |(_, answer)| answer);
-            Ok(answer.matches("Address").count() == addresses)
+            let output = pool.run(&call)?.stdout;
+            let response = output
+                .split_once("\n\n")
+                .map_or("", |(_, response)| response);
+            Ok(response.matches("Address").count() == addresses)
         },
     )
 }
@@ -111,21 +118,25 @@ pub(crate) fn names(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
     pool.ok("network create -d overlay --attachable ov")?;
     pool.ok(&format!(
-        "service create --no-resolve-image --name web --replicas 3 --network name=ov,alias=www {WHO}"
+        "service create --no-resolve-image --name web --replicas 3 --network name=ov,alias=www {HOSTNAME_SERVER}"
     ))?;
     pool.ok("run -d --name asks --network ov busybox sleep 600")?;
     means(&pool, "tasks.web", 3)?;
     for name in ["web", "www", "tasks.web"] {
         let mut seen = BTreeSet::new();
-        wait::until_true(&format!("{name} to lead to all tasks"), SETTLED, || {
-            let said = pool.run(&format!("exec asks timeout 2 wget -qO- {name}"))?;
-            seen.extend(Some(said.stdout.trim().to_owned()).filter(|name| !name.is_empty()));
-            Ok(seen.len() == 3)
-        })?;
+        wait::until_true(
+            &format!("{name} to lead to all tasks"),
+            SETTLE_TIMEOUT,
+            || {
+                let output = pool.run(&format!("exec asks timeout 2 wget -qO- {name}"))?;
+                seen.extend(Some(output.stdout.trim().to_owned()).filter(|name| !name.is_empty()));
+                Ok(seen.len() == 3)
+            },
+        )?;
     }
     pool.ok("service scale web=1")?;
     means(&pool, "tasks.web", 1)?;
-    pool.refuses("network rm ov", "ov")?;
+    pool.assert_error("network rm ov", "ov")?;
     pool.ok("rm -f asks")?;
     pool.ok("service rm web")?;
     pool.ok("network rm ov")?;
@@ -134,12 +145,12 @@ pub(crate) fn names(lab: &Lab) -> Result<()> {
 
 pub(crate) fn logs_and_events(lab: &Lab) -> Result<()> {
     let pool = swarm(lab)?;
-    let said = "busybox sh -c 'echo first; sleep 1; echo second >&2; sleep 600'";
+    let printed = "busybox sh -c 'echo first; sleep 1; echo second >&2; sleep 600'";
     pool.ok(&format!(
-        "service create --no-resolve-image --name web --replicas 3 {said}"
+        "service create --no-resolve-image --name web --replicas 3 {printed}"
     ))?;
     runs(&pool, "web", "3/3")?;
-    wait::until_true("all tasks to have written", SETTLED, || {
+    wait::until_true("all tasks to have written", SETTLE_TIMEOUT, || {
         let output = pool.run("service logs web")?;
         ensure!(output.code == 0, "{}", output.stderr);
         let is_whole = |text: &str, word: &str| {
@@ -157,9 +168,9 @@ pub(crate) fn logs_and_events(lab: &Lab) -> Result<()> {
     pool.ok("service scale web=1")?;
     pool.ok("service rm web")?;
     let events = "events --since 10m --until 0s --filter type=service --format {{.Action}}";
-    wait::until_true("events of the service", SETTLED, || {
-        let said = pool.ok(events)?;
-        let actions: Vec<_> = said.lines().collect();
+    wait::until_true("events of the service", SETTLE_TIMEOUT, || {
+        let printed = pool.ok(events)?;
+        let actions: Vec<_> = printed.lines().collect();
         let middle = |action: &&str| **action == *"update";
         Ok(actions.first() == Some(&"create")
             && actions.last() == Some(&"remove")

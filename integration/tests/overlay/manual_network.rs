@@ -1,4 +1,4 @@
-//! A network over the hosts of a lab, made by plain requests to their engines with the bodies that the product has for them.
+//! An overlay network created without a manager, by sending the product's request bodies directly to the engines.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -15,10 +15,10 @@ use integration::lab::{EngineVersion, Host, Lab};
 use integration::wire::Wire;
 use integration::{http, wait};
 
-/// Time limit for a request to an engine.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Time limit until a switch has done what it was told.
-pub(crate) const FOLLOWS: Duration = Duration::from_secs(10);
+/// Timeout for a request to an engine.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a switch to apply its configuration.
+pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One network on several hosts.
 pub(crate) struct Joined<'lab> {
@@ -28,7 +28,7 @@ pub(crate) struct Joined<'lab> {
     revision: u64,
 }
 
-/// What makes networks differ.
+/// The parameters of a test network.
 #[derive(Clone, Copy)]
 pub(crate) struct Kind {
     pub(crate) name: &'static str,
@@ -49,7 +49,7 @@ impl Kind {
 }
 
 impl<'lab> Joined<'lab> {
-    /// Makes the network, with a running switch on each host of the lab.
+    /// Creates the network and starts a switch on each lab host.
     pub(crate) fn over(lab: &'lab Lab, kind: Kind) -> Result<Self> {
         let hosts: Vec<&Host> = lab.hosts().iter().collect();
         let division = Division::new(kind.subnet.parse()?, None)?;
@@ -127,7 +127,7 @@ impl<'lab> Joined<'lab> {
         self.wait_until_connected(host)
     }
 
-    /// The name of the switches.
+    /// Returns the name of the switches.
     pub(crate) fn switch(&self) -> String {
         format!("switch-{}", self.name)
     }
@@ -139,13 +139,13 @@ impl<'lab> Joined<'lab> {
             .context("no such host")
     }
 
-    /// The address with this number in a host's block.
+    /// Returns the address with this number in a host's block.
     pub(crate) fn address(&self, host: &Host, number: u8) -> Result<Ipv4Addr> {
         let [a, b, c, _] = self.configuration(host)?.block.first().octets();
         Ok(Ipv4Addr::new(a, b, c, number))
     }
 
-    /// Starts a container that does nothing, with an address and the switch as its server for names.
+    /// Starts an idle container with a fixed address and the switch as its DNS server.
     pub(crate) fn run(&self, host: &Host, name: &str, number: u8) -> Result<Ipv4Addr> {
         let address = self.address(host, number)?;
         self.run_at(host, name, address)
@@ -157,7 +157,7 @@ impl<'lab> Joined<'lab> {
         let address_text = address.to_string();
         let mut arguments = vec!["run", "-d", "--name", name, "--network", &self.name];
         arguments.extend(["--ip", &address_text, "--dns", &dns]);
-        // An address keeps its hardware address, as others remember it. Old engines see to that themselves.
+        // Derive the MAC address from the IP address, because peers cache it. Old engines do this themselves.
         let [a, b, c, d] = address.octets();
         let mac = format!("02:42:{a:02x}:{b:02x}:{c:02x}:{d:02x}");
         if host.spec().engine != EngineVersion::Old {
@@ -169,7 +169,7 @@ impl<'lab> Joined<'lab> {
         Ok(address)
     }
 
-    /// Changes the configurations of all switches that run, and waits until they follow.
+    /// Reconfigures all running switches and waits until they have applied the change.
     pub(crate) fn change(&mut self, change: impl Fn(&mut Configuration)) -> Result<()> {
         self.revision += 1;
         for configuration in &mut self.configurations {
@@ -187,7 +187,7 @@ impl<'lab> Joined<'lab> {
         Ok(())
     }
 
-    /// Makes these names known on all hosts: `web,www=10.99.1.2 …`.
+    /// Registers these DNS names on all hosts: `web,www=10.99.1.2 …`.
     pub(crate) fn name(&mut self, members: &str) -> Result<()> {
         let members = members.split_whitespace().map(|member| {
             let (names, address) = member.split_once('=').context("NAMES=ADDRESS")?;
@@ -201,15 +201,15 @@ impl<'lab> Joined<'lab> {
         self.change(|configuration| configuration.members.clone_from(&members))
     }
 
-    /// The ways from a host to all others.
+    /// Returns the paths from a host to all its peers.
     pub(crate) fn paths(&self, host: &Host) -> Result<Vec<Path>> {
         let mut paths = Vec::new();
-        let wanted = self.hosts.len() - 1;
+        let expected = self.hosts.len() - 1;
         self.tell(host, &Order::Report, |report| {
             if let Report::Path(path) = report {
                 paths.push(path.clone());
             }
-            paths.len() == wanted
+            paths.len() == expected
         })?;
         Ok(paths)
     }
@@ -235,7 +235,7 @@ impl<'lab> Joined<'lab> {
         })
     }
 
-    /// Attaches to a switch, gives an order, and reads reports until one is the last.
+    /// Attaches to a switch, sends a command, and reads reports up to the final one.
     fn tell(
         &self,
         host: &Host,
@@ -243,7 +243,7 @@ impl<'lab> Joined<'lab> {
         mut is_last: impl FnMut(&Report) -> bool,
     ) -> Result<()> {
         let mut wire = Wire::open(&host.tcp())?;
-        wire.patience(FOLLOWS)?;
+        wire.timeout(PROPAGATION_TIMEOUT)?;
         let path = format!(
             "/containers/{}/attach?stream=1&stdin=1&stdout=1",
             self.switch()
@@ -275,7 +275,7 @@ impl<'lab> Joined<'lab> {
 
 /// Sends a request that an engine must accept.
 fn post(host: &Host, path: &str, body: &[u8]) -> Result<()> {
-    let reply = http::request(&host.tcp(), "POST", path, body, PATIENCE)?;
+    let reply = http::request(&host.tcp(), "POST", path, body, TIMEOUT)?;
     ensure!(
         reply.status < 300,
         "{path} on {}: {} {}",
@@ -296,12 +296,12 @@ pub(crate) fn reaches(host: &Host, container: &str, target: &str, page: &str) ->
     let command = format!("timeout 2 wget -qO- {target}");
     wait::until_true(
         &format!("{container} on {} to reach {target}", host.name()),
-        FOLLOWS,
+        PROPAGATION_TIMEOUT,
         || Ok(within(host, container, &command)?.trim() == page),
     )
 }
 
-/// The longest silence of a container that is pinged ten times a second while `work` goes on.
+/// Pings a container ten times a second during `work`, and returns the longest gap between replies.
 pub(crate) fn silence(
     host: &Host,
     from: &str,
@@ -315,19 +315,17 @@ pub(crate) fn silence(
     )?;
     host.docker(&["exec", "-d", from, "sh", "-c", &format!("{script}; wait")])?;
     let count = || -> Result<Vec<u64>> {
-        let said = within(host, from, "cat /tmp/ping")?;
-        let numbers = said.lines().filter_map(|line| {
+        let output = within(host, from, "cat /tmp/ping")?;
+        let numbers = output.lines().filter_map(|line| {
             let (_, rest) = line.split_once("seq=")?;
             rest.split(' ').next()?.parse().ok()
         });
         Ok(numbers.collect())
     };
     let goes_on = |beyond: usize| {
-        wait::until_true(
-            "pings to come back",
-            FOLLOWS,
-            || Ok(count()?.len() > beyond),
-        )
+        wait::until_true("pings to come back", PROPAGATION_TIMEOUT, || {
+            Ok(count()?.len() > beyond)
+        })
     };
     goes_on(5)?;
     work()?;

@@ -1,4 +1,5 @@
-//! Changes that a leader has made, and whose answers never reach the manager that was asked. It repeats them at the next leader.
+//! Writes that the leader applied, but whose responses never reach the forwarding manager, which retries them at the
+//! next leader.
 
 use std::thread;
 use std::time::Duration;
@@ -6,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use integration::http::{self, Reply};
 use integration::lab::Lab;
-use integration::managers::{Managers, SETTLED};
+use integration::managers::{Managers, SETTLE_TIMEOUT};
 use serde_json::json;
 
 use crate::MANAGERS;
 
-/// The time that a manager has to pass requests on. Nothing shows from outside that it has.
-const PASSING_ON: Duration = Duration::from_millis(1500);
+/// Time allowed for a manager to forward requests, which cannot be observed from outside.
+const FORWARDING_DELAY: Duration = Duration::from_millis(1500);
 
 /// Each change has an object of its own.
 const OBJECTS: &str = "\
@@ -35,7 +36,7 @@ service create -d --no-resolve-image --replicas 0 --name kept busybox
 service create -d --no-resolve-image --replicas 0 --name back busybox
 service update -d --env-add A=1 back";
 
-/// A line for each: the expected status, the method, the path and the body. The last ones would fail without a repeat too.
+/// One request per line: expected status, method, path and body. The last ones fail even without a retry.
 const CHANGES: &str = r#"204 POST /containers/runs/pause
 204 POST /containers/paused/unpause
 200 POST /networks/front/connect {"Container":"outside"}
@@ -73,9 +74,9 @@ pub(crate) fn answers_are_lost(lab: &Lab) -> Result<()> {
     check_repeated(&managers, &["200 POST /swarm/leave?force=1".to_owned()])
 }
 
-/// The change that gives an object a label.
+/// Returns the request that adds a label to an object.
 fn update(managers: &Managers<'_>, path: &str, query: &str) -> Result<String> {
-    let mut object = http::get(&managers.unix(0), path, SETTLED)?.json()?;
+    let mut object = http::get(&managers.unix(0), path, SETTLE_TIMEOUT)?.json()?;
     object["Spec"]["Labels"] = json!({"new": "yes"});
     let (version, spec) = (&object["Version"]["Index"], &object["Spec"]);
     Ok(format!(
@@ -86,14 +87,14 @@ fn update(managers: &Managers<'_>, path: &str, query: &str) -> Result<String> {
 fn check_repeated(managers: &Managers<'_>, changes: &[String]) -> Result<()> {
     let leader = managers.leader()?;
     let follower = (leader + 1) % MANAGERS;
-    let (asked, _cut) = (
+    let (target, _cut) = (
         managers.unix(follower),
-        managers.lose_answers(follower, leader)?,
+        managers.drop_responses(follower, leader)?,
     );
     let replies = thread::scope(|scope| {
-        let waiting = scope.spawn(|| send_all(&asked, changes));
-        thread::sleep(PASSING_ON);
-        // Only those got through that found an open connection. So all are done, one way or the other.
+        let waiting = scope.spawn(|| send_all(&target, changes));
+        thread::sleep(FORWARDING_DELAY);
+        // Only requests that found an open connection got through. Send all directly, so that each has been applied.
         send_all(&managers.unix(leader), changes)?;
         managers.flotilla(leader, "manager step-down")?.ok()?;
         waiting.join().map_err(|_| anyhow!("a client panicked"))?
@@ -111,7 +112,13 @@ fn check_repeated(managers: &Managers<'_>, changes: &[String]) -> Result<()> {
 fn send_all(endpoint: &str, changes: &[String]) -> Result<Vec<Reply>> {
     let send = |change: &str| {
         let words: Vec<_> = change.splitn(4, ' ').chain([""]).collect();
-        http::request(endpoint, words[1], words[2], words[3].as_bytes(), SETTLED)
+        http::request(
+            endpoint,
+            words[1],
+            words[2],
+            words[3].as_bytes(),
+            SETTLE_TIMEOUT,
+        )
     };
     thread::scope(|scope| {
         let clients: Vec<_> = changes

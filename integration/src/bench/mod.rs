@@ -4,9 +4,9 @@
 //!
 //! **Invariant**: a bench ends by itself, and everything it starts ends with it.
 
-mod by_hand;
 mod client;
 mod manager;
+mod manual;
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ use serde::Serialize;
 
 use crate::lab::{self, Lab, Spec};
 
-pub use by_hand::{AT_ONCE, at_once, by_hand, make};
 pub use client::{Client, Stream};
 pub use manager::{Managed, Usage};
+pub use manual::{AT_ONCE, at_once, make, manual};
 
 /// Runs a bench under `cargo bench`, and does nothing when tests are run.
 #[must_use]
@@ -38,7 +38,7 @@ pub fn main(bench: impl FnOnce(&mut Table) -> Result<()>) -> ExitCode {
     table.finish()
 }
 
-/// Runs a bench over real engines, unless this machine can have none.
+/// Runs a benchmark on real engines, or skips it if this machine cannot run a lab.
 #[must_use]
 pub fn in_lab(hosts: usize, bench: impl FnOnce(&mut Table, &Lab) -> Result<()>) -> ExitCode {
     main(|table| {
@@ -60,7 +60,7 @@ pub struct Table {
     rows: Vec<Row>,
 }
 
-/// A row as JSON has it.
+/// A row of the JSON report.
 #[derive(Debug, Serialize)]
 struct Row {
     part: String,
@@ -74,7 +74,7 @@ struct Row {
 }
 
 impl Table {
-    /// Starts a section with its column heads.
+    /// Starts a section and prints its column headers.
     pub fn part(&mut self, title: &str, columns: [&str; 3]) {
         (self.part, self.columns) = (title.to_owned(), columns.map(str::to_owned));
         println!(
@@ -99,7 +99,7 @@ impl Table {
         self.judged(what, [one, other], value, bound, value >= bound, ">=");
     }
 
-    /// Measures two ways to do the same in turn. The second must take at most `bound` times as long as the first.
+    /// Measures two implementations alternately. The second must take at most `bound` times as long as the first.
     pub fn compare(
         &mut self,
         title: &str,
@@ -147,7 +147,7 @@ impl Table {
     }
 
     fn write_json(&self) -> Result<()> {
-        let path = json_path().context("this program is in no target folder")?;
+        let path = json_path().context("this program is in no target directory")?;
         let written = fs::write(&path, serde_json::to_vec_pretty(&self.rows)?);
         written.with_context(|| format!("cannot write {}", path.display()))?;
         println!("\nas JSON: {}", path.display());
@@ -196,7 +196,7 @@ pub fn interleaved(rounds: usize, probes: &mut [Probe<'_>]) -> Result<Vec<f64>> 
         .collect())
 }
 
-/// The quantile `at` (0 to 1) of the values. Sorts them.
+/// Returns the quantile `at` (0 to 1) of the values. Sorts them.
 pub fn quantile(values: &mut [f64], at: f64) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     let last = values.len().saturating_sub(1);
@@ -206,13 +206,13 @@ pub fn quantile(values: &mut [f64], at: f64) -> f64 {
         .unwrap_or(f64::NAN)
 }
 
-/// Average time of one repetition, in seconds.
+/// Returns the average time of one repetition, in seconds.
 pub fn seconds_each(count: usize, mut repetition: impl FnMut(usize) -> Result<()>) -> Result<f64> {
-    let begun = Instant::now();
+    let started = Instant::now();
     for index in 0..count {
         repetition(index)?;
     }
-    Ok(begun.elapsed().as_secs_f64() / count.max(1) as f64)
+    Ok(started.elapsed().as_secs_f64() / count.max(1) as f64)
 }
 
 /// Formats a time: `12.3 µs`, `4.56 ms`, `1.23 s`.
@@ -238,14 +238,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_round_does_not_count() {
+    fn the_warm_up_round_is_discarded() {
         let mut values = [9.0, 1.0, 1.0].into_iter();
         let medians = interleaved(2, &mut [Box::new(|| Ok(values.next().unwrap_or(9.0)))]);
         assert_eq!(medians.expect("no error"), [1.0]);
     }
 
     #[test]
-    fn times_read_well() {
+    fn durations_are_formatted_with_units() {
         assert_eq!(time(1.5e-5), "15.0 µs");
         assert_eq!(time(2.0), "2.00 s");
     }

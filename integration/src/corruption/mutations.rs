@@ -1,12 +1,12 @@
-//! The false answers.
+//! Random mutations of response bodies.
 //!
-//! **Invariant**: the same random numbers falsify the same answer in the same way.
+//! **Invariant**: a mutation depends only on the RNG state and the body.
 
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use serde_json::{Map, Value, json};
 
-/// On average one of this many answers is changed.
+/// On average, one in this many responses is corrupted.
 const ONE_IN: u32 = 4;
 
 /// Numbers at the limits of common types.
@@ -31,15 +31,15 @@ const TEXTS: [&str; 10] = [
     "Up 99999999999999999999 years (healthy)",
 ];
 
-/// Returns a falsified answer from time to time, else `None`.
-pub(super) fn changed(random: &mut impl Rng, answer: &[u8]) -> Option<Vec<u8>> {
+/// Returns a corrupted copy of the body, or `None` if it was chosen to stay intact.
+pub(super) fn changed(random: &mut impl Rng, response: &[u8]) -> Option<Vec<u8>> {
     if !random.random_ratio(1, ONE_IN) {
         return None;
     }
     if random.random_ratio(1, 20) {
-        return Some(answer[..random.random_range(0..=answer.len())].to_vec());
+        return Some(response[..random.random_range(0..=response.len())].to_vec());
     }
-    let value = serde_json::from_slice(answer).ok()?;
+    let value = serde_json::from_slice(response).ok()?;
     let mut lie = if random.random_ratio(1, 20) {
         something(random)
     } else {
@@ -47,7 +47,7 @@ pub(super) fn changed(random: &mut impl Rng, answer: &[u8]) -> Option<Vec<u8>> {
     }
     .to_string()
     .into_bytes();
-    if answer.ends_with(b"\n") {
+    if response.ends_with(b"\n") {
         lie.push(b'\n');
     }
     Some(lie)
@@ -123,14 +123,17 @@ mod tests {
     use super::changed;
 
     #[test]
-    fn the_same_seed_tells_the_same_lies_and_some_are_told() {
-        let answer = br#"{"Id":"abc","Created":1764000000,"Names":["/web"],"Labels":{"a":"b"}}"#;
-        let tell = |seed| changed(&mut StdRng::seed_from_u64(seed), answer);
+    fn corruption_occurs_and_is_deterministic() {
+        let response = br#"{"Id":"abc","Created":1764000000,"Names":["/web"],"Labels":{"a":"b"}}"#;
+        let tell = |seed| changed(&mut StdRng::seed_from_u64(seed), response);
         let lies = (0..400).filter_map(|seed| {
             assert_eq!(tell(seed), tell(seed));
             tell(seed)
         });
-        let told = lies.filter(|lie| lie != answer).count();
-        assert!((20..120).contains(&told), "{told} of 400");
+        let corrupted_count = lies.filter(|lie| lie != response).count();
+        assert!(
+            (20..120).contains(&corrupted_count),
+            "{corrupted_count} of 400"
+        );
     }
 }

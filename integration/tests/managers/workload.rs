@@ -1,6 +1,6 @@
-//! Clients at all managers: the stock CLI in a loop, which notes the answers.
+//! Runs the stock CLI in a loop against every manager and records the results.
 //!
-//! **Invariant**: an error counts unless its manager was spared for a moment of the command.
+//! **Invariant**: an error fails the test unless its manager was exempt at some point during the command.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,33 +16,33 @@ use integration::{http, wait};
 
 /// Names that the clients of all managers compete for.
 const SHARED: u64 = 2;
-/// Time limit until a client has finished some commands. A machine may be busy.
-const PROGRESS: Duration = Duration::from_secs(60);
-/// Time limit until a manager that was killed answers its client again.
-const RETURNS: Duration = Duration::from_secs(120);
-/// Commands that a client finishes before it is considered to go on: more than what was under way.
+/// Maximum time until a client has finished some commands. A machine may be busy.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time until a manager that was killed serves its client again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of commands that count as progress for a client: more than can have been in flight.
 const MORE: u64 = 3;
 
-/// What the clients and the test tell each other.
+/// State shared between the clients and the test.
 #[derive(Debug, Default)]
 struct Shared {
     over: AtomicBool,
-    /// A global order for the begin and end of all operations.
+    /// A global order for the start and end of all operations.
     order: AtomicU64,
-    clients: Vec<Seat>,
+    clients: Vec<ClientState>,
 }
 
 /// The client of one manager.
 #[derive(Debug, Default)]
-struct Seat {
+struct ClientState {
     /// The commands that it has finished.
     commands: AtomicU64,
-    /// Odd while its manager is spared.
+    /// Odd while its manager is exempt, that is, allowed to fail.
     spared: AtomicU64,
 }
 
-impl Seat {
-    /// Says whether its manager is spared from now on.
+impl ClientState {
+    /// Sets whether its manager is exempt.
     fn turn(&self, is_spared: bool) {
         if (self.spared.load(Ordering::SeqCst) % 2 == 1) != is_spared {
             self.spared.fetch_add(1, Ordering::SeqCst);
@@ -50,13 +50,13 @@ impl Seat {
     }
 }
 
-/// The clients at work.
+/// The running clients.
 pub(crate) struct Work {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<Done>>,
 }
 
-/// What a client did.
+/// A client's history.
 #[derive(Default)]
 struct Done {
     operations: Vec<Operation>,
@@ -68,9 +68,9 @@ struct Done {
 impl Work {
     /// Starts a client at each manager. `options` are for each container.
     pub(crate) fn begin(managers: &Managers<'_>, options: &str) -> Self {
-        let seats = (0..managers.count()).map(|_| Seat::default());
+        let client_states = (0..managers.count()).map(|_| ClientState::default());
         let shared = Arc::new(Shared {
-            clients: seats.collect(),
+            clients: client_states.collect(),
             ..Shared::default()
         });
         let clients = (0..managers.count()).map(|index| {
@@ -95,24 +95,28 @@ impl Work {
     }
 
     /// From here on, commands at all managers have to succeed again.
-    pub(crate) fn spare_nobody(&self) {
-        for seat in &self.shared.clients {
-            seat.turn(false);
+    pub(crate) fn require_success(&self) {
+        for client_state in &self.shared.clients {
+            client_state.turn(false);
         }
     }
 
-    /// Waits until the clients of these managers have done more.
-    pub(crate) fn goes_on_at(&self, managers: &[usize]) -> Result<()> {
+    /// Waits until the clients of these managers have made progress.
+    pub(crate) fn wait_for_progress_at(&self, managers: &[usize]) -> Result<()> {
         let done = |&index: &usize| self.shared.clients[index].commands.load(Ordering::SeqCst);
-        let wanted: Vec<_> = managers.iter().map(|index| done(index) + MORE).collect();
-        wait::until_true(&format!("work at managers {managers:?}"), PROGRESS, || {
-            let mut both = managers.iter().zip(&wanted);
-            Ok(both.all(|(index, wanted)| done(index) >= *wanted))
-        })
+        let expected: Vec<_> = managers.iter().map(|index| done(index) + MORE).collect();
+        wait::until_true(
+            &format!("work at managers {managers:?}"),
+            PROGRESS_TIMEOUT,
+            || {
+                let mut both = managers.iter().zip(&expected);
+                Ok(both.all(|(index, expected)| done(index) >= *expected))
+            },
+        )
     }
 
-    /// Ends the clients, and compares what they were told with what is there. Fails also if a command failed whose manager
-    /// was not spared. Removes all containers.
+    /// Stops the clients, checks their results against the actual state, and removes all containers. Also fails if a
+    /// command failed at a manager that was not exempt.
     pub(crate) fn end(self, managers: &Managers<'_>) -> Result<()> {
         self.shared.over.store(true, Ordering::SeqCst);
         let mut all = Done::default();
@@ -156,8 +160,8 @@ impl Client {
         self.done
     }
 
-    /// A loop: a container that leaves by itself, one that stays, and one whose name others want too. `None` if anything
-    /// fails.
+    /// Runs one iteration: an auto-removed container, a long-running one, and one with a contended name. Returns `None`
+    /// on failure.
     fn round(&mut self, number: u64) -> Option<()> {
         let name = format!("brief-{}-{number}", self.index);
         let action = create(&name, true);
@@ -170,16 +174,16 @@ impl Client {
             create(&name, false),
         )?;
         let name = format!("shared-{}", number % SHARED);
-        let made = self.run(
+        let created = self.run(
             "create",
             &["--name", &name],
             &["sleep", "600"],
             create(&name, false),
         )?;
-        if !made.is_empty() {
-            self.docker(&["start", &made], Action::Other)?;
-            let container = made.clone();
-            self.docker(&["rm", "-f", &made], Action::Remove { container })?;
+        if !created.is_empty() {
+            self.docker(&["start", &created], Action::Other)?;
+            let container = created.clone();
+            self.docker(&["rm", "-f", &created], Action::Remove { container })?;
         }
         self.docker(&["ps", "-aq"], Action::Other).map(drop)
     }
@@ -201,25 +205,25 @@ impl Client {
         self.docker(&words, action)
     }
 
-    /// Runs the CLI, and notes what came of it. Returns what it printed; nothing if somebody else has the name.
+    /// Runs the CLI and records the outcome. Returns its output, or nothing on a name conflict.
     fn docker(&mut self, words: &[&str], action: Action) -> Option<String> {
-        let seat = &self.shared.clients[self.index].spared;
-        let spared = seat.load(Ordering::SeqCst);
+        let client_state = &self.shared.clients[self.index].spared;
+        let spared = client_state.load(Ordering::SeqCst);
         let begun = self.shared.order.fetch_add(1, Ordering::SeqCst);
         let output = self.docker.run(words);
         let ended = self.shared.order.fetch_add(1, Ordering::SeqCst);
-        let is_spared = spared % 2 == 1 || seat.load(Ordering::SeqCst) != spared;
-        let (outcome, said) = read(&output, &action);
+        let is_spared = spared % 2 == 1 || client_state.load(Ordering::SeqCst) != spared;
+        let (outcome, text) = read(&output, &action);
         self.done.commands += 1;
-        let seat = &self.shared.clients[self.index];
-        seat.commands.fetch_add(1, Ordering::SeqCst);
+        let client_state = &self.shared.clients[self.index];
+        client_state.commands.fetch_add(1, Ordering::SeqCst);
         if let Ok(output) = output.as_ref()
             && !is_spared
         {
             self.done.longest = self.done.longest.max(output.took);
         }
-        // Whatever leaves by itself has said its name.
-        let is_silent = words.starts_with(&["run"]) && words.last() != Some(&said.as_str());
+        // An auto-removed container must have printed its name.
+        let is_silent = words.starts_with(&["run"]) && words.last() != Some(&text.as_str());
         if (outcome == Outcome::Unknown || is_silent) && !is_spared {
             let line = words.join(" ");
             let mut error = format!("`docker {line}` at manager {} failed: ", self.index);
@@ -236,18 +240,18 @@ impl Client {
             action,
             outcome,
         });
-        (!is_unknown).then_some(said)
+        (!is_unknown).then_some(text)
     }
 
-    /// Waits until the manager answers. It may have been killed.
+    /// Waits until the manager responds. It may have been killed.
     fn wait_for_manager(&self) {
-        let answers = || {
+        let responses = || {
             let is_over = self.shared.over.load(Ordering::SeqCst);
             let endpoint = self.docker.endpoint();
             Ok(is_over || http::get(endpoint, "/_ping", Duration::from_secs(1))?.status == 200)
         };
-        // If it never does, the next command says so.
-        drop(wait::until_true("the manager", RETURNS, answers));
+        // After a timeout, the next command reports the failure.
+        drop(wait::until_true("the manager", RESTART_TIMEOUT, responses));
     }
 }
 
@@ -263,19 +267,19 @@ fn read(output: &Result<Output>, action: &Action) -> (Outcome, String) {
     let Ok(output) = output else {
         return (Outcome::Unknown, String::new());
     };
-    let said = output.stdout.trim().to_owned();
+    let text = output.stdout.trim().to_owned();
     match (output.code, action) {
         (0, Action::Create { auto_remove, .. }) => {
-            let made = (!auto_remove).then(|| said.clone());
-            (Outcome::Done { made }, said)
+            let made = (!auto_remove).then(|| text.clone());
+            (Outcome::Done { made }, text)
         }
-        (0, _) => (Outcome::Done { made: None }, said),
+        (0, _) => (Outcome::Done { made: None }, text),
         _ if output.stderr.contains("is already in use by") => {
             let message = output.stderr.clone();
             let status = 409;
             (Outcome::Refused { status, message }, String::new())
         }
-        _ => (Outcome::Unknown, said),
+        _ => (Outcome::Unknown, text),
     }
 }
 
@@ -289,7 +293,7 @@ impl Numbers {
         managers.run(0, &line)?.ok().map(drop)
     }
 
-    /// Follows it at a manager: the log at those with an even index, a command of its own at the others.
+    /// Follows the numbers through a manager: with `logs` if its index is even, otherwise with `exec`.
     pub(crate) fn follow(managers: &Managers<'_>, index: usize) -> Result<Self> {
         let docker = managers.docker(index);
         let numbers = Self(match index % 2 {
@@ -303,7 +307,9 @@ impl Numbers {
     /// Waits until more numbers come. Fails if one is missing.
     pub(crate) fn go_on(&self) -> Result<()> {
         let before = self.seen()?;
-        wait::until_true("more numbers", PROGRESS, || Ok(self.seen()? > before + 10))
+        wait::until_true("more numbers", PROGRESS_TIMEOUT, || {
+            Ok(self.seen()? > before + 10)
+        })
     }
 
     fn seen(&self) -> Result<usize> {

@@ -10,8 +10,8 @@ use integration::{fake_engine, harness, wait};
 use serde_json::{Value, json};
 
 const EACH: u64 = 10;
-/// Time limit until all tasks run.
-const PATIENCE: Duration = Duration::from_secs(2400);
+/// Maximum time until all tasks run.
+const TIMEOUT: Duration = Duration::from_secs(2400);
 
 pub(crate) fn one_changes(_: &Lab) -> Result<()> {
     let services = harness::number("SERVICES", 1000)?;
@@ -21,7 +21,7 @@ pub(crate) fn one_changes(_: &Lab) -> Result<()> {
     for number in 0..services {
         client.request("POST", "/services/create", spec(number).as_bytes(), 201)?;
     }
-    wait::until_true("all tasks to run", PATIENCE, || {
+    wait::until_true("all tasks to run", TIMEOUT, || {
         std::thread::sleep(Duration::from_secs(1));
         let all = listed(&mut client, "/services?status=true")?;
         Ok(all
@@ -29,13 +29,13 @@ pub(crate) fn one_changes(_: &Lab) -> Result<()> {
             .all(|one| one["ServiceStatus"]["RunningTasks"] == EACH))
     })?;
     // Inspects of the new containers lag behind their starts.
-    wait::until_true("the engines to be left alone", PATIENCE, || {
+    wait::until_true("the engines to be left alone", TIMEOUT, || {
         let inspects = managed.fleet.inspects();
         std::thread::sleep(Duration::from_secs(5));
         Ok(managed.fleet.inspects() == inspects)
     })?;
     let before = listed(&mut managed.client()?, "/tasks")?;
-    let docker = managed.manager.docker()?.patience(PATIENCE);
+    let docker = managed.manager.docker()?.timeout(TIMEOUT);
     let inspects = managed.fleet.inspects();
     docker.run(&["service", "update", "--force", "s0"])?.ok()?;
     let inspects = managed.fleet.inspects() - inspects;
@@ -69,7 +69,7 @@ fn spec(number: u64) -> String {
     spec.to_string()
 }
 
-/// The objects of a list, by id.
+/// Returns the objects of a list, by ID.
 fn listed(client: &mut Client, path: &str) -> Result<BTreeMap<String, Value>> {
     let all: Vec<Value> = serde_json::from_slice(client.get(path, 200)?)?;
     Ok(all

@@ -1,22 +1,24 @@
 //! The accepted differences, with their reasons. Any other difference is an error.
 
-use integration::wire::Answer;
+use integration::wire::RawResponse;
 
-use crate::compare::Asked;
+use crate::compare::TestRequest;
 
 /// An accepted difference.
 pub(crate) struct Allowance {
     pub(crate) name: &'static str,
-    /// Makes the two answers equal if they differ only in the accepted way.
-    pub(crate) apply: fn(&Asked, &mut Answer, &mut Answer),
+    /// Makes the two responses equal if they differ only in the accepted way.
+    pub(crate) apply: fn(&TestRequest, &mut RawResponse, &mut RawResponse),
 }
 
 pub(crate) const LIST: &[Allowance] = &[
     // A cluster shows the node of a container in `Node`, as classic Swarm did.
     Allowance {
         name: "containers show their node",
-        apply: |asked, ours, _| {
-            if asked.path.starts_with("/containers/") || asked.path.starts_with("/system/df") {
+        apply: |test_request, ours, _| {
+            if test_request.path.starts_with("/containers/")
+                || test_request.path.starts_with("/system/df")
+            {
                 ours.body = without(&ours.body, "Node");
             }
         },
@@ -29,8 +31,8 @@ pub(crate) const LIST: &[Allowance] = &[
     // Events show their node, as in classic Swarm.
     Allowance {
         name: "events show the node",
-        apply: |asked, ours, _| {
-            if asked.path.starts_with("/events") {
+        apply: |test_request, ours, _| {
+            if test_request.path.starts_with("/events") {
                 for member in ["node.name", "node.id", "node.addr", "node.ip"] {
                     ours.body = without(&ours.body, member);
                 }
@@ -40,8 +42,10 @@ pub(crate) const LIST: &[Allowance] = &[
     // A port published on all addresses is shown with the node's address, because the client is elsewhere.
     Allowance {
         name: "published ports have the node's address",
-        apply: |asked, ours, theirs| {
-            if !asked.path.starts_with("/containers/") && !asked.path.starts_with("/system/df") {
+        apply: |test_request, ours, theirs| {
+            if !test_request.path.starts_with("/containers/")
+                && !test_request.path.starts_with("/system/df")
+            {
                 return;
             }
             let Some(address) = address(ours) else { return };
@@ -56,8 +60,8 @@ pub(crate) const LIST: &[Allowance] = &[
     // `docker version` shows Flotilla.
     Allowance {
         name: "version names the product",
-        apply: |asked, ours, theirs| {
-            if asked.path == "/version" {
+        apply: |test_request, ours, theirs| {
+            if test_request.path == "/version" {
                 for answer in [ours, theirs] {
                     let text = String::from_utf8_lossy(&answer.body).into_owned();
                     let text = match text.find(r#",{"Name":"Flotilla""#) {
@@ -75,8 +79,8 @@ pub(crate) const LIST: &[Allowance] = &[
     // Values that change all the time: the clock, open files, goroutines.
     Allowance {
         name: "info has a moment's numbers",
-        apply: |asked, ours, theirs| {
-            if asked.path.ends_with("/info") {
+        apply: |test_request, ours, theirs| {
+            if test_request.path.ends_with("/info") {
                 for answer in [ours, theirs] {
                     for member in ["SystemTime", "NFd", "NGoroutines", "NEventsListener"] {
                         answer.body = without(&answer.body, member);
@@ -85,12 +89,12 @@ pub(crate) const LIST: &[Allowance] = &[
             }
         },
     },
-    // An engine answers some invalid queries with 500. We answer 400, because the client made the mistake.
+    // An engine returns 500 for some invalid queries. The manager returns 400, because they are client errors.
     Allowance {
         name: "a wrong query is a 400",
-        apply: |asked, ours, theirs| {
-            if asked.method == "GET"
-                && asked.path.contains('?')
+        apply: |test_request, ours, theirs| {
+            if test_request.method == "GET"
+                && test_request.path.contains('?')
                 && (ours.status, theirs.status) == (400, 500)
             {
                 theirs.status = ours.status;
@@ -101,9 +105,9 @@ pub(crate) const LIST: &[Allowance] = &[
     // Times of events may be durations (`since=5m`), which the CLI also accepts; the error message says so.
     Allowance {
         name: "events take durations",
-        apply: |asked, ours, theirs| {
+        apply: |test_request, ours, theirs| {
             let refused = theirs.text().contains("strconv.ParseInt: parsing");
-            if asked.path.starts_with("/events")
+            if test_request.path.starts_with("/events")
                 && refused
                 && ours
                     .text()
@@ -113,12 +117,12 @@ pub(crate) const LIST: &[Allowance] = &[
             }
         },
     },
-    // The engine's data in a raw stream is passed on unchanged, including errors, which contain the id from our
+    // The engine's data in a raw stream is passed on unchanged, including errors, which contain the ID from our
     // request.
     Allowance {
         name: "a raw stream's error has the id",
-        apply: |asked, ours, _| {
-            if asked.body.ends_with("(raw)") && ours.status == 409 {
+        apply: |test_request, ours, _| {
+            if test_request.body.ends_with("(raw)") && ours.status == 409 {
                 ours.body = ours
                     .text()
                     .replace("container ID is paused", "container it is paused")
@@ -128,9 +132,9 @@ pub(crate) const LIST: &[Allowance] = &[
     },
 ];
 
-/// The node's address in our answer.
-fn address(ours: &Answer) -> Option<String> {
-    let text = String::from_utf8_lossy(&ours.body);
+/// Returns the node's address in the manager's response.
+fn address(actual: &RawResponse) -> Option<String> {
+    let text = String::from_utf8_lossy(&actual.body);
     let at = text.find("\"10.")? + 1;
     let end = text[at..].find('"')?;
     Some(text[at..at + end].to_owned())
@@ -159,7 +163,7 @@ pub(crate) fn without(body: &[u8], member: &str) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// The length of the JSON value at the beginning of this text.
+/// Returns the length of the JSON value at the beginning of this text.
 fn value_length(text: &str) -> usize {
     let (mut depth, mut quoted, mut escaped) = (0_usize, false, false);
     for (at, byte) in text.bytes().enumerate() {
