@@ -11,10 +11,11 @@ pub mod inventory;
 pub mod parse;
 pub mod policy_settings;
 pub mod resources;
+mod subnet_layout;
+mod write_receipt;
 
 mod caller;
 mod certificate;
-mod division;
 mod endpoint;
 mod host_options;
 mod ids;
@@ -29,16 +30,16 @@ mod restarts;
 mod scale_spec;
 mod scaling;
 mod sealed;
-mod seen;
 mod service;
 mod service_file;
 mod tag;
 mod volume;
 mod volume_move;
 
+pub use crate::subnet_layout::{Division, Indivisible, SMALLEST_SUBNET};
+pub use crate::write_receipt::{Seen, Touched};
 pub use caller::{Caller, Realm};
 pub use certificate::{BadClientName, ClientCertificate, ClientName};
-pub use division::{Division, Indivisible, SMALLEST_SUBNET};
 pub use endpoint::{BadEndpoint, Endpoint, SshTarget};
 pub use host_options::HostOptions;
 pub use ids::{
@@ -62,7 +63,6 @@ pub use restarts::Restarts;
 pub use scale_spec::{Measure, ScaleSpec};
 pub use scaling::{Scaling, with_replicas};
 pub use sealed::Sealed;
-pub use seen::{Seen, Touched};
 pub use service::{
     Attempts, JoinedNetwork, Service, ServicePort, SwarmMode, Task, TaskMove, Traffic, Update,
     UpdateState, VersionedSpec,

@@ -20,7 +20,7 @@ use api_compat::version::ApiVersion;
 use api_compat::{compose, labels};
 use jiff::Timestamp;
 
-use super::own_networks::OwnNetworks;
+use super::cluster_networks::OwnNetworks;
 use super::superseded;
 use crate::generic::Wishes;
 use crate::{

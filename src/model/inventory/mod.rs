@@ -8,15 +8,15 @@
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
+mod cluster_networks;
 mod container;
 mod evidence;
 mod facts;
-mod found;
 mod images;
 mod lists;
+mod lookup;
 mod node;
 mod outage;
-mod own_networks;
 mod standing;
 pub mod superseded;
 mod switches;
@@ -33,18 +33,18 @@ use crate::generic::Taken;
 use crate::{ContainerId, NetworkId, NodeId, PublishedPort};
 use container::{image_hash, label_hash};
 
+pub use crate::inventory::cluster_networks::{OwnNetwork, OwnNetworks};
+pub use crate::inventory::lookup::{Ambiguous, Found};
 pub use container::{
     BadItem, Container, Details, Ingress, Membership, NodeInfo, RunState, Since, Superseded,
     Unlisted,
 };
 pub use evidence::{Evidence, HostStatus};
 pub use facts::Facts;
-pub use found::{Ambiguous, Found};
 pub use images::{Found as FoundImages, Image, Images, Look, tag_name};
 pub use lists::{Networks, Volumes};
 pub use node::{Health, Liveness, Node};
 pub use outage::{Contact, Outage};
-pub use own_networks::{OwnNetwork, OwnNetworks};
 pub use standing::Standing;
 pub use switches::Switches;
 pub use totals::{NodeCounts, NodeTotals};
