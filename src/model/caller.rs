@@ -28,7 +28,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// A caller with access to this manager's socket.
+    /// Returns a caller with access to this manager's socket.
     pub fn local() -> Self {
         Self {
             identity: "local".to_owned(),
@@ -36,7 +36,7 @@ impl Caller {
         }
     }
 
-    /// A client that proved its name with a certificate.
+    /// Returns a client that authenticated with a certificate.
     pub fn client(name: &ClientName) -> Self {
         Self {
             identity: name.to_string(),
@@ -44,7 +44,7 @@ impl Caller {
         }
     }
 
-    /// A client on another machine that has no name.
+    /// Returns an unauthenticated remote client.
     pub fn client_at(address: IpAddr) -> Self {
         Self {
             identity: format!("client at {}", address.to_canonical()),
@@ -52,7 +52,7 @@ impl Caller {
         }
     }
 
-    /// A manager that acts by itself.
+    /// Returns a manager acting on its own behalf.
     pub fn manager(id: crate::ManagerId) -> Self {
         Self {
             identity: format!("manager {id}"),

@@ -1,4 +1,4 @@
-//! The certificates by which clients prove who they are.
+//! Client certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,15 +11,15 @@ use crate::Serial;
 /// The record of a client's certificate that the cluster signed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCertificate {
-    /// Its serial number.
+    /// The serial number.
     pub serial: Serial,
     /// The client's name: the certificate's common name.
     pub name: ClientName,
-    /// The caller who asked for it.
+    /// The requesting caller.
     pub issued_by: String,
     /// The time at which it was signed.
     pub issued: Timestamp,
-    /// The end of its validity.
+    /// The expiry time.
     pub expires: Timestamp,
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,18 +39,18 @@ impl Serial {
 #[serde(try_from = "String", into = "String")]
 pub struct ClientName(String);
 
-/// The error for text that is no client's name.
+/// An invalid client name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is no name for a client: give up to 64 letters, digits, and ._@- within, as in alice or ci@build-1"
+    "`{0}` is not a valid client name: use up to 64 letters, digits, and ._@- within, as in alice or ci@build-1"
 )]
 pub struct BadClientName(String);
 
 impl ClientName {
-    /// The most characters that a certificate's common name may have (RFC 5280).
-    const MOST_BYTES: usize = 64;
+    /// The maximum length of a common name (RFC 5280).
+    const MAX_BYTES: usize = 64;
 
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -63,8 +63,8 @@ impl FromStr for ClientName {
         let inner = |c: char| c.is_ascii_alphanumeric() || "._@-".contains(c);
         let is_name = text.starts_with(|c: char| c.is_ascii_alphanumeric())
             && text.chars().all(inner)
-            && text.len() <= Self::MOST_BYTES
-            // The caller on the manager's own socket is called so.
+            && text.len() <= Self::MAX_BYTES
+            // Reserved for callers on the manager's Unix socket.
             && text != "local";
         if is_name {
             Ok(Self(text.to_owned()))
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clients_name_is_a_word_that_nobody_else_has() {
+    fn client_names_are_validated() {
         for good in ["alice", "ci@build-1", "a.b_c", "7", &"x".repeat(64)] {
             assert_eq!(good.parse::<ClientName>().expect(good).as_str(), good);
         }

@@ -2,7 +2,7 @@
 //! often contain secrets.
 //!
 //! The cipher is ChaCha20-Poly1305 (RFC 8439), with one key per data directory. Each ciphertext is bound to a
-//! context, so that nobody can exchange two of them.
+//! context, so that ciphertexts cannot be swapped.
 //!
 //! **Invariant**: callers provide the nonces, and no key is ever shown.
 
@@ -19,7 +19,7 @@ pub const KEY_BYTES: usize = 32;
 /// Length of a nonce in bytes.
 pub const NONCE_BYTES: usize = NONCE_LEN;
 
-/// An error for a sealed value that is damaged, or that has another key or context.
+/// The ciphertext is corrupt, or belongs to another key or context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it was sealed with another key, or is damaged")]
 pub struct Unsealable;
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_key_and_context_open_it() {
+    fn decryption_needs_the_same_key_and_context() {
         let seal = Seal::new(&[7; KEY_BYTES]);
         let sealed = seal.seal(b"web", [1; NONCE_BYTES], b"PASSWORD=x");
         assert!(!sealed.windows(8).any(|part| part == b"PASSWORD"));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_damaged_is_refused() {
+    fn corrupt_ciphertext_is_rejected() {
         let seal = Seal::new(&[7; KEY_BYTES]);
         let sealed = seal.seal(b"web", [1; NONCE_BYTES], b"PASSWORD=x");
         for at in 0..sealed.len() {

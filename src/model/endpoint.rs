@@ -1,7 +1,7 @@
-//! Addresses of engines, as users write them.
+//! Engine addresses.
 //!
-//! **Invariant**: an endpoint that is written out reads back as the same endpoint. No part of one can be mistaken for an
-//! option by a program that gets it as an argument.
+//! **Invariant**: formatting and parsing round-trip. No part of an endpoint can be mistaken for an option when passed
+//! as a program argument.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ pub enum Endpoint {
         host: String,
         /// The port.
         port: u16,
-        /// The folder with `ca.pem`, `cert.pem` and `key.pem`. `None` for a connection without TLS.
+        /// The directory with `ca.pem`, `cert.pem` and `key.pem`. `None` for a connection without TLS.
         tls: Option<PathBuf>,
     },
     /// `ssh://user@host:port/path`: the engine that `docker system dial-stdio` reaches there.
@@ -33,7 +33,7 @@ pub enum Endpoint {
 /// The target of the `ssh` program. Omitted parts come from the user's ssh settings.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SshTarget {
-    /// The user there.
+    /// The remote user.
     pub user: Option<String>,
     /// A host name, an IP address, or a `Host` from the ssh settings.
     pub host: String,
@@ -41,7 +41,7 @@ pub struct SshTarget {
     pub port: Option<u16>,
 }
 
-/// The error for an endpoint that cannot be read.
+/// An invalid endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not an engine's address: {why}")]
 pub struct BadEndpoint {
@@ -50,7 +50,7 @@ pub struct BadEndpoint {
 }
 
 impl BadEndpoint {
-    /// The fault, and what would be right.
+    /// Describes the problem and the expected form.
     pub const fn why(&self) -> &'static str {
         self.why
     }
@@ -60,7 +60,7 @@ const BAD_PORT: &str = "the port must be a number from 1 to 65535";
 const TLS_MARK: &str = "?tls=";
 
 impl Endpoint {
-    /// The address at which the engine's published ports can be reached. `None` for a socket on this machine.
+    /// Returns the address at which the engine's published ports can be reached. `None` for a socket on this machine.
     pub fn published_address(&self) -> Option<&str> {
         match self {
             Self::Unix(_) => None,
@@ -69,8 +69,7 @@ impl Endpoint {
         }
     }
 
-    /// The endpoint as people see it, without the folder of TLS files. Two endpoints with the same text here are the
-    /// same.
+    /// Formats the endpoint for display, without the TLS directory. Endpoints with the same result are the same engine.
     pub fn shown(&self) -> String {
         match self {
             Self::Tcp { host, port, .. } => Self::Tcp {
@@ -83,7 +82,7 @@ impl Endpoint {
         }
     }
 
-    /// [`Self::shown`] for an endpoint's text. Text that is no endpoint stays as it is.
+    /// Like [`Self::shown`], for an unparsed endpoint. Invalid text is returned unchanged.
     pub fn text_as_shown(text: &str) -> String {
         text.parse::<Self>()
             .map_or_else(|_| text.to_owned(), |endpoint| endpoint.shown())
@@ -119,7 +118,7 @@ fn tcp(rest: &str) -> Result<Endpoint, &'static str> {
     let (rest, tls) = match rest.split_once(TLS_MARK) {
         Some((rest, dir)) if dir.starts_with('/') => (rest, Some(PathBuf::from(dir))),
         Some(_) => {
-            return Err("the folder after ?tls= must be absolute, as in ?tls=/etc/flotilla/tls");
+            return Err("the directory after ?tls= must be absolute, as in ?tls=/etc/flotilla/tls");
         }
         None => (rest, None),
     };
@@ -142,31 +141,31 @@ fn tcp(rest: &str) -> Result<Endpoint, &'static str> {
 fn ssh(rest: &str) -> Result<Endpoint, &'static str> {
     let (login, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let socket = (!path.trim_matches('/').is_empty()).then_some(path);
-    let (user, place) = match login.rsplit_once('@') {
-        Some((user, place)) => (Some(user), place),
+    let (user, authority) = match login.rsplit_once('@') {
+        Some((user, authority)) => (Some(user), authority),
         None => (None, login),
     };
     if user.is_some_and(|user| user.contains(':')) {
         return Err("a password cannot be given: let ssh log in with a key");
     }
-    if place.contains('?') {
+    if authority.contains('?') {
         return Err("it must be ssh://[USER@]HOST[:PORT][/SOCKET], and nothing after that");
     }
     let in_path = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
     if socket.is_some_and(|path| !path.chars().all(in_path)) {
         return Err("the path of the socket may have letters, digits and /._-+ only");
     }
-    let (host, port) = host_and_port(place)?;
-    if user.is_some_and(|user| !is_plain(user, "._-+")) {
+    let (host, port) = host_and_port(authority)?;
+    if user.is_some_and(|user| !is_safe_argument(user, "._-+")) {
         return Err(
-            "the user must begin with a letter or digit and go on with these and ._-+; others can be given in \
+            "the user must begin with a letter or digit and contain only these and ._-+; others can be given in \
              ~/.ssh/config",
         );
     }
     // The text from inside the brackets: colons, and maybe a zone after a percent sign.
-    let is_address = host.contains(':') && is_plain(host.trim_start_matches(':'), ".:%-_");
-    if !is_address && !is_plain(host, "._-") {
-        return Err("the host must begin with a letter or digit and go on with these and ._-");
+    let is_address = host.contains(':') && is_safe_argument(host.trim_start_matches(':'), ".:%-_");
+    if !is_address && !is_safe_argument(host, "._-") {
+        return Err("the host must begin with a letter or digit and contain only these and ._-");
     }
     Ok(Endpoint::Ssh {
         target: SshTarget {
@@ -179,16 +178,16 @@ fn ssh(rest: &str) -> Result<Endpoint, &'static str> {
 }
 
 /// Splits `host:port`, `host`, `[address]:port` and `[address]`.
-fn host_and_port(place: &str) -> Result<(&str, Option<u16>), &'static str> {
-    let (host, port) = match place.strip_prefix('[').and_then(|p| p.split_once(']')) {
+fn host_and_port(authority: &str) -> Result<(&str, Option<u16>), &'static str> {
+    let (host, port) = match authority.strip_prefix('[').and_then(|p| p.split_once(']')) {
         Some((host, "")) => (host, None),
         Some((host, rest)) => (host, Some(rest.strip_prefix(':').ok_or(BAD_PORT)?)),
-        None => match place.split_once(':') {
+        None => match authority.split_once(':') {
             Some((_, port)) if port.contains(':') => {
                 return Err("an address with colons needs brackets, as in ssh://[fd00::1]:22");
             }
             Some((host, port)) => (host, Some(port)),
-            None => (place, None),
+            None => (authority, None),
         },
     };
     let port = port.map(|port| match port.parse() {
@@ -205,7 +204,7 @@ fn without_brackets(host: &str) -> &str {
 }
 
 /// Returns true if ssh cannot take the text for an option, nor a shell for more than one word.
-fn is_plain(text: &str, also: &str) -> bool {
+fn is_safe_argument(text: &str, also: &str) -> bool {
     let letter = |c: char| c.is_ascii_alphanumeric();
     text.starts_with(letter) && text.chars().all(|c| letter(c) || also.contains(c))
 }
@@ -260,7 +259,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_endpoint_reads_back_as_it_was_written() {
+    fn endpoints_round_trip() {
         for text in [
             "unix:///var/run/docker.sock",
             "tcp://10.0.0.5:2375",
@@ -280,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn people_are_shown_no_files() {
+    fn display_omits_the_tls_directory() {
         let shown = |text: &str| text.parse::<Endpoint>().expect(text).shown();
         assert_eq!(shown("tcp://h:2376?tls=/x"), "tcp://h:2376");
         assert_eq!(shown("tcp://[fd00::1]:2376?tls=/x"), "tcp://[fd00::1]:2376");
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_endpoint_says_what_is_wrong() {
+    fn invalid_endpoints_are_explained() {
         for (text, part) in [
             ("unix://docker.sock", "absolute path"),
             ("tcp://10.0.0.5", "needs a port"),
@@ -325,14 +324,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_reads_reads_back(text in "(unix|tcp|ssh)://[a-z0-9@:/?=.\\[\\]%_+-]{0,24}(\\?tls=/.{0,8})?") {
+        fn any_valid_endpoint_round_trips(text in "(unix|tcp|ssh)://[a-z0-9@:/?=.\\[\\]%_+-]{0,24}(\\?tls=/.{0,8})?") {
             if let Ok(endpoint) = text.parse::<Endpoint>() {
                 prop_assert_eq!(endpoint.to_string().parse::<Endpoint>(), Ok(endpoint));
             }
         }
 
         #[test]
-        fn nothing_for_ssh_begins_with_a_dash(text in "ssh://\\PC{0,24}") {
+        fn ssh_arguments_never_start_with_a_dash(text in "ssh://\\PC{0,24}") {
             if let Ok(Endpoint::Ssh { target, .. }) = text.parse::<Endpoint>() {
                 prop_assert!(!target.host.starts_with('-'));
                 prop_assert!(!target.user.unwrap_or_default().starts_with('-'));

@@ -1,9 +1,8 @@
-//! Generic resources: countable things of a node other than CPU and memory, such as GPUs, and their use by containers.
+//! Generic resources: countable node resources other than CPU and memory, such as GPUs.
 //!
-//! Only numbers are tracked, not which device belongs to which container: engines give the same device to any number of
-//! containers.
+//! Only amounts are tracked, not individual devices: engines assign the same device to any number of containers.
 //!
-//! **Invariant**: taking an amount and giving it back restores the former state. Shortages are reported in readable text.
+//! **Invariant**: reserving an amount and releasing it restores the previous state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub struct Counts(BTreeMap<String, u64>);
 
 impl Counts {
-    /// The amount of this resource. `None` means that nobody has stated it, which differs from a stated zero.
+    /// Returns the amount of a resource. `None` means undeclared, which differs from zero.
     pub fn get(&self, name: &str) -> Option<u64> {
         self.0.get(name).copied()
     }
@@ -27,7 +26,7 @@ impl Counts {
         self.0.insert(name.to_owned(), count);
     }
 
-    /// All names and amounts, sorted by name.
+    /// Returns all names and amounts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(name, count)| (name.as_str(), *count))
     }
@@ -37,7 +36,7 @@ impl Counts {
         self.0.is_empty()
     }
 
-    /// The amounts by which these exceed the others.
+    /// Returns the amounts by which these exceed the others.
     pub fn beyond(&self, others: &Self) -> Self {
         let more = self.iter().map(|(name, count)| {
             let other = others.get(name).unwrap_or(0);
@@ -69,12 +68,12 @@ impl<N: Into<String>> FromIterator<(N, u64)> for Counts {
 
 impl From<&Counts> for Wishes {
     fn from(counts: &Counts) -> Self {
-        let mut wishes = Self::default();
+        let mut requests = Self::default();
         for (name, count) in counts.iter() {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
-            wishes.add(name, Amount::Count(count));
+            requests.add(name, Amount::Count(count));
         }
-        wishes
+        requests
     }
 }
 
@@ -83,7 +82,7 @@ impl From<&Counts> for Wishes {
 pub struct Taken {
     counted: Counts,
     /// The number of containers that use all of a resource.
-    whole: Counts,
+    exclusive: Counts,
 }
 
 impl Taken {
@@ -91,33 +90,33 @@ impl Taken {
     pub fn counted(counted: Counts) -> Self {
         Self {
             counted,
-            whole: Counts::default(),
+            exclusive: Counts::default(),
         }
     }
 
     /// Adds one container.
-    pub fn add(&mut self, wishes: &Wishes) {
-        for (name, amount) in wishes.iter() {
+    pub fn add(&mut self, requests: &Wishes) {
+        for (name, amount) in requests.iter() {
             match amount {
                 Amount::Count(count) => self.counted.add(name, count.into()),
-                Amount::All => self.whole.add(name, 1),
+                Amount::All => self.exclusive.add(name, 1),
             }
         }
     }
 
     /// Removes one container.
-    pub fn remove(&mut self, wishes: &Wishes) {
-        for (name, amount) in wishes.iter() {
+    pub fn remove(&mut self, requests: &Wishes) {
+        for (name, amount) in requests.iter() {
             match amount {
                 Amount::Count(count) => self.counted.sub(name, count.into()),
-                Amount::All => self.whole.sub(name, 1),
+                Amount::All => self.exclusive.sub(name, 1),
             }
         }
     }
 
-    /// The amount in use, on a node that `has` this much.
+    /// Returns the amount in use, on a node that `has` this much.
     fn of(&self, name: &str, has: u64) -> u64 {
-        match self.whole.get(name) {
+        match self.exclusive.get(name) {
             Some(_) => has,
             None => self.counted.get(name).unwrap_or(0),
         }
@@ -146,24 +145,24 @@ impl Stock {
         Self { has, taken }
     }
 
-    /// Returns true if the node states no resources.
+    /// Returns true if the node declares no resources.
     pub fn is_empty(&self) -> bool {
         self.has.is_empty()
     }
 
-    /// Returns the stock with this in use as well.
+    /// Adds `taken` to the amounts in use.
     #[must_use]
     pub fn less(mut self, taken: &Taken) -> Self {
         for (name, count) in taken.counted.iter() {
             self.taken.counted.add(name, count);
         }
-        for (name, count) in taken.whole.iter() {
-            self.taken.whole.add(name, count);
+        for (name, count) in taken.exclusive.iter() {
+            self.taken.exclusive.add(name, count);
         }
         self
     }
 
-    /// The free part of one resource. `None` if the node does not state the resource.
+    /// Returns the free part of a resource, or `None` if the node does not declare it.
     pub fn left(&self, name: &str) -> Option<Left> {
         let of = self.has.get(name)?;
         let free = of.saturating_sub(self.taken.of(name, of));
@@ -176,25 +175,25 @@ impl Stock {
         names.any(|(name, of)| self.taken.of(name, of) > of)
     }
 
-    /// The free part of each resource that the node states, sorted by name.
+    /// Returns the free part of each declared resource, sorted by name.
     pub fn all_left(&self) -> impl Iterator<Item = (&str, Left)> {
         let names = self.has.iter();
         names.filter_map(|(name, _)| Some((name, self.left(name)?)))
     }
 
     /// Adds one container.
-    pub fn take(&mut self, wishes: &Wishes) {
-        self.taken.add(wishes);
+    pub fn take(&mut self, requests: &Wishes) {
+        self.taken.add(requests);
     }
 
     /// Removes one container.
-    pub fn give_back(&mut self, wishes: &Wishes) {
-        self.taken.remove(wishes);
+    pub fn give_back(&mut self, requests: &Wishes) {
+        self.taken.remove(requests);
     }
 
-    /// The first resource of which the node has too little. `None` if all wishes can be met.
-    pub fn scarcity(&self, wishes: &Wishes) -> Option<Scarcity> {
-        wishes.iter().find_map(|(name, need)| {
+    /// Returns the first insufficient resource, or `None` if the request fits.
+    pub fn scarcity(&self, requests: &Wishes) -> Option<Scarcity> {
+        requests.iter().find_map(|(name, need)| {
             let left = self.left(name).filter(|left| left.of > 0);
             let enough = left.is_some_and(|Left { free, of }| match need {
                 Amount::Count(count) => u64::from(count) <= free,
@@ -209,13 +208,13 @@ impl Stock {
     }
 }
 
-/// Converts wishes into amounts on a node that has `has`. `all` of a missing resource is nothing.
-pub fn on_node(wishes: &Wishes, has: &Counts) -> Counts {
+/// Resolves a request to amounts on a node with the capacity `has`. `all` of a missing resource is zero.
+pub fn on_node(requests: &Wishes, has: &Counts) -> Counts {
     let count = |name: &str, amount| match amount {
         Amount::Count(count) => count.into(),
         Amount::All => has.get(name).unwrap_or(0),
     };
-    let counts = wishes
+    let counts = requests
         .iter()
         .map(|(name, amount)| (name, count(name, amount)));
     counts.filter(|(_, count)| *count > 0).collect()
@@ -226,7 +225,7 @@ pub fn on_node(wishes: &Wishes, has: &Counts) -> Counts {
 pub struct Scarcity {
     /// The resource.
     pub name: String,
-    /// The wanted amount.
+    /// The requested amount.
     pub need: Amount,
     /// The free part. `None` if the node has none at all.
     pub left: Option<Left>,
@@ -247,8 +246,8 @@ mod tests {
     use super::*;
 
     /// `gpu 2, fpga all`
-    fn wishes(text: &str) -> Wishes {
-        let mut wishes = Wishes::default();
+    fn requests(text: &str) -> Wishes {
+        let mut requests = Wishes::default();
         for part in text.split(", ").filter(|part| !part.is_empty()) {
             let (name, amount) = part.split_once(' ').expect("a name and an amount");
             let count = || Amount::Count(amount.parse().expect("a number"));
@@ -257,15 +256,15 @@ mod tests {
             } else {
                 count()
             };
-            wishes.add(name, amount);
+            requests.add(name, amount);
         }
-        wishes
+        requests
     }
 
     fn taken(all: &[&str]) -> Taken {
         let mut taken = Taken::default();
         for one in all {
-            taken.add(&wishes(one));
+            taken.add(&requests(one));
         }
         taken
     }
@@ -275,12 +274,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_is_said_with_numbers() {
-        let check = |used: &[&str], asked: &str, expected: &str| {
+    fn shortages_report_amounts() {
+        let check = |used: &[&str], requested: &str, expected: &str| {
             let stock = Stock::new(node(), taken(used));
-            let said = stock.scarcity(&wishes(asked));
-            let said = said.map_or_else(String::new, |short| short.to_string());
-            assert_eq!(said, expected, "{used:?} {asked}");
+            let message = stock.scarcity(&requests(requested));
+            let message = message.map_or_else(String::new, |short| short.to_string());
+            assert_eq!(message, expected, "{used:?} {requested}");
         };
         check(&[], "", "");
         check(&[], "gpu 4", "");
@@ -293,7 +292,7 @@ mod tests {
         );
         check(&["gpu 1"], "gpu all", "lacks gpu (need all, 3 free of 4)");
         check(&["gpu all"], "gpu 1", "lacks gpu (need 1, 0 free of 4)");
-        // More may be in use than the node states.
+        // Usage may exceed the declared amount.
         check(&["gpu 9"], "gpu 1", "lacks gpu (need 1, 0 free of 4)");
         check(&[], "ssd 1", "has no ssd");
         check(&[], "ssd all", "has no ssd");
@@ -302,19 +301,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_back_leaves_no_trace() {
+    fn release_undoes_reserve() {
         let mut stock = Stock::new(node(), taken(&["gpu 1"]));
         let before = stock.clone();
-        for asked in ["gpu 2, fpga 1", "gpu all", "tpu 3"] {
-            stock.take(&wishes(asked));
+        for requested in ["gpu 2, fpga 1", "gpu all", "tpu 3"] {
+            stock.take(&requests(requested));
             assert_ne!(stock, before);
-            stock.give_back(&wishes(asked));
-            assert_eq!(stock, before, "{asked}");
+            stock.give_back(&requests(requested));
+            assert_eq!(stock, before, "{requested}");
         }
         assert!(!stock.is_overdrawn());
-        stock.take(&wishes("gpu 4"));
+        stock.take(&requests("gpu 4"));
         assert!(stock.is_overdrawn());
-        stock.give_back(&wishes("gpu 4"));
+        stock.give_back(&requests("gpu 4"));
         let left: Vec<_> = stock
             .all_left()
             .map(|(name, left)| (name, left.free))
@@ -323,9 +322,9 @@ mod tests {
     }
 
     #[test]
-    fn all_of_something_is_what_the_node_has() {
-        let counts = |asked| {
-            on_node(&wishes(asked), &node())
+    fn all_resolves_to_node_capacity() {
+        let counts = |requested| {
+            on_node(&requests(requested), &node())
                 .iter()
                 .map(|(name, count)| format!("{name} {count}"))
                 .collect::<Vec<_>>()
@@ -333,7 +332,7 @@ mod tests {
         };
         assert_eq!(counts("gpu all, tpu 2"), "gpu 4, tpu 2");
         assert_eq!(counts("tpu all, ssd all"), "");
-        let used = Taken::counted(on_node(&wishes("gpu 2"), &node()));
+        let used = Taken::counted(on_node(&requests("gpu 2"), &node()));
         let stock = Stock::new(node(), used).less(&taken(&["gpu 1", "fpga all"]));
         assert_eq!(stock, Stock::new(node(), taken(&["gpu 3", "fpga all"])));
     }

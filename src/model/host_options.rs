@@ -1,13 +1,13 @@
-//! The limit on what services may ask for in the label `com.flotilla.hostconfig`.
+//! Restricts what services may set in the label `com.flotilla.hostconfig`.
 //!
-//! **Invariant**: an option that nobody here knows counts as a privilege.
+//! **Invariant**: unknown options are treated as privileged.
 
 use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// The members of `HostConfig` that only share out a host's resources.
+/// The `HostConfig` fields that only allocate host resources.
 const RESOURCES: [&str; 14] = [
     "BlkioDeviceReadBps",
     "BlkioDeviceReadIOps",
@@ -39,7 +39,7 @@ pub enum HostOptions {
 }
 
 impl HostOptions {
-    /// The word in settings.
+    /// Returns the setting's value as text.
     pub const fn name(self) -> &'static str {
         match self {
             Self::All => "all",
@@ -48,7 +48,7 @@ impl HostOptions {
         }
     }
 
-    /// The members of a label that are not allowed.
+    /// Returns the members of a label that are not allowed.
     pub fn forbidden(self, label: &str) -> Vec<String> {
         let members: BTreeMap<String, IgnoredAny> = serde_json::from_str(label).unwrap_or_default();
         members

@@ -1,6 +1,6 @@
-//! Ids: each kind has a type of its own, so that they cannot be confused.
+//! Typed IDs, one type for each kind of object.
 //!
-//! **Invariant**: every id is well-formed, since parsing is the only way in from text.
+//! **Invariant**: every ID is well-formed, because text is only converted by parsing.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The error for text that is not the expected id.
+/// An invalid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {expected}")]
 pub struct BadId {
@@ -24,7 +24,7 @@ macro_rules! hex_id {
         #[serde(try_from = "String", into = "String")]
         pub struct $name([u8; $bytes]);
 
-        /// The order of the bytes. Every look-up compares ids, and the first four bytes nearly always decide.
+        /// Byte order, with a fast path: every lookup compares IDs, and the first four bytes nearly always differ.
         impl Ord for $name {
             fn cmp(&self, other: &Self) -> Ordering {
                 let head = |[a, b, c, d, ..]: [u8; $bytes]| u32::from_be_bytes([a, b, c, d]);
@@ -42,12 +42,12 @@ macro_rules! hex_id {
         }
 
         impl $name {
-            /// Creates the id with these bytes.
+            /// Creates the ID with these bytes.
             pub const fn from_bytes(bytes: [u8; $bytes]) -> Self {
                 Self(bytes)
             }
 
-            /// The bytes of the id, most significant first: they sort like the text.
+            /// Returns the bytes of the ID, most significant first: they sort like the text.
             pub const fn as_bytes(&self) -> &[u8; $bytes] {
                 &self.0
             }
@@ -79,7 +79,7 @@ macro_rules! hex_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                // In one piece, so that a new string is allocated once.
+                // A single write, so that a new string is allocated only once.
                 let digits = self.0.map(|byte| [byte >> 4, byte & 15].map(|it| DIGITS[usize::from(it)]));
                 f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
             }
@@ -94,28 +94,28 @@ macro_rules! hex_id {
 }
 
 hex_id!(
-    /// A container's id, as its engine gave it: 64 hexadecimal digits.
+    /// A container's engine-assigned ID: 64 hexadecimal digits.
     ContainerId, 32, "a container id of 64 hexadecimal digits"
 );
 hex_id!(
-    /// A network's id, the cluster's or an engine's: 64 hexadecimal digits.
+    /// A network's ID, the cluster's or an engine's: 64 hexadecimal digits.
     NetworkId, 32, "a network id of 64 hexadecimal digits"
 );
 hex_id!(
-    /// The id of one create. It identifies the container before it has an engine's id, and ever after: the value of the
-    /// label `com.flotilla.id`.
+    /// The ID of a create request, stored in the label `com.flotilla.id`. It identifies the container both before and
+    /// after the engine assigns an ID.
     RequestId, 16, "a request id of 32 hexadecimal digits"
 );
 hex_id!(
-    /// The cluster's id, given at its first start: the value of the label `com.flotilla.cluster`.
+    /// The cluster's ID, given at its first start: the value of the label `com.flotilla.cluster`.
     ClusterId, 16, "a cluster id of 32 hexadecimal digits"
 );
 hex_id!(
-    /// A node's id, given when it joins. Never reused.
+    /// A node's ID, given when it joins. Never reused.
     NodeId, 16, "a node id of 32 hexadecimal digits"
 );
 hex_id!(
-    /// A manager's id: random and never reused.
+    /// A manager's ID: random and never reused.
     ManagerId, 16, "a manager id of 32 hexadecimal digits"
 );
 
@@ -124,7 +124,7 @@ hex_id!(
     Serial, 16, "a serial number of 32 hexadecimal digits"
 );
 hex_id!(
-    /// The id of a sealed body on disk: the hash of its bytes.
+    /// The ID of a encrypted body on disk: the hash of its bytes.
     BlobId, 32, "a blob id of 64 hexadecimal digits"
 );
 
@@ -134,7 +134,7 @@ fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Reads exactly as many bytes as there is place for.
+/// Decodes `text`, which must fill `bytes` exactly.
 pub(super) fn read_hex(text: &str, bytes: &mut [u8]) -> Option<()> {
     let digits = text.as_bytes();
     if digits.len() != 2 * bytes.len() {
@@ -146,7 +146,7 @@ pub(super) fn read_hex(text: &str, bytes: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// Reads a digit. Only lower case is valid: engines print ids so and compare them as text.
+/// Decodes a digit. Only lower case is valid, because engines print IDs in lower case and compare them as text.
 const fn hex_digit(digit: u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
@@ -155,10 +155,10 @@ const fn hex_digit(digit: u8) -> Option<u8> {
     }
 }
 
-/// The digits of swarm mode's ids. The first sixteen are the hexadecimal ones.
+/// The digits of swarm mode's IDs. The first sixteen are the hexadecimal ones.
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// Defines an id as swarm mode makes them: 25 digits and lower-case letters.
+/// Defines an ID in swarm mode's format: 25 digits and lower-case letters.
 macro_rules! swarm_id {
     ($(#[$doc:meta])* $name:ident, $expected:literal) => {
         $(#[$doc])*
@@ -167,7 +167,7 @@ macro_rules! swarm_id {
         pub struct $name([u8; 25]);
 
         impl $name {
-            /// Writes a number as such an id.
+            /// Encodes a number as an ID.
             pub fn from_number(mut number: u128) -> Self {
                 let mut text = [b'0'; 25];
                 for place in text.iter_mut().rev() {
@@ -221,25 +221,28 @@ macro_rules! swarm_id {
 }
 
 swarm_id!(
-    /// A service's id as clients see it.
+    /// A service's ID as clients see it.
     ServiceId, "a service id of 25 digits and lower-case letters"
 );
 
 swarm_id!(
-    /// The id of one task of a service, as clients see it.
+    /// The ID of one task of a service, as clients see it.
     TaskId, "a task id of 25 digits and lower-case letters"
 );
 
 swarm_id!(
-    /// The id of a secret or a config, as clients see it.
+    /// The ID of a secret or a config, as clients see it.
     FileId, "an id of 25 digits and lower-case letters"
 );
 
 impl TaskId {
-    /// The id of the task that is the `count`th of a service. All managers find the same one.
+    /// Derives the ID of a service's `count`th task, identically on all managers.
+    ///
+    /// A task whose commit fails passes its ID on to the next task. The leader therefore rereads the task when it
+    /// chooses the node, and the state rejects a reservation for another slot or spec.
     pub fn nth(service: ServiceId, count: u64) -> Self {
         let bytes = service.0.into_iter().chain(count.to_le_bytes());
-        // FNV-1a, mixed so that also the beginnings of the ids differ.
+        // FNV-1a, with extra mixing so that ID prefixes differ too.
         let mix = |hash: u128| {
             (hash ^ (hash >> 61)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b)
         };
@@ -259,7 +262,7 @@ impl TaskId {
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// The name as text.
+    /// Returns the name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -315,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_reads_back_as_it_was_printed() {
+    fn ids_round_trip() {
         let text = "0123456789abcdef".repeat(4);
         assert_eq!(
             text.parse::<ContainerId>().expect("valid").to_string(),
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_of_a_service_have_ids_that_differ_from_the_beginning() {
+    fn task_ids_have_distinct_prefixes() {
         assert_eq!(ServiceId::from_number(0).to_string(), "0".repeat(25));
         let service = ServiceId::from_number(u128::MAX);
         assert_eq!(service.to_string().parse(), Ok(service));
@@ -335,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_an_id_is_refused() {
+    fn invalid_ids_are_rejected() {
         for text in ["", "abc", &"g".repeat(64), &"A".repeat(64), &"é".repeat(32)] {
             assert!(text.parse::<ContainerId>().is_err(), "{text}");
         }

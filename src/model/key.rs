@@ -2,7 +2,7 @@
 
 use crate::{ContainerId, NetworkId, NodeId, RequestId, ServiceId};
 
-/// An object to check.
+/// An object to reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// A node, with its networks, volumes, tags and deferred jobs.
@@ -11,9 +11,9 @@ pub enum Key {
     ContainersOf(NodeId),
     /// A container that has a placement or that a node reports.
     Container(ContainerId),
-    /// A network that crosses hosts, with its parts on all nodes.
+    /// An overlay network, on all its nodes.
     Network(NetworkId),
-    /// A create: its reservation, or a container that appeared after it was given up.
+    /// A create request: its reservation, or a container that appeared after the request was abandoned.
     Request(RequestId),
     /// A service with its tasks.
     Service(ServiceId),

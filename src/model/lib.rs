@@ -1,6 +1,6 @@
-//! The nouns of the cluster: plain values that all other modules use.
+//! The cluster's data model: plain values shared by the other crates.
 //!
-//! **Invariant**: nothing here awaits, reads a clock, or draws a random number.
+//! **Invariant**: no I/O, clock or RNG.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 

@@ -1,4 +1,4 @@
-//! A network of the cluster: one record with the cluster's id, wherever engines have it.
+//! Cluster networks. Each has one record and one ID, however many engines have a copy.
 
 use std::collections::BTreeMap;
 
@@ -11,18 +11,18 @@ use crate::{NetworkId, NodeId, Realm};
 /// A network of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {
-    /// The cluster's id for it, which every reply, event and body shows.
+    /// The cluster-wide ID, used in all responses and events.
     pub id: NetworkId,
     /// The realm of its name.
     pub realm: Realm,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The body of the create request as it was sent, unknown fields included.
     pub spec: String,
-    /// The time of its creation.
+    /// The creation time.
     #[serde(default)]
     pub created: Timestamp,
-    /// Its compose project or other group, if any. Networks of one group share a node if they can.
+    /// The compose project or other group, if any. Networks of one group share a node if they can.
     #[serde(default)]
     pub group: Option<String>,
     /// True if its user chose the node. The network then stays there, even without containers.
@@ -30,18 +30,19 @@ pub struct Network {
     pub pinned: bool,
     /// The state of the network on engines.
     pub realised: Realised,
-    /// Set if the network crosses hosts.
+    /// Set for overlay networks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<Overlay>,
     /// True while it is being removed. No container may join it then.
     pub deleting: bool,
-    /// The nodes on which a client has asked to connect an unmanaged container, each with its engine's id of the network.
+    /// The nodes on which a client has asked to connect an unmanaged container, each with its engine's ID of the
+    /// network.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unmanaged_use: BTreeMap<NodeId, NetworkId>,
 }
 
 impl Network {
-    /// The node that it is bound to.
+    /// Returns the node that it is bound to.
     pub fn node(&self) -> Option<NodeId> {
         match self.realised {
             Realised::On { node, .. } => Some(node),
@@ -49,29 +50,29 @@ impl Network {
         }
     }
 
-    /// Returns true if its containers may be on different nodes.
+    /// Returns true for overlay networks.
     pub const fn crosses_hosts(&self) -> bool {
         self.overlay.is_some()
     }
 }
 
-/// The addresses of a network that crosses hosts.
+/// The addresses of an overlay network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlay {
-    /// Its subnet, the same on all nodes.
+    /// The subnet, the same on all nodes.
     pub subnet: Subnet,
-    /// The part of the subnet from which nodes give out addresses. `None` for all of it.
+    /// The range for dynamic addresses. `None` means the whole subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub range: Option<Subnet>,
-    /// Its number on the wire between the hosts.
+    /// The VXLAN network identifier.
     pub vni: u32,
-    /// The largest packet of a container, in bytes.
+    /// The MTU of containers, in bytes.
     pub mtu: u32,
-    /// The numbers of the nodes that have had containers of the network. A node's addresses follow from its number, which
-    /// it keeps for as long as it is in the cluster.
+    /// The number of each node that has had attached containers. It selects the node's address block, and is kept until
+    /// the node leaves the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub numbers: BTreeMap<NodeId, u32>,
-    /// Numbers of nodes that have left the cluster, the latest last. What has their addresses may still run there.
+    /// The numbers of removed nodes, oldest first. Containers there may still use those addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<u32>,
 }
@@ -86,9 +87,9 @@ pub enum Realised {
     On {
         /// The node. All containers of the network must run there.
         node: NodeId,
-        /// The engine's id for it, once created.
+        /// The engine's ID for it, once created.
         engine_id: Option<NetworkId>,
     },
-    /// On each node that has containers of it. See [`Network::overlay`].
+    /// On every node with attached containers. See [`Network::overlay`].
     Fabric,
 }

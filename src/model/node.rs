@@ -18,13 +18,13 @@ pub const NO_NODES: &str = "the cluster has no nodes: add one with `flotilla nod
 /// The oldest API version that an engine must support to join: Docker Engine 20.10.
 pub const OLDEST_ENGINE_API: ApiVersion = ApiVersion::new(1, 41);
 
-/// The time after which a node that was lost counts as steady again.
+/// How long a node must stay up to no longer count as flapping.
 const STEADY_AFTER: SignedDuration = SignedDuration::from_mins(10);
 
 /// The cluster's record of one engine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// The node's id, given by the cluster.
+    /// The node's ID, given by the cluster.
     pub id: NodeId,
     /// The node's name, unique in the cluster.
     pub name: NodeName,
@@ -34,27 +34,28 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// The availability that an operator has set.
     pub availability: Availability,
-    /// The leader's last decision about the node.
+    /// The status committed by the leader.
     pub status: NodeStatus,
-    /// The time of that decision.
+    /// The time of the last status change.
     pub since: Timestamp,
     /// True once the node has been ready. Until then it may have containers and networks of the cluster that are not
     /// recorded again yet.
     #[serde(default = "was_ready")]
     pub was_ready: bool,
-    /// The number of times in a row that it was lost soon after it had come back. 0 once it has been there for long.
+    /// The number of consecutive losses, each soon after a recovery. Reset once the node is stable.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub losses: u32,
-    /// The end of an announced maintenance. Until then, nothing leaves the node if it goes away.
+    /// The end of the maintenance window, during which nothing is rescheduled if the node goes down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintained_until: Option<Timestamp>,
-    /// An operator says that its machine is off, so nothing runs there. Ends once the node answers.
+    /// An operator confirmed that the host is powered off. Cleared when the node responds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub confirmed_lost: bool,
-    /// While it is drained, volumes leave it with their containers.
+    /// The drain also moves volumes, with their containers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drains_volumes: bool,
-    /// The managers on its machine, each with the folder where it listens for containers, as the node's engine sees it.
+    /// The managers on this host, each with the directory of its sockets for containers, as a path on the engine's
+    /// host.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub managers: BTreeMap<ManagerId, Option<String>>,
     /// The TLS files for its engine, for managers that do not have them on their machine. `None` if it needs none, or if
@@ -81,14 +82,14 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Node {
-    /// The resources that can be reserved on the node. Zero while they are unknown.
+    /// Returns the resources that can be reserved on the node. Zero while they are unknown.
     pub fn capacity(&self) -> Resources {
         self.engine.as_ref().map_or(Resources::ZERO, |engine| {
             engine.allocatable.unwrap_or(engine.capacity)
         })
     }
 
-    /// The node's generic resources: its operator's labels override its engine's report.
+    /// Returns the node's generic resources: its operator's labels override its engine's report.
     pub fn generic(&self) -> Counts {
         let engine = self.engine.as_ref();
         let mut has = engine
@@ -110,22 +111,22 @@ impl Node {
         !self.managers.is_empty()
     }
 
-    /// The directory in which a manager on its machine listens for containers.
+    /// Returns the directory in which a manager on its machine listens for containers.
     pub fn socket_directory(&self) -> Option<&str> {
         self.managers.values().flatten().next().map(String::as_str)
     }
 
-    /// Returns true if its operator lets it take new work.
+    /// Returns true if the availability is `active`.
     pub fn takes_new_work(&self) -> bool {
         self.availability == Availability::Active
     }
 
-    /// Returns true if the node was lost again soon after it had come back. Then others are preferred to it.
+    /// Returns true if the node is flapping, in which case the scheduler prefers others.
     pub fn is_unsteady(&self) -> bool {
         self.losses > 1
     }
 
-    /// Returns true if the node's status has not changed for so long that its former losses do not count.
+    /// Returns true if the status has been stable long enough to disregard earlier losses.
     pub fn is_there_for_long(&self, now: Timestamp) -> bool {
         now.duration_since(self.since) >= STEADY_AFTER
     }
@@ -139,7 +140,7 @@ impl Node {
 /// The facts that an engine reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EngineFacts {
-    /// The engine's own id. Cloned machines share one, so it does not identify a node by itself.
+    /// The engine's own ID. Cloned machines share one, so it does not identify a node by itself.
     pub engine_id: String,
     /// The host's CPUs and memory.
     pub capacity: Resources,
@@ -158,16 +159,17 @@ pub struct EngineFacts {
     pub api: ApiRange,
 }
 
-/// The availability of a node, in Docker's words.
+/// The availability of a node, as in swarm mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub enum Availability {
-    /// The node takes new work.
+    /// The node accepts new containers.
     #[default]
     Active,
-    /// The node keeps its containers and takes no new ones.
+    /// The node keeps its containers and accepts no new ones.
     Pause,
-    /// The node takes no new containers, and its movable ones go elsewhere.
+    /// The node accepts no new containers, and its movable ones are rescheduled.
     Drain,
 }
 
@@ -181,17 +183,17 @@ impl fmt::Display for Availability {
     }
 }
 
-/// The leader's decision about a node. A node that is only suspect keeps its status.
+/// A node's committed status. It does not change while the node is merely suspect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeStatus {
     /// Not reached yet.
     Joining,
-    /// Reached, and may take work.
+    /// Reachable and schedulable.
     Ready,
     /// Lost.
     Down {
-        /// The reason, in words for an operator.
+        /// The human-readable reason.
         reason: String,
     },
 }
@@ -206,7 +208,7 @@ impl fmt::Display for NodeStatus {
     }
 }
 
-/// An operating system and an architecture, in Docker's words (`linux`, `amd64`).
+/// An operating system and an architecture, in Docker's terms (`linux`, `amd64`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Platform {
     /// The operating system.
@@ -247,7 +249,7 @@ pub struct ApiRange {
 }
 
 impl ApiRange {
-    /// The version for calls to this engine on behalf of a client of `version`.
+    /// Returns the version for calls to this engine on behalf of a client of `version`.
     pub fn clamp(self, version: ApiVersion) -> ApiVersion {
         version.min(self.max.min(ApiVersion::MAX)).max(self.min)
     }
@@ -273,15 +275,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_api_range_reads_back_as_it_was_written() {
+    fn api_range_round_trips() {
         let range = ApiRange {
             min: ApiVersion::new(1, 24),
             max: ApiVersion::new(1, 51),
         };
-        let text = serde_json::to_string(&range).expect("writes");
+        let text = serde_json::to_string(&range).expect("serialises");
         assert_eq!(text, r#"{"min":"1.24","max":"1.51"}"#);
         assert_eq!(
-            serde_json::from_str::<ApiRange>(&text).expect("reads"),
+            serde_json::from_str::<ApiRange>(&text).expect("parses"),
             range
         );
     }

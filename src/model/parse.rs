@@ -27,7 +27,7 @@ pub fn switch<T: Copy>(text: &str, choices: &[(&str, T)], off: T, on: T) -> Resu
 
 /// Parses a number of CPUs such as `0.5` into billionths.
 pub fn read_cpus(text: &str) -> Result<u64, String> {
-    decimal(text, 9).ok_or_else(|| format!("`{text}` is no number of CPUs such as 2 or 0.5"))
+    decimal(text, 9).ok_or_else(|| format!("`{text}` is not a number of CPUs such as 2 or 0.5"))
 }
 
 /// Parses a decimal number in units of its last allowed decimal place.
@@ -47,7 +47,7 @@ pub fn read_duration(text: &str) -> Result<Duration, String> {
         .ok()
         .or_else(|| lenient::parse(text).map(Duration::from_secs))
         .or_else(|| lenient::duration(text))
-        .ok_or_else(|| format!("`{text}` is no time such as 10, 500ms or 1m 30s"))
+        .ok_or_else(|| format!("`{text}` is not a duration such as 10, 500ms or 1m 30s"))
 }
 
 /// Parses a size in bytes: `16MiB`, `1.5g`, `4096`. Units are powers of 1024.
@@ -55,7 +55,7 @@ pub fn read_duration(text: &str) -> Result<Duration, String> {
 /// Source: docker/go-units `RAMInBytes`, which the docker CLI uses for `--memory`. Stricter: an empty text is not a
 /// size.
 pub fn read_size(text: &str) -> Result<usize, String> {
-    let wrong = || format!("`{text}` is no size such as 16MiB, 1.5g or 4096");
+    let invalid = || format!("`{text}` is not a size such as 16MiB, 1.5g or 4096");
     let text = lenient::trim(text);
     let digits = text.trim_end_matches(|c: char| !(c.is_ascii_digit() || c == '.'));
     let unit = text[digits.len()..].trim().to_ascii_lowercase();
@@ -66,10 +66,10 @@ pub fn read_size(text: &str) -> Result<usize, String> {
         "g" | "gb" | "gib" => 30,
         "t" | "tb" | "tib" => 40,
         "p" | "pb" | "pib" => 50,
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     let bytes = whole_part(digits, 1 << shift).and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(wrong)
+    bytes.filter(|bytes| *bytes > 0).ok_or_else(invalid)
 }
 
 /// Multiplies a decimal number by `unit` and drops the fraction.

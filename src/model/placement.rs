@@ -15,23 +15,23 @@ use crate::{
 /// The record that one container belongs on one node. It lasts from the reservation until the container is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The id of the create. It identifies the container before it has an engine's id, and ever after.
+    /// The ID of the create request. It identifies the container both before and after the engine assigns an ID.
     pub request: RequestId,
     /// The realm of its names.
     pub realm: Realm,
     /// The container's name.
     pub name: String,
-    /// The new name during a rename. Both names are held until the engine has answered.
+    /// The new name during a rename. Both names are held until the engine has responded.
     pub renaming: Option<String>,
     /// The container's node.
     pub node: NodeId,
-    /// The container's id, once its engine has created it.
+    /// The container's ID, once its engine has created it.
     pub container: Option<ContainerId>,
     /// The service or other owner of the container.
     pub owner: Owner,
     /// Counts the containers that this placement has had: 1 for the first.
     pub generation: u32,
-    /// The ids of its earlier containers, oldest first.
+    /// The IDs of its earlier containers, oldest first.
     pub past: Vec<ContainerId>,
     /// The CPU and memory that it needs to run.
     pub claim: Resources,
@@ -54,10 +54,10 @@ pub struct Placement {
     /// True if the container is older than this placement, and may depend on a network that was removed earlier.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub predates_removals: bool,
-    /// The names that it got when it joined networks as an existing container. Those of its create are in its labels.
+    /// The aliases from network connects. Those from the create request are in the container's labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
-    /// Its aliases in former networks. It gets them back if a delayed connect takes effect.
+    /// The aliases in former networks. It gets them back if a delayed connect takes effect.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub former_aliases: BTreeMap<NetworkId, Vec<String>>,
     /// The named volumes that it mounts. Each has a record that includes this node.
@@ -65,18 +65,19 @@ pub struct Placement {
     /// The placement that replaces this one and takes over its resources when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<RequestId>,
-    /// The sealed create body, from which the container can be made anew on another node.
+    /// The encrypted create spec, for recreating the container on another node.
     pub recipe: Option<BlobId>,
-    /// The version in which the container was changed and its recipe was not. 0 if the recipe says all.
+    /// The placement version at which the create spec became stale. 0 if it is current.
     #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(rename = "recipe_outdated")]
     pub recipe_outdated: u64,
-    /// The names of networks that it was disconnected from since its recipe was stored, oldest first.
+    /// The names of networks that it was disconnected from since its create spec was stored, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disconnected_from: Vec<String>,
-    /// What becomes of the container once its node is lost.
-    #[serde(default, skip_serializing_if = "IfLost::is_default")]
+    /// The inputs for rescheduling after a node loss.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub if_lost: IfLost,
-    /// The restarts of a container that its engine must not restart.
+    /// The restart state, if the cluster restarts the container instead of its engine.
     #[serde(default, skip_serializing_if = "Restarts::is_default")]
     pub restarts: Restarts,
     /// The container on a lost node that this one replaces, as long as that move can be cancelled.
@@ -102,28 +103,26 @@ pub struct Original {
     pub group_size: usize,
 }
 
-/// Facts about a container that decide what becomes of it once its node is lost and cannot be asked.
+/// The properties that decide whether a container is rescheduled, stored because a lost node cannot be queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct IfLost {
     /// The container has a restart policy.
     pub restarts: bool,
-    /// What its user asked for. It wins over the cluster's setting.
+    /// The container's own policy, which overrides the cluster setting.
     pub asked: Option<OnNodeLoss>,
-    /// The container has run. While it also holds resources, it is meant to run.
+    /// The container was started. It should be running for as long as it also holds resources.
     pub was_started: bool,
-    /// The container has volumes without a name.
+    /// The container has anonymous volumes.
     pub has_anonymous_volumes: bool,
-    /// Set for a container that must not run twice: the restart policy that its client asked for. Its engine has none, and the
-    /// cluster restarts it.
+    /// The requested restart policy of an exclusive container (one that must never run twice). The cluster applies it
+    /// instead of the engine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
 }
 
-impl IfLost {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
+fn is_default(value: &IfLost) -> bool {
+    *value == IfLost::default()
 }
 
 #[expect(
@@ -135,29 +134,29 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Placement {
-    /// The recipes that the placement needs: its own, and that of its original.
+    /// Returns the create specs that the placement needs: its own, and that of its original.
     pub fn recipes(&self) -> impl Iterator<Item = BlobId> + use<> {
         let original = self.original.as_ref();
         let of_original = original.and_then(|original| original.placement.recipe);
         self.recipe.into_iter().chain(of_original)
     }
 
-    /// Returns true if only the engine knows how the container is made.
+    /// Returns true if the container exists and its stored create spec is missing or stale.
     pub fn lacks_recipe(&self) -> bool {
         self.container.is_some() && (self.recipe.is_none() || self.recipe_outdated > 0)
     }
 
-    /// Returns true if the container runs as far as the cluster knows, or would run if its node was there.
+    /// Returns true if the container should be running, whether or not its node is up.
     pub fn is_meant_to_run(&self) -> bool {
         self.if_lost.was_started && self.holds_resources
     }
 
-    /// Returns true if the container must not run twice, and may run as far as the cluster knows.
+    /// Returns true if the container is exclusive and may be running.
     pub fn must_be_gone(&self) -> bool {
         self.if_lost.exclusive.is_some() && self.holds_resources
     }
 
-    /// Returns true if the cluster starts the container again that has ended with this code.
+    /// Returns true if the cluster restarts the container after this exit code.
     pub fn starts_again(&self, exit_code: i32) -> bool {
         let policy = self.if_lost.exclusive.unwrap_or_default();
         let restarts = self.restarts;
@@ -166,28 +165,28 @@ impl Placement {
             && (restarts.due.is_some() || policy.restarts(exit_code, restarts.count))
     }
 
-    /// Returns true if the container is to run elsewhere once its node is lost. `setting` is the cluster's. A task never moves: its
-    /// service replaces it.
+    /// Returns true if the container is rescheduled when its node is lost, given the cluster's `setting`. Tasks are
+    /// replaced by their service instead.
     pub fn moves(&self, setting: OnNodeLoss) -> bool {
         if self.is_of_task() {
             return false;
         }
         let by_policy = self.if_lost.restarts && setting == OnNodeLoss::Move;
-        let is_asked = |asked| asked == OnNodeLoss::Move;
-        self.is_meant_to_run() && self.if_lost.asked.map_or(by_policy, is_asked)
+        let is_move = |asked| asked == OnNodeLoss::Move;
+        self.is_meant_to_run() && self.if_lost.asked.map_or(by_policy, is_move)
     }
 
-    /// Returns true if the container takes the place of one whose node was lost.
+    /// Returns true if the container was rescheduled from another node.
     pub fn is_made_anew(&self) -> bool {
         self.generation > 1
     }
 
-    /// Returns true if the container belongs to a service, which decides what becomes of it.
+    /// Returns true if the container belongs to a service.
     pub fn is_of_task(&self) -> bool {
         matches!(self.owner, Owner::Task { .. })
     }
 
-    /// Returns true if the container belongs to a service that has one on each node.
+    /// Returns true if the container belongs to a global service.
     pub fn is_of_global_service(&self) -> bool {
         let slot = match &self.owner {
             Owner::Task { slot, .. } => slot,
@@ -196,7 +195,7 @@ impl Placement {
         matches!(slot, Slot::OnNode(_))
     }
 
-    /// Returns true if the cluster makes the container by itself, from its recipe.
+    /// Returns true if the cluster, not a client, creates the container from its create spec.
     pub fn is_made_by_cluster(&self) -> bool {
         self.is_made_anew() || self.is_of_task()
     }
@@ -206,16 +205,16 @@ impl Placement {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Owner {
-    /// None: the container was created by itself.
+    /// A standalone container.
     #[default]
     Plain,
     /// A service.
     Task {
-        /// Id of the service.
+        /// ID of the service.
         service: ServiceId,
-        /// Id of the task. A restart is another task in the same slot.
+        /// ID of the task. A restart is another task in the same slot.
         task: TaskId,
-        /// The place in the service that the task fills.
+        /// The task's slot.
         slot: Slot,
         /// The version of the service's spec that the task runs.
         spec_version: u64,
@@ -224,7 +223,7 @@ pub enum Owner {
     },
 }
 
-/// A place in a service.
+/// A task's position in its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Slot {

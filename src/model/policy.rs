@@ -1,4 +1,4 @@
-//! The settings by which the cluster decides. They are in the state, so that all managers decide alike.
+//! Cluster settings. They are replicated, so that all managers make the same decisions.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HostOptions, Resources};
 
-/// The settings by which the cluster decides. A container's own settings win.
+/// The cluster settings. A container's own settings take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
@@ -24,27 +24,27 @@ pub struct Policy {
     pub reserve: Resources,
     /// The extra share of the rest that may be reserved, in thousandths.
     pub overcommit_per_mille: u64,
-    /// The CPU and memory that a container gets if it states none.
+    /// The default resource request.
     pub default_claim: Resources,
-    /// The reaction to creates after which the cluster could not lose each of its nodes.
+    /// How to handle creates that break N+1 capacity.
     pub survive_node_loss: SurviveNodeLoss,
-    /// What becomes of containers with a restart policy once their node is lost.
+    /// What happens to containers with a restart policy once their node is lost.
     pub on_node_loss: OnNodeLoss,
-    /// The time for which an engine may be away while its host answers, before its node counts as lost.
+    /// How long an engine may be unreachable while its host responds, before the node is marked down.
     pub engine_grace: Duration,
     /// The time for which nothing is rescheduled after most nodes have become unreachable together.
     pub outage_grace: Duration,
     /// The time for which a rescheduled container is kept, stopped, on its former node. Zero removes it at once.
     pub keep_replaced: Duration,
-    /// The silence after which a node counts as lost.
+    /// How long a node may be unresponsive before it is marked down.
     pub node_timeout: Duration,
-    /// The addresses from which networks that cross hosts get their subnets.
+    /// The address pool for overlay subnets.
     pub overlay_pool: Subnet,
-    /// The driver of networks whose client names none.
+    /// The default network driver.
     pub default_network_driver: NetworkDriver,
-    /// Whether containers move by themselves when nodes are not as full as the strategy wants them.
+    /// Whether containers are rebalanced automatically.
     pub rebalance: Rebalance,
-    /// What is done in a cluster of several nodes with a bind whose path does not exist on the node.
+    /// How a multi-node cluster handles a bind mount whose source is missing on the node.
     pub missing_bind: MissingBind,
     /// The options that services may set by the label `com.flotilla.hostconfig`.
     pub service_hostconfig: HostOptions,
@@ -96,6 +96,7 @@ impl Default for RandomPorts {
 /// The strategy that chooses among the nodes that fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub enum Strategy {
     /// The node with the most resources left. Containers spread over the nodes.
     #[default]
@@ -116,9 +117,9 @@ impl fmt::Display for Strategy {
     }
 }
 
-/// An error for a word that is no strategy.
+/// An invalid strategy name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no strategy: it is spread, binpack or random")]
+#[error("`{0}` is not a valid strategy: use spread, binpack or random")]
 pub struct NoStrategy(String);
 
 impl FromStr for Strategy {
@@ -135,7 +136,7 @@ impl FromStr for Strategy {
     }
 }
 
-/// The reaction to a create, start or update after which the cluster could not lose each of its nodes.
+/// How to handle a create, start or update that breaks N+1 capacity: the ability to lose any one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SurviveNodeLoss {
@@ -144,51 +145,51 @@ pub enum SurviveNodeLoss {
     Off,
     /// A warning: to the client for a create, otherwise in the log.
     Warn,
-    /// A refusal.
+    /// Reject the request.
     Refuse,
 }
 
-/// What becomes of a container once its node is lost.
+/// What happens to a container once its node is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnNodeLoss {
-    /// It is made anew on another node.
+    /// Reschedule it on another node.
     #[default]
     Move,
-    /// It waits for its node.
+    /// Wait for the node to return.
     Hold,
 }
 
-/// The driver of networks whose client names none.
+/// The default network driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkDriver {
     /// All containers of a network are on one node.
     #[default]
     Bridge,
-    /// Networks cross hosts.
+    /// Networks span nodes.
     Overlay,
 }
 
-/// The reaction to nodes that are not as full as the strategy wants them.
+/// How to handle node usage that deviates from the strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Rebalance {
     /// A warning in `docker info`.
     #[default]
     Off,
-    /// Containers move by themselves, a few at a time.
+    /// Move containers automatically, a few at a time.
     Auto,
 }
 
-/// The reaction, in a cluster of several nodes, to a bind whose path does not exist on the node.
+/// How a multi-node cluster handles a bind mount whose source is missing on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MissingBind {
-    /// Refuse the container. The path is probably one on the client's own machine.
+    /// Reject the container. The path is probably one on the client's own machine.
     #[default]
     Refuse,
-    /// Leave it to the engine, which creates an empty folder for `-v` and compose.
+    /// Leave it to the engine, which creates an empty directory for `-v` and compose.
     Create,
 }
 
@@ -233,22 +234,22 @@ impl Policy {
         (self.outage_grace, self.keep_replaced) != (default.outage_grace, default.keep_replaced)
     }
 
-    /// The CPU and memory that may be reserved on a node of this size.
+    /// Returns the CPU and memory that may be reserved on a node of this size.
     pub fn allocatable(&self, capacity: Resources) -> Resources {
         let rest = capacity.saturating_sub(self.reserve);
         let more = |amount: u64| {
-            let promised = u128::from(amount) * u128::from(1000 + self.overcommit_per_mille) / 1000;
-            u64::try_from(promised).unwrap_or(u64::MAX)
+            let scaled = u128::from(amount) * u128::from(1000 + self.overcommit_per_mille) / 1000;
+            u64::try_from(scaled).unwrap_or(u64::MAX)
         };
         Resources::new(more(rest.cpu_nanos), more(rest.memory_bytes))
     }
 
-    /// The CPU and memory that a container needs. Amounts that it does not state get the default.
-    pub fn claim(&self, stated: Resources) -> Resources {
-        let or = |stated, default| if stated == 0 { default } else { stated };
+    /// Returns a container's resource request, with defaults for unset amounts.
+    pub fn claim(&self, requested: Resources) -> Resources {
+        let or = |requested, default| if requested == 0 { default } else { requested };
         Resources {
-            cpu_nanos: or(stated.cpu_nanos, self.default_claim.cpu_nanos),
-            memory_bytes: or(stated.memory_bytes, self.default_claim.memory_bytes),
+            cpu_nanos: or(requested.cpu_nanos, self.default_claim.cpu_nanos),
+            memory_bytes: or(requested.memory_bytes, self.default_claim.memory_bytes),
         }
     }
 }
@@ -258,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_keeps_its_share_and_the_rest_may_be_promised_more_than_once() {
+    fn overcommit_applies_after_the_system_reserve() {
         let policy = Policy {
             reserve: Resources::new(1_000_000_000, 1 << 30),
             overcommit_per_mille: 500,
@@ -266,8 +267,8 @@ mod tests {
             ..Policy::default()
         };
         let has = Resources::new(4_000_000_000, 9 << 30);
-        let may = Resources::new(4_500_000_000, 12 << 30);
-        assert_eq!(policy.allocatable(has), may);
+        let allocatable = Resources::new(4_500_000_000, 12 << 30);
+        assert_eq!(policy.allocatable(has), allocatable);
         assert_eq!(policy.allocatable(Resources::ZERO), Resources::ZERO);
         assert_eq!(Policy::default().allocatable(has), has);
         let claim = |cpu, memory| policy.claim(Resources::new(cpu, memory));

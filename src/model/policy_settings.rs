@@ -41,7 +41,7 @@ pub const KEYS: [&str; 19] = [
     "service-hostconfig",
 ];
 
-/// Changes one setting. The error says what would be right.
+/// Changes one setting. The error describes the valid values.
 pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), String> {
     let text = lenient::trim(text);
     let known = KEYS.iter().find(|known| lenient::is_keyword(key, known));
@@ -69,16 +69,16 @@ pub fn set_policy(policy: &mut Policy, key: &str, text: &str) -> Result<(), Stri
         _ => {
             let all = KEYS.join(", ");
             return Err(format!(
-                "`{key}` is no setting of the cluster: there are {all}"
+                "`{key}` is not a cluster setting: use one of {all}"
             ));
         }
     }
     Ok(())
 }
 
-/// All settings as text, by name.
+/// Returns all settings as text, by name.
 pub fn shown_policy(policy: &Policy) -> BTreeMap<String, String> {
-    // Billionths have more digits than anybody writes, so this comes out as it went in.
+    // An `f64` is precise enough for realistic CPU counts to round-trip.
     let cpus = |nanos: u64| (nanos as f64 / 1e9).to_string();
     let (reserve, default) = (policy.reserve, policy.default_claim);
     let ports = policy.random_ports;
@@ -132,7 +132,7 @@ pub fn shown_policy(policy: &Policy) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The amount in the largest unit of which it is a whole number.
+/// Returns the amount in the largest unit of which it is a whole number.
 fn memory(bytes: u64) -> String {
     let units = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     let fits = |(_, size): &&(&str, u64)| bytes > 0 && bytes.is_multiple_of(*size);
@@ -156,7 +156,7 @@ fn bytes(text: &str) -> Result<u64, String> {
 fn random_ports(text: &str) -> Result<RandomPorts, String> {
     let range = lenient::range::<u16>(text).filter(|(first, last)| *first > 0 && first <= last);
     let range = range.map(|(first, last)| RandomPorts { first, last });
-    range.ok_or_else(|| format!("`{text}` is no range of ports such as 10000-29999"))
+    range.ok_or_else(|| format!("`{text}` is not a port range such as 10000-29999"))
 }
 
 fn overlay_pool(text: &str) -> Result<Subnet, String> {
@@ -224,10 +224,10 @@ fn slots(text: &str) -> Result<u32, String> {
 
 /// Parses the node timeout. Probes run every second, and a node must miss at least two before it counts as lost.
 fn node_timeout(text: &str) -> Result<Duration, String> {
-    const LEAST: Duration = Duration::from_secs(2);
+    const MIN: Duration = Duration::from_secs(2);
     match read_duration(text)? {
-        timeout if timeout < LEAST => Err(format!(
-            "{text} is too short: nodes are asked once a second; give 2s or more"
+        timeout if timeout < MIN => Err(format!(
+            "{text} is too short: nodes are probed once a second; use 2s or more"
         )),
         timeout => Ok(timeout),
     }
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_can_be_set() {
+    fn settings_round_trip() {
         let mut policy = Policy::default();
         for (key, text) in [
             ("strategy", "binpack"),
@@ -269,6 +269,6 @@ mod tests {
             assert_eq!(again, policy);
         }
         let unknown = set_policy(&mut policy, "drain", "1").expect_err("not the cluster's");
-        assert!(unknown.contains("there are strategy, slots"), "{unknown}");
+        assert!(unknown.contains("use one of strategy, slots"), "{unknown}");
     }
 }

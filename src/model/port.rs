@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// A transport with port numbers.
+/// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Protocol {
@@ -39,10 +39,10 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// A port of a host that leads into a container.
+/// A host port that is forwarded to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublishedPort {
-    /// The transport.
+    /// The protocol.
     pub protocol: Protocol,
     /// The host's address that it is bound to. `None` means all addresses.
     pub address: Option<IpAddr>,
@@ -65,11 +65,11 @@ impl PublishedPort {
     pub fn overlaps(&self, other: &Self) -> bool {
         self.protocol == other.protocol
             && self.number == other.number
-            && meet(self.address, other.address)
+            && addresses_overlap(self.address, other.address)
     }
 }
 
-fn meet(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+fn addresses_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
     let (Some(one), Some(other)) = (one, other) else {
         return true;
     };
@@ -93,11 +93,11 @@ impl fmt::Display for PublishedPort {
 pub struct PortClaim {
     /// The port of the host.
     pub port: PublishedPort,
-    /// The container's port that it leads to.
+    /// The target port in the container.
     pub container_port: u16,
     /// The source of the number.
     pub origin: PortOrigin,
-    /// The group whose containers share this port at the managers.
+    /// The group whose containers share this ingress port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
 }
@@ -114,7 +114,7 @@ pub enum PortOrigin {
     /// starts.
     Waiting,
     /// Exposed by a container on its host's network, which may listen there. Other containers avoid the port while this
-    /// one runs, but none is refused because of it.
+    /// one runs, but none is rejected because of it.
     Exposed,
 }
 
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_overlap_when_their_addresses_meet() {
+    fn ports_conflict_on_overlapping_addresses() {
         let port = |text: &str| {
             let (address, number) = text.rsplit_once(' ').expect("address and number");
             let (number, protocol) = match number.strip_suffix('u') {

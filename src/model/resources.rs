@@ -1,6 +1,6 @@
-//! CPU and memory, as containers need them and nodes have them.
+//! CPU and memory amounts, for resource requests and node capacity.
 //!
-//! **Invariant**: arithmetic never wraps. Shortages are reported in readable text.
+//! **Invariant**: arithmetic never wraps.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// No resources: the need of a container that asks for none.
+    /// No resources.
     pub const ZERO: Self = Self {
         cpu_nanos: 0,
         memory_bytes: 0,
@@ -30,7 +30,7 @@ impl Resources {
         }
     }
 
-    /// The amount of one of the two.
+    /// Returns the amount of one of the two.
     pub const fn of(self, kind: Kind) -> u64 {
         match kind {
             Kind::Memory => self.memory_bytes,
@@ -38,7 +38,7 @@ impl Resources {
         }
     }
 
-    /// The sum, or `None` if it overflows.
+    /// Returns the sum, or `None` if it overflows.
     pub fn checked_add(self, other: Self) -> Option<Self> {
         Some(Self {
             cpu_nanos: self.cpu_nanos.checked_add(other.cpu_nanos)?,
@@ -46,7 +46,7 @@ impl Resources {
         })
     }
 
-    /// The difference, or `None` if `other` has more of either.
+    /// Returns the difference, or `None` if `other` has more of either.
     pub fn checked_sub(self, other: Self) -> Option<Self> {
         Some(Self {
             cpu_nanos: self.cpu_nanos.checked_sub(other.cpu_nanos)?,
@@ -54,7 +54,7 @@ impl Resources {
         })
     }
 
-    /// The sum, limited to the largest possible amount.
+    /// Returns the sum, limited to the largest possible amount.
     pub fn saturating_add(self, other: Self) -> Self {
         Self {
             cpu_nanos: self.cpu_nanos.saturating_add(other.cpu_nanos),
@@ -62,7 +62,7 @@ impl Resources {
         }
     }
 
-    /// The difference, at least zero for each.
+    /// Returns the difference, at least zero for each.
     pub fn saturating_sub(self, other: Self) -> Self {
         Self {
             cpu_nanos: self.cpu_nanos.saturating_sub(other.cpu_nanos),
@@ -75,8 +75,8 @@ impl Resources {
         self.cpu_nanos <= free.cpu_nanos && self.memory_bytes <= free.memory_bytes
     }
 
-    /// The shortage if this is requested from a node with `free` left of `capacity`. `None` if it fits. Memory is
-    /// reported before CPU, because running out of it does more harm.
+    /// Returns the shortage if this is requested from a node with `free` left of `capacity`. `None` if it fits. Memory
+    /// is reported before CPU, because running out of it does more harm.
     pub fn shortfall(self, free: Self, capacity: Self) -> Option<Shortfall> {
         if self.memory_bytes > free.memory_bytes {
             Some(Shortfall {
@@ -120,7 +120,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The amount as text: memory with its unit, CPUs as a bare number.
+    /// Returns the amount as text: memory with its unit, CPUs as a bare number.
     pub fn amount(self, amount: u64) -> String {
         match self {
             Self::Memory => Memory(amount).to_string(),
@@ -128,7 +128,7 @@ impl Kind {
         }
     }
 
-    /// The amount as text, always with a unit.
+    /// Returns the amount as text, always with a unit.
     pub fn need(self, amount: u64) -> String {
         match self {
             Self::Memory => Memory(amount).to_string(),
@@ -229,7 +229,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn amounts_read_as_a_person_writes_them() {
+    fn amounts_are_human_readable() {
         let memory = |bytes| Memory(bytes).to_string();
         assert_eq!(memory(0), "0B");
         assert_eq!(memory(1023), "1023B");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shortfall_says_the_numbers() {
+    fn shortfall_reports_amounts() {
         let capacity = Resources::new(4_000_000_000, 8 * GIB);
         let free = Resources::new(500_000_000, GIB + GIB / 8);
         let need = |cpu, memory| Resources::new(cpu, memory).shortfall(free, capacity);

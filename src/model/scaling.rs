@@ -1,6 +1,6 @@
-//! The number of replicas of a service that scales by itself, and what a client's number means for it.
+//! The replica count of an autoscaled service, and how client updates affect it.
 //!
-//! **Invariant**: a client that sends the same spec again, or the one that it has read, changes no number.
+//! **Invariant**: resending the same spec, or one read from the cluster, does not change the count.
 
 use api_compat::json_edit::Edit;
 use api_compat::json_view::View;
@@ -9,30 +9,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ScaleSpec, VersionedSpec};
 
-/// The place of the number in a spec.
+/// The JSON path of the replica count in a spec.
 const REPLICAS: [&str; 3] = ["Mode", "Replicated", "Replicas"];
 
 /// The state of a service's autoscaling. No measurement is part of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scaling {
-    /// The fewest replicas.
+    /// The minimum replica count.
     pub min: u64,
-    /// The most replicas.
+    /// The maximum replica count.
     pub max: u64,
-    /// The number of now. The text of the spec has it too.
+    /// The current replica count, which is also in the spec's text.
     pub replicas: u64,
-    /// The last number that a client meant.
+    /// The last count that a client set explicitly.
     pub written: Option<u64>,
-    /// A client has stopped the service by asking for 0.
+    /// A client stopped the service by scaling it to 0.
     pub is_off: bool,
-    /// The number is up to clients alone.
+    /// Advisory mode: only clients change the count.
     pub is_advice: bool,
     /// The reason for the number. Empty if a client has set it.
     pub why: String,
 }
 
 impl Scaling {
-    /// The state after a client has sent this text. `before` is the spec that it replaces.
+    /// Returns the state after a client has sent this text. `before` is the spec that it replaces.
     pub fn after(spec: &ScaleSpec, text: &str, before: Option<&VersionedSpec>) -> Self {
         let sent = replicas_in(text);
         let now = before.and_then(|before| replicas_in(&before.text));
@@ -50,27 +50,27 @@ impl Scaling {
         }
         let is_same = |known: &&Self| sent.is_none() || sent == now || sent == known.written;
         match before.and_then(VersionedSpec::autoscaled).filter(is_same) {
-            Some(known) => next.go_on_from(known),
-            None => next.replicas = next.allowed(next.replicas),
+            Some(known) => next.inherit_from(known),
+            None => next.replicas = next.clamp_replicas(next.replicas),
         }
         next
     }
 
-    /// Returns true if the service may have no replica until a client connects.
+    /// Returns true if the service may scale to zero until a client connects.
     pub fn may_sleep(&self) -> bool {
         self.min == 0 && !self.is_off && !self.is_advice
     }
 
-    fn go_on_from(&mut self, known: &Self) {
+    fn inherit_from(&mut self, known: &Self) {
         (self.written, self.is_off) = (known.written, known.is_off);
-        self.replicas = self.allowed(known.replicas);
+        self.replicas = self.clamp_replicas(known.replicas);
         self.why = match self.replicas == known.replicas {
             true => known.why.clone(),
             false => format!("the range became {}-{}", self.min, self.max),
         };
     }
 
-    fn allowed(&self, replicas: u64) -> u64 {
+    fn clamp_replicas(&self, replicas: u64) -> u64 {
         match self.is_off {
             true => 0,
             false => replicas.min(self.max).max(self.min),
@@ -79,14 +79,15 @@ impl Scaling {
 }
 
 impl VersionedSpec {
-    /// The state of autoscaling, if the cluster sets the number of replicas.
+    /// Returns the state of autoscaling, if the cluster sets the number of replicas.
     pub fn autoscaled(&self) -> Option<&Scaling> {
         self.scaling.as_deref().filter(|scaling| !scaling.is_advice)
     }
 
-    /// Returns true if an update with this text leads to this spec. An autoscaled service may have another number than was sent.
+    /// Returns true if an update with this text produces this spec. An autoscaled service's replica count may differ
+    /// from the one sent.
     pub fn is_result_of(&self, text: &str) -> bool {
-        let (Ok(own), Ok(mut asked)) = (self.read(), ServiceSpec::parse(text)) else {
+        let (Ok(own), Ok(mut requested)) = (self.read(), ServiceSpec::parse(text)) else {
             return false;
         };
         let sent = replicas_in(text);
@@ -94,33 +95,33 @@ impl VersionedSpec {
             .autoscaled()
             .is_some_and(|known| sent.is_none() || sent == known.written)
         {
-            asked.mode = own.mode;
+            requested.mode = own.mode;
         }
-        own == asked
+        own == requested
     }
 
-    /// Sets the number of an autoscaled service, within its range.
+    /// Sets the replica count of an autoscaled service, clamped to its range.
     pub fn scale_to(&mut self, replicas: u64, why: String) {
         if let Some(scaling) = &mut self.scaling {
-            scaling.replicas = scaling.allowed(replicas);
+            scaling.replicas = scaling.clamp_replicas(replicas);
             scaling.why = why;
             self.text = with_replicas(&self.text, scaling.replicas);
         }
     }
 
-    /// This spec as the goal of a rollback from `current`. If both are autoscaled, the number stays.
+    /// Returns this spec as the target of a rollback from `current`. If both are autoscaled, the replica count is kept.
     #[must_use]
     pub fn restored_after(mut self, current: &Self) -> Self {
         let own = self.scaling.as_deref_mut().filter(|own| !own.is_advice);
         if let Some((own, known)) = own.zip(current.autoscaled()) {
-            own.go_on_from(known);
+            own.inherit_from(known);
             self.text = with_replicas(&self.text, own.replicas);
         }
         self
     }
 }
 
-/// The text of a kept spec with another number of replicas.
+/// Returns a stored spec's text with a different replica count.
 pub fn with_replicas(text: &str, replicas: u64) -> String {
     let edited = || {
         let mut edit = Edit::new(text.as_bytes()).ok()?;

@@ -18,7 +18,7 @@ impl Sealed {
         Self(bytes.into())
     }
 
-    /// The encrypted bytes.
+    /// Returns the encrypted bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }

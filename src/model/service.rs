@@ -1,8 +1,8 @@
-//! Services and their tasks, as the cluster keeps them.
+//! The stored form of services and tasks.
 //!
-//! A spec is the text that the client sent. What it means is read by [`ServiceSpec`], so no field is lost.
+//! A spec is stored as the client sent it, so no field is lost, and is parsed by [`ServiceSpec`].
 //!
-//! **Invariant**: all that decides about the next step of a service is here, so that another leader goes on with it.
+//! **Invariant**: a service's next step depends only on this state, so a new leader can take over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -22,21 +22,21 @@ use crate::{
 /// The number of ended tasks that each slot keeps by default.
 const TASK_HISTORY: i64 = 5;
 
-/// The mode in which the cluster answers as a swarm and takes services.
+/// The swarm mode state. Services require swarm mode.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwarmMode {
-    /// Its spec as the client sent it. Empty if none was sent.
+    /// The spec as the client sent it. Empty if none was sent.
     pub spec: String,
-    /// Rises with each change.
+    /// Increases with every change.
     pub version: u64,
     /// The time at which it was switched on.
     pub created_at: Timestamp,
-    /// The time of its last change.
+    /// The time of the last change.
     pub updated_at: Timestamp,
 }
 
 impl SwarmMode {
-    /// The number of ended tasks that each slot keeps. `None` for all.
+    /// Returns the number of ended tasks that each slot keeps. `None` for all.
     pub fn task_history(&self) -> Option<usize> {
         let limit = View::parse(self.spec.as_bytes()).ok();
         let limit = limit.and_then(|spec| spec.at(&["Orchestration", "TaskHistoryRetentionLimit"]));
@@ -48,25 +48,25 @@ impl SwarmMode {
 /// A service: containers of one kind that the cluster keeps running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// Its id.
+    /// The ID.
     pub id: ServiceId,
-    /// Rises with each change.
+    /// Increases with every change.
     pub version: u64,
-    /// The time of its create.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// The time of its last change.
+    /// The time of the last change.
     pub updated_at: Timestamp,
-    /// Its name, unique among services.
+    /// The name, unique among services.
     pub name: String,
-    /// What is wanted of it, and what was.
+    /// The current spec.
     pub spec: VersionedSpec,
-    /// The spec of before, to which `docker service rollback` goes.
+    /// The previous spec, which `docker service rollback` restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<VersionedSpec>,
-    /// Its own address in each network. Empty for networks in which its name leads to the tasks.
+    /// The virtual IP in each network, except where the service's name resolves directly to its tasks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
-    /// The latest replacement of its tasks.
+    /// The latest rolling update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<Update>,
     /// Counts the runs of a job, from 0.
@@ -78,16 +78,17 @@ pub struct Service {
     /// The latest time of a job's schedule whose run has begun or was skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_planned: Option<Timestamp>,
-    /// A run has begun and is not over. A job with a schedule gets tasks only then.
+    /// A run is in progress. A scheduled job gets tasks only during a run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_run: bool,
-    /// The number of tasks that it has had. Their ids follow from it.
+    /// The number of tasks ever created, from which task IDs are derived.
     #[serde(default)]
+    #[serde(rename = "tasks_made")]
     pub tasks_made: u64,
 }
 
 impl Service {
-    /// A port of the entry point, with the latest spec that has it. During an update that may be the previous one.
+    /// Returns an ingress port and the latest spec that publishes it, which during an update may be the previous one.
     pub fn ingress(
         &self,
         protocol: Protocol,
@@ -97,20 +98,20 @@ impl Service {
         specs.find_map(|spec| Some((spec, spec.ingress(protocol, number)?)))
     }
 
-    /// Returns true if the task was made from the current spec, and in the latest run of a job.
+    /// Returns true if the task was created from the current spec, and in the latest run of a job.
     pub fn is_current(&self, task: &Task) -> bool {
         task.spec_version == self.spec.version && task.job_iteration == self.job_iteration
     }
 }
 
-/// A spec, with the number by which tasks say that they were made from it, and what the cluster chose for it.
+/// A spec, its version as recorded in tasks, and the values that the cluster assigned for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionedSpec {
     /// The spec as the client sent it.
     pub text: String,
     /// Changes only if tasks have to be replaced.
     pub version: u64,
-    /// Its published ports, in the order of the text, with the numbers that the cluster chose.
+    /// The published ports, in the order of the text, with the numbers that the cluster chose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<ServicePort>,
     /// The encrypted credentials with which the image is pulled.
@@ -119,7 +120,7 @@ pub struct VersionedSpec {
     /// The secrets and configs that its tasks get.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub files: BTreeSet<FileId>,
-    /// The networks that its tasks join. Whoever has to know the names in a network reads no specs.
+    /// The networks that tasks join, stored separately so that building DNS records needs no spec parsing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<JoinedNetwork>,
     /// The state of its autoscaling, if it has the label.
@@ -130,9 +131,9 @@ pub struct VersionedSpec {
 /// A network that the tasks of a service join.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedNetwork {
-    /// Its name or id, as the client gave it.
+    /// The name or ID, as the client gave it.
     pub target: String,
-    /// The names that mean the service there, beside its own.
+    /// The service's aliases in the network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
 }
@@ -143,12 +144,12 @@ impl VersionedSpec {
         ServiceSpec::parse(&self.text)
     }
 
-    /// Reads its wishes for the entry point.
+    /// Parses the ingress options.
     pub fn entry(&self) -> EntrySpec {
         self.read().map(|spec| spec.entry()).unwrap_or_default()
     }
 
-    /// Its port of the entry point with this number.
+    /// Returns the ingress port with this number.
     pub fn ingress(&self, protocol: Protocol, number: u16) -> Option<ServicePort> {
         let mut ports = self.ports.iter().copied();
         ports.find(|port| port.is_ingress && (port.protocol, port.published) == (protocol, number))
@@ -164,38 +165,38 @@ pub struct ServicePort {
     pub target: u16,
     /// The port that clients use. 0 for a port of each task's node that the node's engine chooses.
     pub published: u16,
-    /// The port is published on the entry point. Otherwise on the node of each task.
+    /// True for ingress mode, false for host mode.
     pub is_ingress: bool,
-    /// The service takes only the requests of its routes there, so it can share the port with others that do.
+    /// The service receives only requests that match its routes, so routed services can share the port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_routed: bool,
 }
 
-/// The clients of one service at one manager, on all its TCP ports.
+/// A service's traffic at one manager, over all its TCP ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Traffic {
     /// Requests since the manager's start. On a port that is not in HTTP mode, a connection is one request.
     pub requests: u64,
-    /// Those that have not ended: open connections, requests under way, WebSockets.
+    /// Open connections, requests in progress and WebSockets.
     pub open: u64,
 }
 
-/// The replacement of a service's tasks after a change of its spec.
+/// A rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
-    /// How far it is.
+    /// The current phase.
     pub state: UpdateState,
     /// The time at which it began.
     pub started_at: Timestamp,
     /// The time at which it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
-    /// Its state in words.
+    /// The status message.
     pub message: String,
     /// The number of slots whose tasks had to be replaced.
     #[serde(default)]
     pub slots: u64,
-    /// The number of new tasks that failed soon.
+    /// The number of new tasks that failed early.
     #[serde(default)]
     pub failures: u64,
 }
@@ -204,22 +205,22 @@ pub struct Update {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpdateState {
-    /// Tasks are replaced.
+    /// Tasks are being replaced.
     Updating,
-    /// Too many new tasks failed. It goes on with the next change of the service.
+    /// Too many new tasks failed. The next change to the service resumes the update.
     Paused,
     /// All tasks are replaced.
     Completed,
-    /// The tasks of the previous spec come back.
+    /// Tasks are being rolled back to the previous spec.
     RollbackStarted,
-    /// Too many of those failed, too.
+    /// Too many tasks failed during the rollback.
     RollbackPaused,
-    /// They are back.
+    /// All tasks are rolled back.
     RollbackCompleted,
 }
 
 impl UpdateState {
-    /// The name that clients see.
+    /// Returns the name that clients see.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Updating => "updating",
@@ -231,7 +232,7 @@ impl UpdateState {
         }
     }
 
-    /// Returns true while tasks are replaced.
+    /// Returns true while tasks are being replaced.
     pub const fn is_under_way(self) -> bool {
         matches!(self, Self::Updating | Self::RollbackStarted)
     }
@@ -241,7 +242,7 @@ impl UpdateState {
         matches!(self, Self::Paused | Self::RollbackPaused)
     }
 
-    /// Returns true if the service goes or went back to its previous spec.
+    /// Returns true for the states of a rollback.
     pub const fn is_rollback(self) -> bool {
         matches!(
             self,
@@ -250,52 +251,52 @@ impl UpdateState {
     }
 }
 
-/// A task: one run of one container of a service. What restarts is another task in the same slot.
+/// One run of one container of a service. A restart creates a new task in the same slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
-    /// Its id.
+    /// The ID.
     pub id: TaskId,
-    /// Rises with each change.
+    /// Increases with every change.
     pub version: u64,
-    /// The time at which the cluster saw that it is needed.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// The time of its last change.
+    /// The time of the last change.
     pub updated_at: Timestamp,
-    /// Its service. It may be gone while the task's container is removed.
+    /// The service. It may be gone while the task's container is removed.
     pub service: ServiceId,
     /// Counts the tasks of the service, from 1. Later ones have greater numbers.
     pub number: u64,
-    /// Its place in the service.
+    /// The slot.
     pub slot: Slot,
-    /// What became of the tasks before it in its slot.
+    /// The restart history of the slot.
     #[serde(default)]
     pub attempts: Attempts,
-    /// [`VersionedSpec::version`] of the spec from which it is made.
+    /// [`VersionedSpec::version`] of the spec from which it was created.
     pub spec_version: u64,
     /// Counts the runs of a job, from 0.
     #[serde(default)]
     pub job_iteration: u64,
-    /// What it should be: ready, running, complete, shutdown or remove.
+    /// The desired state: ready, running, complete, shutdown or remove.
     pub desired: TaskState,
-    /// The time since which it should be that.
+    /// The time at which the desired state last changed.
     pub desired_since: Timestamp,
-    /// It does not start before this time.
+    /// The earliest start time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before: Option<Timestamp>,
-    /// The last state that was worth keeping: pending, assigned, running or an end. The steps between them are seen.
+    /// The last committed state: pending, assigned, running or terminal. Intermediate states are only observed.
     pub state: TaskState,
     /// The time of that state.
     pub state_since: Timestamp,
     /// The time at which it ran and was healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ran_at: Option<Timestamp>,
-    /// What went wrong.
+    /// The error message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The exit code of its container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
-    /// Its node, once it has one.
+    /// The node, once it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
     /// The request of its placement, once it has a node. The placement is gone once the container is.
@@ -326,13 +327,13 @@ pub enum TaskMove {
     Cancelled,
 }
 
-/// The tasks that ended by themselves before this one in the same slot.
+/// Counts the earlier tasks in a slot that terminated without being stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Attempts {
-    /// Those that were made from the same spec.
+    /// The number with the same spec.
     pub all: u32,
-    /// Those of them that ended soon, in a row.
+    /// The number of consecutive early exits among them.
     pub in_a_row: u32,
 }
 
@@ -342,17 +343,17 @@ impl Task {
         self.state.is_terminal()
     }
 
-    /// Returns true if it runs or is to run, as far as the cluster knows.
+    /// Returns true if the task should run and has not terminated.
     pub fn is_live(&self) -> bool {
         !self.has_ended() && self.is_wanted()
     }
 
-    /// Returns true if it should run or get ready for that.
+    /// Returns true if the desired state is not shutdown or later.
     pub fn is_wanted(&self) -> bool {
         self.desired <= TaskState::Complete
     }
 
-    /// The owner that the placement of its container records.
+    /// Returns the owner that the placement of its container records.
     pub const fn owner(&self) -> Owner {
         Owner::Task {
             service: self.service,
@@ -363,7 +364,7 @@ impl Task {
         }
     }
 
-    /// The node to which the task's slot may return after a loss.
+    /// Returns the node to which the task's slot may return after a loss.
     pub fn home(&self) -> Option<NodeId> {
         match self.moved? {
             TaskMove::Displaced { home, .. } => Some(home),
@@ -371,7 +372,7 @@ impl Task {
         }
     }
 
-    /// The node on which the task must run if it was added to spread its service again.
+    /// Returns the node on which the task must run if it was added to spread its service again.
     pub fn respread_target(&self) -> Option<NodeId> {
         match self.moved? {
             TaskMove::Respread { to } => Some(to),

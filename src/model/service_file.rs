@@ -1,6 +1,6 @@
-//! Secrets and configs: files that the tasks of services get.
+//! Secrets and configs: files that are mounted into tasks.
 //!
-//! **Invariant**: the data is encrypted wherever it is kept. Nothing here has it.
+//! **Invariant**: the data is always stored encrypted. These records only refer to it.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use crate::{BlobId, FileId};
 /// A secret or a config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceFile {
-    /// Its id.
+    /// The ID.
     pub id: FileId,
     /// A secret or a config.
     pub kind: Kind,
-    /// Rises with each change.
+    /// Increases with every change.
     pub version: u64,
-    /// The time of its create.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// The time of its last change.
+    /// The time of the last change.
     pub updated_at: Timestamp,
-    /// Its name, unique among objects of its kind.
+    /// The name, unique among objects of its kind.
     pub name: String,
-    /// Its labels.
+    /// The labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     /// The data is a template, which is expanded for each task.
@@ -33,7 +33,8 @@ pub struct ServiceFile {
     pub is_template: bool,
     /// The encrypted data, which is stored beside the log. It never changes.
     pub data: BlobId,
-    /// A rotation has given its name to another object. No list shows it, and it stays while a service has it or can go back to it.
+    /// Replaced by a rotation. The object is hidden from lists, and kept while a service uses it or can roll back to
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_retired: bool,
 }

@@ -1,7 +1,7 @@
-//! Who may give out which addresses of a network's subnet.
+//! Divides an overlay network's subnet among nodes.
 //!
-//! The subnet is divided into blocks of one size. Block 0 is for the addresses of services, block *n* for the containers of the
-//! node with the number *n*. Half of the bits tell nodes apart, and half the containers of a node, within bounds:
+//! All blocks have the same size. Block 0 holds the virtual IPs of services, block *n* the containers of node number
+//! *n*. Within bounds, half of the host bits select the node and half the container:
 //!
 //! | subnet | nodes | addresses each |
 //! | --- | --- | --- |
@@ -11,7 +11,7 @@
 //! | /24 | 15 | 16 |
 //! | /26 | 3 | 16 |
 //!
-//! **Invariant**: no two nodes have an address in common, and none has one of block 0.
+//! **Invariant**: the blocks of nodes overlap neither each other nor block 0.
 
 use std::net::Ipv4Addr;
 
@@ -19,7 +19,7 @@ use flotilla_switch::Subnet;
 
 use crate::{NodeId, Overlay};
 
-/// The length of the smallest subnet that can be divided.
+/// The prefix length of the smallest subnet that can be divided.
 pub const SMALLEST_SUBNET: u8 = 26;
 /// Bits of the smallest and the largest block.
 const BLOCK_BITS: (u8, u8) = (4, 10);
@@ -36,11 +36,9 @@ pub struct Division {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Indivisible {
     /// The subnet or the range has too few addresses.
-    #[error(
-        "{0} has too few addresses for a network that crosses hosts: the smallest is /{SMALLEST_SUBNET}"
-    )]
+    #[error("{0} has too few addresses for an overlay network: the smallest is /{SMALLEST_SUBNET}")]
     TooSmall(Subnet),
-    /// The range has addresses that the subnet does not have.
+    /// The range extends beyond the subnet.
     #[error("IP range {range} is not within subnet {subnet}")]
     Outside {
         /// The range.
@@ -51,7 +49,7 @@ pub enum Indivisible {
 }
 
 impl Division {
-    /// Divides a subnet. With `range`, only that part of it is divided, and the rest is for addresses that users choose.
+    /// Divides a subnet. With `range`, only that part is divided, and the rest is left for static addresses.
     pub fn new(subnet: Subnet, range: Option<Subnet>) -> Result<Self, Indivisible> {
         let divided = range.unwrap_or(subnet);
         if divided.bits() < subnet.bits() || !subnet.contains(divided.first()) {
@@ -61,55 +59,55 @@ impl Division {
         if divided.bits() > SMALLEST_SUBNET {
             return Err(Indivisible::TooSmall(divided));
         }
-        let (least, most) = BLOCK_BITS;
-        let own = ((32 - divided.bits()) / 2).clamp(least, most);
+        let (min, max) = BLOCK_BITS;
+        let host_bits = ((32 - divided.bits()) / 2).clamp(min, max);
         Ok(Self {
             subnet,
             divided,
-            block: 32 - own,
+            block: 32 - host_bits,
         })
     }
 
-    /// The range of a subnet whose user chose none: its upper half, so that containers can have chosen addresses of the lower one.
-    /// `None` if the subnet is too small for that.
+    /// Returns the default range: the upper half, which leaves the lower half for static addresses. `None` if the
+    /// subnet is too small.
     pub fn usual_range(subnet: Subnet) -> Option<Subnet> {
         let half = Subnet::around(subnet.last(), subnet.bits() + 1)?;
         (half.bits() <= SMALLEST_SUBNET).then_some(half)
     }
 
-    /// The division of a network's subnet. `None` if the subnet is too small, which no recorded network has.
+    /// Returns the division of a network's subnet. `None` if the subnet is too small, which no recorded network has.
     pub fn of(overlay: &Overlay) -> Option<Self> {
         Self::new(overlay.subnet, overlay.range).ok()
     }
 
-    /// The block of a node that has a number in the network.
+    /// Returns the block of a node that has a number in the network.
     pub fn block_of(overlay: &Overlay, node: NodeId) -> Option<Subnet> {
         Self::of(overlay)?.node(*overlay.numbers.get(&node)?)
     }
 
-    /// Returns true if a node may give this address to any container.
+    /// Returns true if the address may be assigned dynamically.
     pub fn gives_out(&self, address: Ipv4Addr) -> bool {
         self.divided.contains(address)
     }
 
-    /// The network's subnet.
+    /// Returns the network's subnet.
     pub const fn subnet(&self) -> Subnet {
         self.subnet
     }
 
-    /// The number of nodes that the network can have.
+    /// Returns the number of nodes that the network can have.
     pub const fn nodes(&self) -> u32 {
         (1 << (self.block - self.divided.bits())) - 1
     }
 
-    /// The block of a node. Numbers begin at 1. `None` if the network cannot have that many nodes.
+    /// Returns the block of a node. Numbers begin at 1. `None` if the network cannot have that many nodes.
     pub fn node(&self, number: u32) -> Option<Subnet> {
         (1..=self.nodes())
             .contains(&number)
             .then(|| self.block(number))
     }
 
-    /// The addresses of services.
+    /// Returns the block for the virtual IPs of services.
     pub fn services(&self) -> Subnet {
         self.block(0)
     }
@@ -192,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn users_choose_addresses_of_the_lower_half() {
+    fn default_range_is_the_upper_half() {
         let check = |whole: &str, expected: Option<&str>| {
             assert_eq!(
                 Division::usual_range(subnet(whole)),
@@ -224,7 +222,7 @@ mod tests {
         let message = refused.expect_err("too small").to_string();
         assert_eq!(
             message,
-            "10.99.0.0/27 has too few addresses for a network that crosses hosts: the smallest is /26"
+            "10.99.0.0/27 has too few addresses for an overlay network: the smallest is /26"
         );
     }
 }

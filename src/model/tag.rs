@@ -1,4 +1,4 @@
-//! A tag: a name that stands for one image in the whole cluster.
+//! Image tags, each of which resolves to one image cluster-wide.
 
 use std::collections::BTreeSet;
 
@@ -7,24 +7,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::Realm;
 
-/// An image's name, and the image that it stands for on every node.
+/// An image name, and the image that it resolves to on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
     /// The realm of the name.
     pub realm: Realm,
     /// The name as clients see it, as in `busybox:latest`.
     pub name: String,
-    /// The image's id as clients see it: `sha256:…`. It changes only when the tag is moved.
+    /// The image's ID as clients see it: `sha256:…`. It changes only when the tag is moved.
     pub image: String,
-    /// The ids of the same image on engines with another kind of image store.
+    /// The IDs of the same image on engines with another kind of image store.
     #[serde(default)]
     pub alternate_ids: BTreeSet<String>,
-    /// The time of its last move.
+    /// The time of the last move.
     pub at: Timestamp,
 }
 
 impl Tag {
-    /// All ids of the image, the shown one first.
+    /// Returns all IDs of the image, the shown one first.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.image)
             .chain(&self.alternate_ids)

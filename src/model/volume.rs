@@ -1,6 +1,6 @@
-//! A volume of the cluster: one record, wherever engines have it.
+//! Cluster volumes. Each has one record, however many engines have a copy.
 //!
-//! **Invariant**: a volume's kind follows from its spec alone, and is decided once.
+//! **Invariant**: a volume's kind depends only on its spec, and never changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,14 +35,14 @@ pub struct Volume {
 /// The spec of a volume, as sent to an engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VolumeSpec {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its driver.
+    /// The driver.
     pub driver: String,
     /// The driver's options. Missing and empty options are shown differently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<BTreeMap<String, String>>,
-    /// Its labels. Missing and empty labels are shown differently.
+    /// The labels. Missing and empty labels are shown differently.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
 }
@@ -94,7 +94,7 @@ pub enum Residence {
 }
 
 impl VolumeSpec {
-    /// The spec of a volume that a container mounts by name only.
+    /// Returns the spec of a volume that a container mounts by name only.
     pub fn plain(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -103,7 +103,7 @@ impl VolumeSpec {
         }
     }
 
-    /// The volume's kind.
+    /// Returns the volume's kind.
     pub fn kind(&self) -> VolumeKind {
         let given = |map: &Option<BTreeMap<String, String>>, key: &str| {
             map.as_ref().and_then(|map| map.get(key)).cloned()
@@ -124,7 +124,7 @@ impl VolumeSpec {
 }
 
 impl Residence {
-    /// The state of a new volume of that kind.
+    /// Returns the state of a new volume of that kind.
     pub fn nowhere(kind: VolumeKind) -> Self {
         let nodes = BTreeSet::new();
         match kind {
@@ -134,7 +134,7 @@ impl Residence {
         }
     }
 
-    /// The nodes that have it or may have it.
+    /// Returns the nodes that have it or may have it.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let (one, several) = match self {
             Self::Unbound => (None, None),
@@ -145,7 +145,7 @@ impl Residence {
             .chain(several.into_iter().flatten().copied())
     }
 
-    /// The only node on which containers that mount it can run, if there is one.
+    /// Returns the only node on which containers that mount it can run, if there is one.
     pub fn bound(&self) -> Option<NodeId> {
         match self {
             Self::On { node, .. } => Some(*node),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kind_a_volume_is() {
+    fn kind_depends_on_driver_options_and_labels() {
         use VolumeKind::{OneNode, PerNode, Shared};
         check("local", &[], &[], OneNode);
         check("local", &[("type", "tmpfs")], &[], OneNode);
@@ -234,7 +234,7 @@ mod tests {
         ] {
             check("local", &[("type", file_system)], &[], Shared);
         }
-        // What options mean to another driver is not known here.
+        // The options of other drivers are opaque.
         check("other", &[("type", "nfs")], &[], OneNode);
         check("other", &[], &[(KIND_LABEL, "shared")], Shared);
         check("local", &[], &[(KIND_LABEL, "per-node")], PerNode);

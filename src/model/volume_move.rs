@@ -1,6 +1,6 @@
-//! A volume move: the promise to bring volumes of one node to another, with the containers that mount them.
+//! The committed record of moving volumes, and the containers that mount them, to another node.
 //!
-//! **Invariant**: a move that is open has containers that wait for it. Its end lets them run again.
+//! **Invariant**: containers stay stopped while their move is open, and may run again when it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,46 +9,47 @@ use serde::{Deserialize, Serialize};
 
 use crate::{NodeId, Realm, RequestId};
 
-/// Volumes that go to another node together, because their containers cannot be without each other.
+/// Volumes that move together because their containers must share a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMove {
-    /// The id of the move.
+    /// The ID of the move.
     pub id: RequestId,
     /// The realm of the volumes' names.
     pub realm: Realm,
     /// The volumes' names.
     pub volumes: BTreeSet<String>,
-    /// The node that has them.
+    /// The source node.
     pub from: NodeId,
-    /// The node that gets them.
+    /// The destination node.
     pub to: NodeId,
-    /// The containers that ran, with their names. They stop for the move, and run again at its end.
+    /// The containers that were running, with their names. They are stopped for the move and restarted afterwards.
     pub running: BTreeMap<RequestId, String>,
-    /// The caller who asked for it, in words.
+    /// The requesting caller.
     pub by: String,
-    /// It began because the node is drained.
+    /// True if a node drain started the move.
     #[serde(default)]
     pub is_drain: bool,
     /// The time of the last change of its phase.
     pub since: Timestamp,
-    /// How far it is.
+    /// The current phase.
     pub phase: VolumeMovePhase,
 }
 
-/// How far a volume move is.
+/// The phase of a volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum VolumeMovePhase {
     /// The containers stop, and the data is copied.
     Copying,
-    /// It was given up. The containers are to run again where they were.
+    /// Aborted; the containers have yet to restart on the source node.
+    #[serde(rename = "given_up")]
     GivenUp {
-        /// The reason, in words.
+        /// The human-readable reason.
         why: String,
     },
-    /// It was given up, and the containers wait for it no more.
+    /// Aborted; no container is waiting any longer.
     Failed {
-        /// The reason, in words.
+        /// The human-readable reason.
         why: String,
     },
     /// The volumes are on the new node.
@@ -69,7 +70,7 @@ impl VolumeMove {
         self.phase == VolumeMovePhase::Copying
     }
 
-    /// The reason why it was given up.
+    /// Returns the reason why the move was aborted.
     pub fn failure(&self) -> Option<&str> {
         match &self.phase {
             VolumeMovePhase::GivenUp { why } | VolumeMovePhase::Failed { why } => Some(why),

@@ -1,4 +1,4 @@
-//! The result of a write, by which any manager can wait until it has seen the change.
+//! The receipt for a write, which lets any manager wait until the change is visible locally.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +18,9 @@ pub struct Seen {
 pub struct Touched {
     /// The object's node.
     pub node: NodeId,
-    /// The kind of object, in Docker's words: `container`, `network`, `volume`, `image`.
+    /// The kind of object, in Docker's terms: `container`, `network`, `volume`, `image`.
     pub kind: String,
-    /// The object's id, or its name if it has no id.
+    /// The object's ID, or its name if it has no ID.
     pub object: String,
     /// The first reading of the node's inventory that shows the change.
     pub stamp: u64,

@@ -1,15 +1,15 @@
-//! Applies one command after the other. Each sibling file has the commands of one noun.
+//! Dispatches each command to the module for its kind of object.
 
 use crate::command::Command;
 use crate::envelope::Envelope;
 use crate::networks::NewNetwork;
 use crate::refusal::{Change, Refusal};
-use crate::{Cluster, DeferredJob, Founding};
+use crate::{Cluster, DeferredJob, Initialisation};
 
 impl Cluster {
-    /// Applies one command. A refused command changes nothing but the time.
+    /// Applies one command. A rejected command changes nothing but the time.
     pub fn apply(&mut self, envelope: Envelope) -> Result<Change, Refusal> {
-        self.pass_time(envelope.at);
+        self.advance_time(envelope.at);
         let Envelope {
             caller,
             feature_level,
@@ -24,7 +24,7 @@ impl Cluster {
                 }
                 Some(_) => Ok(Change::Founded(cluster)),
                 None => {
-                    self.founding = Some(Founding {
+                    self.founding = Some(Initialisation {
                         id: cluster,
                         settings,
                         feature_level,
@@ -85,7 +85,7 @@ impl Cluster {
                 endpoint,
                 address,
             } => self.set_node_endpoint(node, endpoint, address),
-            Command::TrustNode { node } => self.trust_node(node),
+            Command::TrustNode { node } => self.reset_losses(node),
             Command::Maintain { node, until } => self.maintain(node, until),
             Command::ConfirmLost { node, is_off } => self.confirm_lost(node, is_off),
             Command::LocateManager {
@@ -101,7 +101,7 @@ impl Cluster {
             Command::Reserve(reservation) => {
                 let (request, recipe) = (reservation.request, reservation.recipe);
                 let outcome = self.reserve_for_owner(realm, reservation);
-                self.release_unless_kept(request, recipe);
+                self.release_if_unused(request, recipe);
                 outcome
             }
             Command::Bind { request, container } => self.bind(request, container),
@@ -128,11 +128,13 @@ impl Cluster {
                 anonymous_volumes,
             } => self.started(request, anonymous_volumes),
             Command::Restart { request, run, step } => self.restart(request, run, step),
-            Command::OutdateRecipe { request, leaves } => self.outdate_recipe(request, leaves),
+            Command::OutdateRecipe { request, leaves } => {
+                self.invalidate_create_spec(request, leaves)
+            }
             Command::SetRecipe(new) => {
                 let (request, recipe) = (new.request, Some(new.recipe));
-                let outcome = self.set_recipe(&new);
-                self.release_unless_kept(request, recipe);
+                let outcome = self.set_create_spec(&new);
+                self.release_if_unused(request, recipe);
                 outcome
             }
             Command::AskAgain {
@@ -140,8 +142,8 @@ impl Cluster {
                 again,
                 recipe,
             } => {
-                let outcome = self.ask_again(request, again, recipe);
-                self.release_unless_kept(again, Some(recipe));
+                let outcome = self.retry_create(request, again, recipe);
+                self.release_if_unused(again, Some(recipe));
                 outcome
             }
             Command::Move {
@@ -153,7 +155,7 @@ impl Cluster {
             Command::CancelMove { request } => self.cancel_move(request),
             Command::ForgetReplaced { node, request } => Ok(self.forget_replaced(node, request)),
             Command::BeginVolumeMove(new) => self.begin_volume_move(new),
-            Command::GiveUpVolumeMove { id, why } => self.give_up_volume_move(id, why),
+            Command::GiveUpVolumeMove { id, why } => self.abort_volume_move(id, why),
             Command::EndVolumeMove { id } => Ok(self.end_volume_move(id)),
             Command::Remove { request } => self.remove(request),
             Command::JobDone { node, job } => Ok(self.job_done(node, job)),
@@ -273,13 +275,13 @@ impl Cluster {
         Change::FeatureLevel(self.feature_level())
     }
 
-    /// Moves the cluster's time forward, never back, and forgets expired tombstones with their deferred removals.
-    pub(super) fn pass_time(&mut self, at: jiff::Timestamp) {
+    /// Advances the cluster's monotonic time, and drops expired tombstones with their deferred removals.
+    pub(super) fn advance_time(&mut self, at: jiff::Timestamp) {
         self.now = self.now.max(at);
-        for stone in self.tombstones.expire(self.now) {
-            let request = stone.request;
+        for tombstone in self.tombstones.expire(self.now) {
+            let request = tombstone.request;
             let job = DeferredJob::RemoveContainer { request };
-            self.deferred.remove(&(stone.node, job));
+            self.deferred.remove(&(tombstone.node, job));
         }
     }
 }

@@ -9,12 +9,12 @@ use flotilla_model::{
 };
 
 use crate::index::{Index, names, volumes};
-use crate::node_numbers::FORMER;
+use crate::node_numbers::MAX_RETIRED_NUMBERS;
 use crate::ports::held;
 use crate::tombstones::Tombstones;
 use crate::{Cluster, DeferredJob, FEATURE_LEVEL};
 
-/// A broken invariant, in words.
+/// The description of a violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken(String);
 
@@ -26,45 +26,49 @@ impl fmt::Display for Broken {
 
 /// Lists all broken invariants. Scans the whole cluster.
 pub fn audit(cluster: &Cluster) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    let say = &mut |text: String| broken.push(Broken(text));
-    audit_whole(cluster, say);
-    cluster.nodes().for_each(|it| audit_node(cluster, it, say));
-    audit_retired(cluster, say);
+    let mut violations = Vec::new();
+    let report = &mut |text: String| violations.push(Broken(text));
+    audit_whole(cluster, report);
+    cluster
+        .nodes()
+        .for_each(|it| audit_node(cluster, it, report));
+    audit_retired(cluster, report);
     cluster
         .networks()
-        .for_each(|it| audit_network(cluster, it, say));
-    audit_tags(cluster, say);
+        .for_each(|it| audit_network(cluster, it, report));
+    audit_tags(cluster, report);
     cluster
         .volumes()
-        .for_each(|it| audit_volume(cluster, it, say));
-    audit_volume_moves(cluster, say);
-    audit_deferred(cluster, say);
-    audit_superseded_volumes(cluster, say);
-    audit_replaced(cluster, say);
-    audit_watched_volumes(cluster, say);
+        .for_each(|it| audit_volume(cluster, it, report));
+    audit_volume_moves(cluster, report);
+    audit_deferred(cluster, report);
+    audit_superseded_volumes(cluster, report);
+    audit_replaced(cluster, report);
+    audit_watched_volumes(cluster, report);
     cluster
         .placements()
-        .for_each(|it| audit_placement(cluster, it, say));
-    cluster.tasks().for_each(|it| audit_task(cluster, it, say));
-    broken
+        .for_each(|it| audit_placement(cluster, it, report));
+    cluster
+        .tasks()
+        .for_each(|it| audit_task(cluster, it, report));
+    violations
 }
 
-fn audit_whole(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_whole(cluster: &Cluster, report: &mut impl FnMut(String)) {
     if cluster.founding.is_none() && !is_empty(cluster) {
-        say("something exists in a cluster that was never founded".to_owned());
+        report("something exists in a cluster that was never initialised".to_owned());
     }
     if cluster.feature_level() > FEATURE_LEVEL {
-        say("the cluster is newer than this binary".to_owned());
+        report("the cluster is newer than this binary".to_owned());
     }
     if index_of(cluster) != cluster.index {
-        say(
-            "the index is not what follows from nodes, placements, networks, volumes, services, tasks, secrets and configs"
+        report(
+            "the index does not match the nodes, placements, networks, volumes, services, tasks, secrets and configs"
                 .to_owned(),
         );
     }
-    if !cluster.tombstones.is_consistent() || cluster.tombstones.len() > Tombstones::MOST {
-        say("the tombstones are out of order".to_owned());
+    if !cluster.tombstones.is_consistent() || cluster.tombstones.len() > Tombstones::MAX {
+        report("the tombstones are out of order".to_owned());
     }
 }
 
@@ -74,7 +78,7 @@ fn is_empty(cluster: &Cluster) -> bool {
     *cluster == empty
 }
 
-/// The index that follows from the records.
+/// Rebuilds the index from the records.
 fn index_of(cluster: &Cluster) -> Index {
     let mut index = Index::default();
     cluster.nodes().for_each(|it| index.add_node(it));
@@ -87,136 +91,139 @@ fn index_of(cluster: &Cluster) -> Index {
     index
 }
 
-fn audit_node(cluster: &Cluster, node: &Node, say: &mut impl FnMut(String)) {
+fn audit_node(cluster: &Cluster, node: &Node, report: &mut impl FnMut(String)) {
     if cluster.node_named(&node.name).map(|it| it.id) != Some(node.id) {
-        say(format!("two nodes are called {}", node.name));
+        report(format!("two nodes are called {}", node.name));
     }
     if cluster.node_at(&node.endpoint).map(|it| it.id) != Some(node.id) {
-        say(format!("two nodes are {}", node.endpoint));
+        report(format!("two nodes are {}", node.endpoint));
     }
 }
 
-fn audit_retired(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_retired(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for endpoint in cluster.retired.keys() {
         if cluster.node_at(endpoint).is_some() {
-            say(format!("{endpoint} is a node and retired"));
+            report(format!("{endpoint} is a node and retired"));
         }
     }
 }
 
-fn audit_network(cluster: &Cluster, network: &Network, say: &mut impl FnMut(String)) {
+fn audit_network(cluster: &Cluster, network: &Network, report: &mut impl FnMut(String)) {
     let name = &network.name;
     if let Realised::On { node, .. } = &network.realised
         && cluster.node(*node).is_none()
     {
-        say(format!("network {name} is on a node that is gone"));
+        report(format!("network {name} is on a node that is gone"));
     }
     let users = cluster.network_users(network.id);
     if network.node().is_some() && users == 0 && !network.pinned {
-        say(format!("network {name} is bound and nothing joins it"));
+        report(format!("network {name} is bound and nothing joins it"));
     }
     if let Some(overlay) = &network.overlay {
-        audit_overlay(cluster, name, overlay, say);
+        audit_overlay(cluster, name, overlay, report);
     }
     if network.pinned && network.node().is_none() {
-        say(format!("network {name} was given a node and has none"));
+        report(format!("network {name} was given a node and has none"));
     }
     if network.deleting && users > 0 {
-        say(format!("network {name} is being removed and in use"));
+        report(format!("network {name} is being removed and in use"));
     }
 }
 
-fn audit_tags(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_tags(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for ((realm, name), tag) in &cluster.tags {
         if (*realm, name) != (tag.realm, &tag.name) {
-            say(format!("tag {} is kept as {name}", tag.name));
+            report(format!("tag {} is kept as {name}", tag.name));
         }
         if tag.alternate_ids.contains(&tag.image) {
-            say(format!(
-                "tag {name} means an image that is its own alternate_id"
-            ));
+            report(format!("tag {name} lists its image as an alternate ID"));
         }
     }
 }
 
-fn audit_volume_moves(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_volume_moves(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for one in cluster.volume_moves().filter(|one| one.is_open()) {
-        let is_there = |name: &String| {
+        let is_on_source = |name: &String| {
             let record = cluster.volume(one.realm, name);
             record.is_some_and(|record| record.residence.bound() == Some(one.from))
         };
-        if !one.volumes.iter().all(is_there) {
-            say(format!(
-                "{:?} move, and are not where they were",
+        if !one.volumes.iter().all(is_on_source) {
+            report(format!(
+                "{:?} are moving, but are not on the source node",
                 one.volumes
             ));
         }
     }
 }
 
-fn audit_deferred(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_deferred(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for (node, job) in &cluster.deferred {
         if cluster.node(*node).is_none() {
-            say(format!("{job:?} is due on a node that is gone"));
+            report(format!("{job:?} is due on a node that is gone"));
         }
         if let DeferredJob::Disconnect { request, .. } = job
             && cluster.placement(*request).is_none()
         {
-            say(format!("{job:?} is due for nothing"));
+            report(format!("{job:?} is deferred without a placement"));
         }
     }
 }
 
-fn audit_watched_volumes(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_watched_volumes(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for (node, name) in cluster.watched_volumes.keys() {
         if cluster.node(*node).is_none() {
-            say(format!("volume {name} is watched on a node that is gone"));
+            report(format!("volume {name} is watched on a node that is gone"));
         }
     }
 }
 
-fn audit_superseded_volumes(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_superseded_volumes(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for (node, name) in &cluster.superseded_volumes {
         if cluster.node(*node).is_none() {
-            say(format!(
+            report(format!(
                 "volume {name} is superseded on a node that is gone"
             ));
         }
         if cluster.volumes_on(*node).any(|it| it.spec.name == *name) {
-            say(format!("volume {name} is on a node where it is superseded"));
+            report(format!("volume {name} is on a node where it is superseded"));
         }
     }
 }
 
-fn audit_replaced(cluster: &Cluster, say: &mut impl FnMut(String)) {
+fn audit_replaced(cluster: &Cluster, report: &mut impl FnMut(String)) {
     for one in cluster.replaced.values() {
         let container = one.container;
         if cluster.node(one.node).is_none() {
-            say(format!(
+            report(format!(
                 "container {container} is kept on a node that is gone"
             ));
         }
     }
 }
 
-fn audit_overlay(cluster: &Cluster, name: &str, overlay: &Overlay, say: &mut impl FnMut(String)) {
+fn audit_overlay(
+    cluster: &Cluster,
+    name: &str,
+    overlay: &Overlay,
+    report: &mut impl FnMut(String),
+) {
     let mut used = BTreeSet::new();
-    let most = Division::of(overlay).map_or(0, |division| division.nodes());
+    let max = Division::of(overlay).map_or(0, |division| division.nodes());
     for (node, number) in &overlay.numbers {
         if cluster.node(*node).is_none() {
-            say(format!(
+            report(format!(
                 "network {name} has a number for a node that is gone"
             ));
         }
-        if !used.insert(*number) || !(1..=most).contains(number) {
-            say(format!(
-                "network {name} gives no addresses by the number {number}"
+        if !used.insert(*number) || !(1..=max).contains(number) {
+            report(format!(
+                "network {name} has a duplicate or invalid node number {number}"
             ));
         }
     }
     for number in &overlay.former {
-        if !used.insert(*number) || overlay.former.len() > FORMER {
-            say(format!(
+        if !used.insert(*number) || overlay.former.len() > MAX_RETIRED_NUMBERS {
+            report(format!(
                 "network {name} has the former number {number} too often"
             ));
         }
@@ -228,39 +235,39 @@ fn has_number(network: &Network, node: NodeId) -> bool {
     overlay.is_some_and(|overlay| overlay.numbers.contains_key(&node))
 }
 
-fn audit_volume(cluster: &Cluster, volume: &Volume, say: &mut impl FnMut(String)) {
+fn audit_volume(cluster: &Cluster, volume: &Volume, report: &mut impl FnMut(String)) {
     let name = &volume.spec.name;
     if volume
         .residence
         .nodes()
         .any(|node| cluster.node(node).is_none())
     {
-        say(format!("volume {name} is on a node that is gone"));
+        report(format!("volume {name} is on a node that is gone"));
     }
     let users = cluster.volume_users(volume.realm, name);
-    let promised = matches!(volume.residence, Residence::On { made: false, .. });
+    let is_reserved = matches!(volume.residence, Residence::On { made: false, .. });
     let nowhere = volume.residence.nodes().next().is_none();
-    if volume.origin == VolumeOrigin::Mounted && users == 0 && (promised || nowhere) {
-        say(format!("volume {name} is promised to nobody"));
+    if volume.origin == VolumeOrigin::Mounted && users == 0 && (is_reserved || nowhere) {
+        report(format!("volume {name} is reserved but not mounted"));
     }
     let kept = cluster.volumes.get(&Name::volume(volume.realm, name));
     if kept.is_none_or(|kept| **kept != *volume) {
-        say(format!("volume {name} is kept under another name"));
+        report(format!("volume {name} is kept under another name"));
     }
 }
 
-fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMut(String)) {
+fn audit_placement(cluster: &Cluster, placement: &Placement, report: &mut impl FnMut(String)) {
     let request = placement.request;
     let name = &placement.name;
     if cluster.node(placement.node).is_none() {
-        say(format!("container {name} is on a node that is gone"));
+        report(format!("container {name} is on a node that is gone"));
     }
     if cluster.tombstone(request).is_some() {
-        say(format!("container {name} has a tombstone"));
+        report(format!("container {name} has a tombstone"));
     }
     for name in names(placement) {
         if cluster.holder(&name) != Some(NameHolder::Placement(request)) {
-            say(format!("two containers are called {}", name.name));
+            report(format!("two containers are called {}", name.name));
         }
     }
     if let Some(container) = placement.container
@@ -268,7 +275,7 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
             .placement_of(container)
             .is_none_or(|found| found.request != request)
     {
-        say(format!("container {container} has two placements"));
+        report(format!("container {container} has two placements"));
     }
     for volume in volumes(placement) {
         let has = |record: &Volume| record.residence.nodes().any(|node| node == placement.node);
@@ -277,7 +284,7 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
             .get(&volume)
             .is_some_and(|record| has(record))
         {
-            say(format!(
+            report(format!(
                 "container {name} is not where its volume {} is",
                 volume.name
             ));
@@ -285,18 +292,18 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
     }
     for id in &placement.networks {
         let Some(network) = cluster.network(*id) else {
-            say(format!("container {name} joins a network that is gone"));
+            report(format!("container {name} joins a network that is gone"));
             continue;
         };
         match &network.realised {
             Realised::On { node, .. } if *node == placement.node => {}
             Realised::Fabric if has_number(network, placement.node) => {}
-            Realised::Fabric => say(format!(
+            Realised::Fabric => report(format!(
                 "container {name} has no addresses in network {}",
                 network.name
             )),
             Realised::On { .. } | Realised::Unbound => {
-                say(format!(
+                report(format!(
                     "container {name} is not where its network {} is",
                     network.name
                 ));
@@ -308,13 +315,13 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
         .keys()
         .find(|id| !placement.networks.contains(id))
     {
-        say(format!(
+        report(format!(
             "container {name} has names in network {id}, which it does not join"
         ));
     }
     for id in &placement.networks {
         if cluster.is_leaving(placement, *id) {
-            say(format!("container {name} joins a network that it leaves"));
+            report(format!("container {name} joins a network that it leaves"));
         }
     }
     for claim in held(placement) {
@@ -322,7 +329,7 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
             .ports()
             .conflict_on(placement.node, &claim.port, request)
         {
-            say(format!(
+            report(format!(
                 "port {} is held by requests {request} and {other}",
                 claim.port
             ));
@@ -330,16 +337,18 @@ fn audit_placement(cluster: &Cluster, placement: &Placement, say: &mut impl FnMu
     }
 }
 
-fn audit_task(cluster: &Cluster, task: &Task, say: &mut impl FnMut(String)) {
+fn audit_task(cluster: &Cluster, task: &Task, report: &mut impl FnMut(String)) {
     let id = &task.id;
     if cluster.spec_of(task).is_none() {
-        say(format!("task {id} has no spec"));
+        report(format!("task {id} has no spec"));
     }
     let placement = task.request.and_then(|request| cluster.placement(request));
     if placement.is_some_and(|placement| placement.owner != task.owner()) {
-        say(format!("task {id} has the container of somebody else"));
+        report(format!("task {id} has a container with another owner"));
     }
     if placement.is_some_and(|placement| task.has_ended() && placement.is_meant_to_run()) {
-        say(format!("task {id} has ended and its container is to run"));
+        report(format!(
+            "task {id} has ended and its container should be running"
+        ));
     }
 }

@@ -10,30 +10,30 @@ use std::sync::Arc;
 
 use flotilla_model::{Name, NodeId, Original, Placement, RequestId, Residence, Volume};
 
-use crate::moves::PAST_IDS;
+use crate::moves::MAX_PAST_IDS;
 use crate::ports::is_held;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::Cause;
 use crate::{Cluster, DeferredJob};
 
 impl Cluster {
-    /// The replacement of the container that `request` had, as long as that move can be cancelled.
+    /// Returns the replacement of the container that `request` had, as long as that move can be cancelled.
     pub fn unconfirmed_replacement(&self, request: RequestId) -> Option<&Arc<Placement>> {
-        let stone = self.tombstone(request)?;
-        let replacement = self.replacement_of(stone.container?)?;
-        let is_its = replacement.original.as_ref()?.placement.request == request;
-        (is_its && stone.cause == Cause::RemovalDeferred).then_some(replacement)
+        let tombstone = self.tombstone(request)?;
+        let replacement = self.replacement_of(tombstone.container?)?;
+        let is_match = replacement.original.as_ref()?.placement.request == request;
+        (is_match && tombstone.cause == Cause::RemovalDeferred).then_some(replacement)
     }
 
-    /// The unconfirmed replacements that moved together with this one, including itself.
+    /// Returns the unconfirmed replacements that moved together with this one, including itself.
     pub fn moved_together<'a>(
         &'a self,
         replacement: &Placement,
     ) -> impl Iterator<Item = &'a Arc<Placement>> + use<'a> {
         let group = |one: &Placement| one.original.as_ref().map(|original| original.group);
         let wanted = group(replacement);
-        let there = self.placements_on(replacement.node);
-        there.filter(move |one| wanted.is_some() && group(one) == wanted)
+        let on_node = self.placements_on(replacement.node);
+        on_node.filter(move |one| wanted.is_some() && group(one) == wanted)
     }
 
     /// Returns true if the cluster would accept the cancellation of the move that ended `request`.
@@ -177,11 +177,11 @@ impl Cluster {
         for network in &original.networks {
             self.check_joinable(*network, node)?;
         }
-        let is_there = |name: &String| {
+        let is_on_node = |name: &String| {
             let volume = self.volume(original.realm, name);
             volume.is_some_and(|volume| volume.residence.nodes().any(|at| at == node))
         };
-        match original.volumes.iter().all(is_there) {
+        match original.volumes.iter().all(is_on_node) {
             true => Ok(()),
             false => Err(Refusal::MoveIsFinal { request }),
         }
@@ -196,11 +196,11 @@ impl Cluster {
         for network in &original.networks {
             self.bind_network(*network, node);
         }
-        // A client that has seen the replacement's id finds the original by it.
+        // A client that has seen the replacement's ID finds the original by it.
         let mut past = replacement.past.clone();
         past.retain(|id| Some(*id) != original.container);
         past.extend(replacement.container);
-        let too_many = past.len().saturating_sub(PAST_IDS);
+        let too_many = past.len().saturating_sub(MAX_PAST_IDS);
         past.drain(..too_many);
         self.released.retain(|blob| Some(*blob) != original.recipe);
         self.put(Placement {

@@ -1,6 +1,6 @@
-//! The cluster's certificate authority, the clients that may come in with a certificate, and the tokens of new managers.
+//! The cluster CA, client certificates and manager join tokens.
 //!
-//! **Invariant**: only recorded certificates let a client in. A revoked one never does again.
+//! **Invariant**: only recorded certificates are accepted, and revocation is permanent.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,7 +20,7 @@ const KEPT_AFTER_EXPIRY: SignedDuration = SignedDuration::from_hours(7 * 24);
 pub struct Authority {
     /// Its own certificate, as PEM.
     pub certificate: String,
-    /// Its private key, sealed as recipes are.
+    /// The private key, encrypted like create specs.
     pub sealed_key: Vec<u8>,
 }
 
@@ -31,22 +31,22 @@ impl fmt::Debug for Authority {
 }
 
 impl Cluster {
-    /// The certificate authority, once the first manager has created it.
+    /// Returns the certificate authority, once the first manager has created it.
     pub fn authority(&self) -> Option<&Authority> {
         self.authority.as_deref()
     }
 
-    /// The clients' certificates, by serial number. Revoked and recently expired ones are among them.
+    /// Returns the clients' certificates, by serial number. Revoked and recently expired ones are among them.
     pub fn certificates(&self) -> impl Iterator<Item = &Arc<ClientCertificate>> {
         self.certificates.values()
     }
 
-    /// The certificate with this serial number.
+    /// Returns the certificate with this serial number.
     pub fn certificate(&self, serial: Serial) -> Option<&Arc<ClientCertificate>> {
         self.certificates.get(&serial)
     }
 
-    /// Returns true if the client with this certificate may come in.
+    /// Returns true if the certificate is recorded and not revoked.
     pub fn admits(&self, serial: Serial) -> bool {
         let known = self.certificates.get(&serial);
         known.is_some_and(|certificate| certificate.revoked.is_none())
@@ -57,7 +57,7 @@ impl Cluster {
         !self.certificates.ptr_eq(&other.certificates)
     }
 
-    /// The generation of the tokens with which machines join as managers. Earlier ones are worth nothing.
+    /// Returns the current generation of join tokens. Earlier generations are invalid.
     pub fn join_generation(&self) -> u64 {
         self.join_generation
     }

@@ -17,21 +17,21 @@ use crate::{
     SERVICES, ServiceChange, TLS_FILES, TaskStep, WantedService,
 };
 
-/// A change that the leader has decided on. The command or its envelope carries all times and new ids. Every command
-/// is safe to repeat.
+/// A change proposed by the leader. The command or its envelope carries all timestamps and new IDs. Every command is
+/// safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case")]
 pub enum Command {
-    /// Creates the cluster. Every command before it is refused.
+    /// Creates the cluster. Every command before it is rejected.
     InitCluster {
-        /// The cluster's permanent id.
+        /// The cluster's permanent ID.
         cluster: ClusterId,
         /// The cluster's settings.
         settings: Settings,
     },
-    /// Changes the settings by which the cluster decides.
+    /// Changes the cluster settings.
     SetPolicy(Policy),
-    /// Gives the cluster its certificate authority. One that exists stays.
+    /// Sets the cluster CA, unless there is one.
     InitAuthority(Authority),
     /// Records a client's certificate before the client gets it.
     RecordCertificate {
@@ -39,7 +39,7 @@ pub enum Command {
         serial: Serial,
         /// The client's name.
         name: ClientName,
-        /// The end of its validity.
+        /// The expiry time.
         expires: Timestamp,
     },
     /// Revokes clients' certificates.
@@ -52,22 +52,22 @@ pub enum Command {
         /// The level.
         level: u32,
     },
-    /// Makes the tokens worthless with which machines joined as managers so far.
+    /// Invalidates all earlier join tokens.
     RotateJoinToken {
-        /// The generation of the tokens that count from now on.
+        /// The new token generation.
         generation: u64,
     },
-    /// Makes an engine a node. The node's status is `joining` at first.
+    /// Adds an engine as a node, with the status `joining`.
     AddNode {
-        /// The new node's id.
+        /// The new node's ID.
         node: NodeId,
-        /// Its name.
+        /// The name.
         name: NodeName,
         /// The address at which managers reach the node's engine.
         endpoint: String,
         /// The address that clients see for the node's published ports.
         address: Option<String>,
-        /// Its labels.
+        /// The labels.
         labels: BTreeMap<String, String>,
     },
     /// Gives all managers the TLS files for a node's engine.
@@ -81,16 +81,16 @@ pub enum Command {
     UpdateNode {
         /// The node.
         node: NodeId,
-        /// Its new name.
+        /// The new name.
         name: Option<NodeName>,
         /// The new address that clients see for the node's published ports.
         #[serde(default)]
         address: Option<String>,
         /// The new availability.
         availability: Option<Availability>,
-        /// The new labels. They replace all labels of before.
+        /// The new labels, which replace all existing ones.
         labels: Option<BTreeMap<String, String>>,
-        /// With the availability `drain`: volumes leave with their containers.
+        /// With the availability `drain`: also move volumes, with their containers.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         with_volumes: bool,
     },
@@ -103,43 +103,44 @@ pub enum Command {
         /// The address that clients see for the node's published ports from now on.
         address: Option<String>,
     },
-    /// Records that a node has been there for long, so that its former losses do not count any more.
+    /// Resets the loss count of a node that has become stable.
+    #[serde(rename = "trust_node")]
     TrustNode {
         /// The node.
         node: NodeId,
     },
-    /// Announces a maintenance of a node, or its end.
+    /// Starts or ends a node's maintenance window.
     Maintain {
         /// The node.
         node: NodeId,
         /// The end of the maintenance. `None` if it is over.
         until: Option<Timestamp>,
     },
-    /// Records that an operator says that a node's machine is off, or that the node answers again.
+    /// Sets or clears an operator's confirmation that a node is powered off.
     ConfirmLost {
         /// The node.
         node: NodeId,
-        /// Its machine is off.
+        /// True if the host is powered off.
         is_off: bool,
     },
-    /// Records on which node's machine a manager is.
+    /// Records which node a manager runs on.
     LocateManager {
         /// The manager.
         manager: ManagerId,
-        /// The node. `None` if the manager's machine is none, or if the manager is gone.
+        /// The node. `None` if the manager's host is not a node, or the manager was removed.
         node: Option<NodeId>,
-        /// The folder where it listens for containers, as the node's engine sees it.
+        /// The directory of the manager's sockets for containers, as a path on the engine's host.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sockets: Option<String>,
     },
-    /// Forgets a node. Refused while the node has placements, unless `force` is set.
+    /// Deletes a node. Rejected while the node has placements, unless `force` is set.
     RemoveNode {
         /// The node.
         node: NodeId,
-        /// Forget the node's placements too.
+        /// Delete the node's placements too.
         force: bool,
     },
-    /// Keeps an engine out that is not a node. The cluster's configuration alone does not add it again.
+    /// Excludes an engine that has not joined, so that the configuration does not add it again.
     RetireEngine {
         /// The address at which managers would have reached the engine.
         endpoint: String,
@@ -160,7 +161,7 @@ pub enum Command {
     MarkNodeDown {
         /// The node.
         node: NodeId,
-        /// The reason, in words for an operator.
+        /// The human-readable reason.
         reason: String,
     },
     /// Reserves a node's resources, and names, for a new container.
@@ -172,14 +173,14 @@ pub enum Command {
         /// The container.
         container: ContainerId,
     },
-    /// Gives up a reservation that has no container.
+    /// Releases a reservation that has no container.
     Release {
         /// The reservation.
         request: RequestId,
     },
-    /// Takes over a container that was found on a node, recognised by its label and name.
+    /// Adopts a container found on a node, identified by its label and name.
     Adopt {
-        /// The reservation that its create must have made.
+        /// The reconstructed reservation.
         reservation: Reservation,
         /// The container.
         container: ContainerId,
@@ -208,13 +209,13 @@ pub enum Command {
         /// The new amounts.
         generic: Counts,
     },
-    /// Changes the CPU and memory that a container needs. Refused if its node has no room for the increase.
+    /// Changes a container's resource request. Rejected if the node lacks capacity for the increase.
     SetClaim {
         /// The placement.
         request: RequestId,
         /// The new amounts.
         claim: Resources,
-        /// The engine has already applied the change, so lack of room is no reason to refuse.
+        /// The engine has already applied the change, so capacity is not checked.
         #[serde(default)]
         observed: bool,
     },
@@ -225,32 +226,34 @@ pub enum Command {
         /// The run that ended: the value of `Placement::run` when the exit was observed.
         run: u32,
     },
-    /// Takes resources on the node again for a container that starts again.
+    /// Reserves resources again for a restarting container.
     AcquireResources {
         /// The placement.
         request: RequestId,
-        /// The container already runs, because its engine restarted it. Lack of room is then no reason to refuse.
+        /// The engine has already restarted the container, so capacity is not checked.
         running: bool,
     },
     /// Records that a container has run.
     Started {
         /// The placement.
         request: RequestId,
-        /// The container has volumes without a name.
+        /// The container has anonymous volumes.
         anonymous_volumes: bool,
     },
-    /// Records a step in the restarts of a container that must not run twice.
+    /// Records a restart event of an exclusive container.
     Restart {
         /// The placement.
         request: RequestId,
-        /// The run that it is about: the value of `Placement::run` when the step was observed.
+        /// The value of `Placement::run` when the event was observed.
         run: u32,
         /// The step.
         step: RestartStep,
     },
-    /// Stores how a container is made by now: it was changed since its create, or nobody knew.
+    /// Replaces a stale or missing create spec.
+    #[serde(rename = "set_recipe")]
     SetRecipe(NewRecipe),
-    /// Marks a container's recipe as outdated, before a change that no other command records.
+    /// Marks a container's create spec as outdated, before a change that no other command records.
+    #[serde(rename = "outdate_recipe")]
     OutdateRecipe {
         /// The placement.
         request: RequestId,
@@ -258,24 +261,24 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         leaves: Option<String>,
     },
-    /// Replaces containers of a node by new ones on other nodes. Applies to all of them or to none.
+    /// Reschedules containers to other nodes, atomically.
     Move {
         /// The reason. It decides in which state their node has to be.
         #[serde(default)]
         because: MoveReason,
         /// The containers with their new reservations.
         moves: Vec<Move>,
-        /// The volume move whose volumes they take along.
+        /// The volume move that completes with this command.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         volumes: Option<RequestId>,
     },
-    /// Makes the move of a replacement and its group final. Refused if the move was cancelled.
+    /// Makes the move of a replacement and its group final. Rejected if the move was cancelled.
     ConfirmMove {
         /// The placement of the replacement.
         request: RequestId,
     },
-    /// Restores a container whose node has returned, with those that moved together with it. Their replacements are removed.
-    /// Refused if the move was confirmed.
+    /// Restores a container whose node has returned, with those that moved together with it. Their replacements are
+    /// removed. Rejected if the move was confirmed.
     CancelMove {
         /// The placement that the original had.
         request: RequestId,
@@ -287,28 +290,29 @@ pub enum Command {
         /// The request that the container was created for.
         request: RequestId,
     },
-    /// Begins to bring volumes to another node. The containers in `running` stop, and run again in the end.
+    /// Starts a volume move. The containers in `running` are stopped until it ends.
     BeginVolumeMove(VolumeMove),
-    /// Gives up a volume move whose data is not at its new node yet.
+    /// Aborts a volume move that is still copying.
+    #[serde(rename = "give_up_volume_move")]
     GiveUpVolumeMove {
         /// The move.
         id: RequestId,
-        /// The reason, in words.
+        /// The human-readable reason.
         why: String,
     },
-    /// Records that the containers of a volume move that was given up wait for it no more.
+    /// Records that no container is waiting for an aborted volume move any longer.
     EndVolumeMove {
         /// The move.
         id: RequestId,
     },
-    /// Gives a container that is being made anew another request id. Its engine may still carry out what it was asked for under
-    /// the first one.
+    /// Assigns a new request ID for retrying a create, because the engine may still process the first attempt.
+    #[serde(rename = "ask_again")]
     AskAgain {
         /// The placement.
         request: RequestId,
-        /// The new request id.
+        /// The new request ID.
         again: RequestId,
-        /// The recipe, sealed for the new id.
+        /// The create spec, sealed for the new ID.
         recipe: BlobId,
     },
     /// Removes a placement. If its node is down, the container is removed once the node is back.
@@ -323,28 +327,27 @@ pub enum Command {
         /// The job.
         job: DeferredJob,
     },
-    /// Forgets the tombstone of a superseded container. Its new name now says that it is superseded.
+    /// Deletes the tombstone of a superseded container, which its new name now identifies.
     ForgetTombstone {
         /// The request that the container was created for.
         request: RequestId,
     },
-    /// Gives up a container that its node brought back. The cluster had replaced or removed it while the node was
-    /// down. Its placement, if it still has one, ends.
+    /// Supersedes a container that was replaced or removed while its node was down. Ends its placement, if any.
     Supersede {
         /// The request that the container was created for.
         request: RequestId,
         /// The container.
         container: ContainerId,
-        /// Its node.
+        /// The node.
         node: NodeId,
         /// The name it had.
         name: String,
     },
     /// Creates a network of the cluster. No engine has it before a container joins it, unless a node is given.
     AddNetwork {
-        /// The network's id in the cluster.
+        /// The network's ID in the cluster.
         network: NetworkId,
-        /// Its name.
+        /// The name.
         name: String,
         /// The body of the create request as it was sent.
         spec: String,
@@ -354,7 +357,7 @@ pub enum Command {
         /// The node that the network stays on for as long as it exists.
         #[serde(default)]
         node: Option<NodeId>,
-        /// Its addresses, if it crosses hosts.
+        /// The addressing of an overlay network.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         overlay: Option<Overlay>,
     },
@@ -364,18 +367,18 @@ pub enum Command {
         network: NetworkId,
         /// The node.
         node: NodeId,
-        /// The engine's id of the copy.
+        /// The engine's ID of the copy.
         engine_id: NetworkId,
         /// False once the copy is removed. That does not affect a newer copy.
         in_use: bool,
     },
-    /// Gives a network that crosses hosts another number on the wire. Changes nothing unless the network has `from` and none has `to`.
+    /// Changes an overlay network's VNI. Has no effect unless the current one is `from` and `to` is unused.
     RenumberNetwork {
         /// The network.
         network: NetworkId,
-        /// The number that a host cannot use.
+        /// The VNI that a host cannot use.
         from: u32,
-        /// The new number.
+        /// The new VNI.
         to: u32,
     },
     /// Records that a node's engine has created the network.
@@ -384,7 +387,7 @@ pub enum Command {
         network: NetworkId,
         /// The node.
         node: NodeId,
-        /// The id that the engine gave it.
+        /// The ID that the engine gave it.
         engine_id: NetworkId,
     },
     /// Adds a container to a network, and binds the network to the container's node.
@@ -393,7 +396,7 @@ pub enum Command {
         request: RequestId,
         /// The network.
         network: NetworkId,
-        /// The container's further names there.
+        /// The container's aliases in the network.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         aliases: Vec<String>,
         /// The container is in the network already, by an earlier connect whose aliases apply.
@@ -414,12 +417,12 @@ pub enum Command {
         /// The network.
         network: NetworkId,
     },
-    /// Stops containers from joining a network. Refused while placements join it.
+    /// Stops containers from joining a network. Rejected while placements join it.
     BeginRemoveNetwork {
         /// The network.
         network: NetworkId,
     },
-    /// Forgets a network. Refused while placements join it, except those in `at_rest`.
+    /// Deletes a network. Rejected while placements join it, except those in `at_rest`.
     RemoveNetwork {
         /// The network.
         network: NetworkId,
@@ -431,26 +434,26 @@ pub enum Command {
     PointTag {
         /// The tag: `busybox:latest`.
         tag: String,
-        /// The image's id.
+        /// The image's ID.
         image: String,
     },
-    /// Records the id that another kind of image store gives to the image of a tag.
+    /// Records the ID that another kind of image store gives to the image of a tag.
     AddAlternateId {
         /// The tag.
         tag: String,
-        /// The image that the tag meant when the other id was found. If the tag has moved since, nothing is recorded.
+        /// The tag's image when the alternate ID was found. Nothing is recorded if the tag has moved since.
         image: String,
-        /// The other id.
+        /// The other ID.
         alternate_id: String,
     },
-    /// Forgets the image of a tag.
+    /// Deletes a tag's record.
     DropTag {
         /// The tag.
         tag: String,
     },
     /// Defers the removal of an image, or of one of its names, on nodes that are down.
     DeferImageRemoval {
-        /// The tag or id that the user gave.
+        /// The tag or ID that the user gave.
         image: String,
         /// The nodes.
         nodes: Vec<NodeId>,
@@ -466,7 +469,7 @@ pub enum Command {
         /// The node is known to have the volume.
         made: bool,
     },
-    /// Forgets a volume, or one node's copy of it. Refused while placements there mount it.
+    /// Deletes a volume, or one node's copy of it. Rejected while placements there mount it.
     RemoveVolume {
         /// The volume's name.
         name: String,
@@ -494,28 +497,28 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         spec: Option<VolumeSpec>,
     },
-    /// Has the cluster answer as a swarm and take services, or changes its spec.
+    /// Enables swarm mode, or changes the swarm's spec.
     SetSwarm {
         /// The spec as the client sent it.
         spec: String,
-        /// The version that the client has seen. `None` at first: then a swarm that exists stays as it is.
+        /// The version that the client read. `None` for an init, which leaves an existing swarm unchanged.
         version: Option<u64>,
     },
-    /// Ends the swarm. Its services are removed.
+    /// Disables swarm mode and removes all services.
     LeaveSwarm {
         /// Leave although there are services.
         force: bool,
     },
     /// Creates a service.
     AddService {
-        /// Its id.
+        /// The ID.
         service: ServiceId,
-        /// Its name.
+        /// The name.
         name: String,
-        /// What is wanted of it.
+        /// The desired state.
         wanted: WantedService,
     },
-    /// Changes what is wanted of a service.
+    /// Changes a service's desired state.
     UpdateService {
         /// The service.
         service: ServiceId,
@@ -528,11 +531,11 @@ pub enum Command {
     ScaleService {
         /// The service.
         service: ServiceId,
-        /// The version on which the decision rests.
+        /// The version that the decision is based on.
         version: u64,
         /// The new number.
         replicas: u64,
-        /// The reason, in words.
+        /// The human-readable reason.
         why: String,
     },
     /// Removes a service. Its tasks stop, and their containers are removed.
@@ -542,11 +545,11 @@ pub enum Command {
     },
     /// Creates a secret or a config.
     AddFile(NewFile),
-    /// Gives a secret or a config new data, and all services that have it.
+    /// Rotates a secret or config, and updates all services that use it.
     RotateFile {
         /// The object that has the name now.
         from: FileId,
-        /// The object that takes the name. With the same id, only services that have former data change.
+        /// The object that takes over the name. If the ID is the same, only services with older data change.
         new: NewFile,
         /// The services whose tasks are replaced. Others keep theirs.
         rolling: BTreeSet<ServiceId>,
@@ -560,17 +563,17 @@ pub enum Command {
         /// All its labels.
         labels: BTreeMap<String, String>,
     },
-    /// Removes a secret or a config. Refused while a service uses it.
+    /// Removes a secret or a config. Rejected while a service uses it.
     RemoveFile {
         /// The secret or config.
         file: FileId,
     },
-    /// Brings tasks of a service forward. Applies all steps or none.
+    /// Applies task transitions of a service, atomically.
     StepTasks {
         /// The service.
         service: ServiceId,
-        /// [`Service::tasks_made`](flotilla_model::Service::tasks_made) when the leader decided. New tasks are refused if there
-        /// are others since.
+        /// [`Service::tasks_made`](flotilla_model::Service::tasks_made) at the time of the decision. New tasks are
+        /// rejected if it has changed.
         made: u64,
         /// The steps.
         steps: Vec<TaskStep>,
@@ -578,8 +581,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// The lowest feature level that understands the command. A new command, or a new field that must not be ignored, begins
-    /// a level.
+    /// Returns the lowest feature level that supports the command. A new command, or a new field that must not be
+    /// ignored, needs a new level.
     pub fn feature_level(&self) -> u32 {
         #[expect(
             clippy::wildcard_enum_match_arm,
@@ -637,16 +640,16 @@ impl Command {
     }
 }
 
-/// A reservation: the resources, names and place that a new container needs.
+/// The node, names and resources reserved for a new container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
-    /// The container's permanent id in the cluster.
+    /// The container's permanent ID in the cluster.
     pub request: RequestId,
     /// The container's name.
     pub name: String,
     /// The container's node.
     pub node: NodeId,
-    /// The owner, such as a Compose project.
+    /// The owning task, if any.
     #[serde(default)]
     pub owner: Owner,
     /// The CPU and memory that the container needs.
@@ -666,28 +669,28 @@ pub struct Reservation {
     /// The placement that this one replaces. While that one holds resources on the same node, this one holds none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<RequestId>,
-    /// The sealed body of the create request.
+    /// The encrypted body of the create request.
     pub recipe: Option<BlobId>,
-    /// What becomes of the container once its node is lost.
+    /// The inputs for rescheduling after a node loss.
     #[serde(default)]
     pub if_lost: IfLost,
 }
 
-/// How a container is made by now, as its engine says.
+/// A create spec rebuilt from the engine's current view of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewRecipe {
     /// The placement.
     pub request: RequestId,
-    /// The sealed recipe.
+    /// The sealed create spec.
     pub recipe: BlobId,
-    /// [`Placement::recipe_outdated`](flotilla_model::Placement::recipe_outdated) when the engine was asked. If the container
-    /// was changed again, the recipe is not taken.
+    /// [`Placement::recipe_outdated`](flotilla_model::Placement::recipe_outdated) at the time of the inspect. The spec
+    /// is discarded if the container has changed again.
     pub outdated: u64,
     /// The container has a restart policy.
     pub restarts: bool,
-    /// What its user asked for in case its node is lost.
+    /// The container's own node loss policy.
     pub asked: Option<OnNodeLoss>,
-    /// The restart policy that its client asked for, if the cluster restarts it.
+    /// The requested restart policy of an exclusive container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclusive: Option<RestartPolicy>,
 }
@@ -699,17 +702,16 @@ pub enum MoveReason {
     /// The node is lost.
     #[default]
     Lost,
-    /// The node is there, and is to be without them.
+    /// The node is up, as in a drain or a rebalance.
     Planned,
 }
 
-/// A container that is made anew on another node.
+/// The rescheduling of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
     /// The placement on the former node.
     pub replaced: RequestId,
-    /// The reservation for the new container. `None` for a container with `--rm`, which an engine that starts again removes
-    /// too.
+    /// The new container's reservation. `None` for a `--rm` container, which an engine restart would remove too.
     pub reservation: Option<Reservation>,
     /// Set if the move can be cancelled. Containers that move together have the same value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -749,7 +751,7 @@ pub enum Keep {
 pub struct Settings {
     /// The cluster's name.
     pub name: String,
-    /// The settings by which it decides.
+    /// The scheduling and failure-handling settings.
     #[serde(default)]
     pub policy: Policy,
 }

@@ -1,9 +1,9 @@
-//! Decides which tasks get new connections, and how long the connections that they have may go on.
+//! Decides which tasks receive new connections, and how long existing ones may drain.
 //!
-//! A task that is to stop gets no new ones from the commit that says so. Its container stops once no manager has a connection to
-//! it left, or its time is over.
+//! A task receives no new connections once its shutdown is committed. Its container stops when no manager has a
+//! connection to it, or the drain times out.
 //!
-//! **Invariant**: all of it follows from the state, so each manager and each later leader decides the same.
+//! **Invariant**: the result depends only on the state, so all managers and later leaders agree.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use jiff::Timestamp;
 
 use crate::Cluster;
 
-/// The time for which a task may begin to answer after its last step. Its program may have to open its port first.
-const SOON: Duration = Duration::from_secs(30);
+/// How long a task may take to open its port after its last state change.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Cluster {
-    /// Returns true if clients may be led to the container of a task: the task should run, and has not ended.
+    /// Returns true if connections may be routed to the container: it is standalone, or its task is live.
     pub fn takes_connections(&self, container: ContainerId) -> bool {
         let is_plain = |placement: &Placement| placement.owner == Owner::Plain;
-        let is_no_task = self
+        let is_standalone = self
             .placement_of(container)
             .is_some_and(|known| is_plain(known));
-        is_no_task || self.task_in(container).is_some_and(Task::is_live)
+        is_standalone || self.task_in(container).is_some_and(Task::is_live)
     }
 
-    /// The task whose container this is.
+    /// Returns the task whose container this is.
     pub fn task_in(&self, container: ContainerId) -> Option<&Task> {
         match &self.placement_of(container)?.owner {
             Owner::Task { service, task, .. } => self.task(*service, *task).map(AsRef::as_ref),
@@ -35,8 +35,8 @@ impl Cluster {
         }
     }
 
-    /// The time until which the connections of a task that is to stop may go on. `None` if it stops at once: it has ended, its
-    /// service is gone, or it has no port at the managers.
+    /// Returns the drain deadline of a stopping task. `None` if it stops immediately: it has terminated, its service
+    /// was removed, or it has no ingress port.
     pub fn drains_until(&self, task: &Task) -> Option<Timestamp> {
         if task.is_wanted() || task.has_ended() {
             return None;
@@ -44,18 +44,18 @@ impl Cluster {
         let own = ServiceSpec::parse(self.spec_of(task)?).ok()?;
         let mut ports = own.ports.iter();
         let has_clients = ports.any(|port| port.mode == PublishMode::Ingress);
-        // What the service says now counts, also for its older tasks.
-        let wanted = self.service(task.service)?.spec.read().ok()?;
-        let until = task.desired_since.saturating_add(wanted.drain());
+        // The current spec's drain timeout also applies to older tasks.
+        let current = self.service(task.service)?.spec.read().ok()?;
+        let until = task.desired_since.saturating_add(current.drain());
         has_clients.then(|| until.unwrap_or(Timestamp::MAX))
     }
 
-    /// The time by which the last task of the service that has started should answer. `None` if there is no task that should run.
+    /// Returns the time by which the service's most recently started task should respond, or `None` if no task is live.
     pub fn first_answer_by(&self, service: ServiceId) -> Option<Timestamp> {
         let tasks = self.tasks_of(service).filter(|task| task.is_live());
         let until = tasks.map(|task| match task.state == TaskState::Assigned {
             true => Timestamp::MAX,
-            false => (task.state_since.saturating_add(SOON)).unwrap_or(Timestamp::MAX),
+            false => (task.state_since.saturating_add(STARTUP_TIMEOUT)).unwrap_or(Timestamp::MAX),
         });
         until.max()
     }

@@ -1,7 +1,6 @@
-//! Deferred jobs: tasks for a node's engine once the node is back. One list holds them for all kinds of objects.
+//! Deferred jobs: engine operations that run when a node returns. One set holds them for all kinds of objects.
 //!
-//! **Invariant**: every job belongs to a node of the cluster. A job about a container belongs to a placement or a
-//! tombstone.
+//! **Invariant**: every job belongs to a node of the cluster. A container's job belongs to a placement or a tombstone.
 
 use flotilla_model::{NetworkId, NodeId, Placement, RequestId};
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,7 @@ use crate::command::ImageRemoval;
 use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 
-/// A task for a node's engine once the node is back.
+/// An engine operation that runs when the node returns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "job", rename_all = "snake_case")]
 pub enum DeferredJob {
@@ -34,12 +33,12 @@ pub enum DeferredJob {
     },
     /// Removes an image, or one of its names.
     RemoveImage {
-        /// The tag or id that the user gave.
+        /// The tag or ID that the user gave.
         image: String,
         /// The options of the removal.
         removal: ImageRemoval,
     },
-    /// Removes what was made to copy volumes and is not needed any more.
+    /// Removes the unused helpers of volume copies.
     RemoveHelpers,
 }
 
@@ -49,7 +48,7 @@ impl Cluster {
         !self.deferred.is_empty()
     }
 
-    /// The deferred jobs of a node.
+    /// Returns the deferred jobs of a node.
     pub fn deferred_on(&self, node: NodeId) -> impl Iterator<Item = &DeferredJob> {
         // The first job in the order.
         let first = DeferredJob::RemoveContainer {
@@ -61,7 +60,7 @@ impl Cluster {
             .map(|(_, job)| job)
     }
 
-    /// The tombstones of the containers to remove from a node once it is back.
+    /// Returns the tombstones of the containers to remove from a node once it is back.
     pub fn deferred_removals_on(&self, node: NodeId) -> impl Iterator<Item = &Tombstone> {
         self.deferred_on(node).filter_map(|job| match job {
             DeferredJob::RemoveContainer { request } => self.tombstone(*request),
@@ -72,7 +71,7 @@ impl Cluster {
         })
     }
 
-    /// The images to remove from a node once it is back, by the tag or id that the user gave.
+    /// Returns the images to remove from a node once it is back, by the tag or ID that the user gave.
     pub fn deferred_images_on(&self, node: NodeId) -> impl Iterator<Item = (&str, ImageRemoval)> {
         self.deferred_on(node).filter_map(|job| match job {
             DeferredJob::RemoveImage { image, removal } => Some((image.as_str(), *removal)),
@@ -83,7 +82,7 @@ impl Cluster {
         })
     }
 
-    /// The volumes to remove from a node once it is back.
+    /// Returns the volumes to remove from a node once it is back.
     pub fn deferred_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
         self.deferred_on(node).filter_map(|job| match job {
             DeferredJob::RemoveVolume { name } => Some(name.as_str()),
@@ -104,17 +103,18 @@ impl Cluster {
     /// Deletes a job that is done or no longer needed.
     pub(super) fn job_done(&mut self, node: NodeId, job: DeferredJob) -> Change {
         if let DeferredJob::RemoveContainer { request } = &job
-            && let Some(stone) = self.tombstones.get(*request).cloned()
-            && stone.cause == Cause::RemovalDeferred
+            && let Some(tombstone) = self.tombstones.get(*request).cloned()
+            && tombstone.cause == Cause::RemovalDeferred
         {
-            // The tombstone stays for a while: an earlier message about the container may still arrive. Where none was known,
-            // the engine may still create it.
-            let cause = match stone.container {
+            // Keep the tombstone: a delayed message about the container may still arrive, and if no container was
+            // known, the engine may still create one.
+            let cause = match tombstone.container {
                 Some(_) if self.begin_retention(node, *request) => Cause::Superseded,
                 Some(_) => Cause::Removed,
                 None => Cause::Released,
             };
-            self.tombstones.add(self.now, Tombstone { cause, ..stone });
+            self.tombstones
+                .add(self.now, Tombstone { cause, ..tombstone });
         }
         self.deferred.remove(&(node, job));
         Change::Node(node)
@@ -141,7 +141,7 @@ impl Cluster {
         Ok(Change::ImageRemoval(image))
     }
 
-    /// Deletes a deferred removal: the name means another image now, or the removal has new options.
+    /// Cancels a deferred removal, because the name now refers to another image or the options changed.
     pub(super) fn forget_image_removal(&mut self, node: NodeId, image: &str) {
         let known = self.deferred_images_on(node).find(|(due, _)| *due == image);
         if let Some((_, removal)) = known {
@@ -151,14 +151,14 @@ impl Cluster {
         }
     }
 
-    /// The deferred disconnects of a container.
+    /// Returns the deferred disconnects of a container.
     pub(super) fn disconnects_of(&self, placement: &Placement) -> Vec<(NodeId, DeferredJob)> {
         let network = NetworkId::from_bytes([0; 32]);
         let request = placement.request;
         let first = (placement.node, DeferredJob::Disconnect { request, network });
         let jobs = self.deferred.range(first..);
-        let is_its = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request: of, .. } if *of == request);
-        let jobs = jobs.take_while(|(node, job)| *node == placement.node && is_its(job));
+        let is_match = |job: &DeferredJob| matches!(job, DeferredJob::Disconnect { request: of, .. } if *of == request);
+        let jobs = jobs.take_while(|(node, job)| *node == placement.node && is_match(job));
         jobs.cloned().collect()
     }
 

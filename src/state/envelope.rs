@@ -12,25 +12,25 @@ use crate::Command;
 /// The layout of envelopes that this binary writes.
 pub const FORMAT: u32 = 1;
 
-/// The newest commands that this binary understands. The cluster uses them once all its managers do.
+/// The highest feature level that this binary supports. The cluster enables it once all managers do.
 pub const FEATURE_LEVEL: u32 = 3;
 
-/// The feature level from which on managers share the TLS files for engines.
+/// The feature level that adds sharing of engine TLS files between managers.
 pub const TLS_FILES: u32 = 2;
 
-/// The feature level from which on containers move to other nodes.
+/// The feature level that adds rescheduling.
 pub const MOVES: u32 = 2;
 
-/// The feature level from which on networks cross hosts.
+/// The feature level that adds overlay networks.
 pub const OVERLAYS: u32 = 2;
 
-/// The feature level from which on all managers have the same node timeout, and the settings for lost nodes.
+/// The feature level that adds the replicated node timeout and node loss settings.
 pub const NEWER_SETTINGS: u32 = 2;
 
-/// The feature level from which on there are services.
+/// The feature level that adds services.
 pub const SERVICES: u32 = 2;
 
-/// The feature level from which on a move can be cancelled, replaced containers are kept, and a node's endpoint can change.
+/// The feature level that adds cancellable moves, retention of replaced containers, and endpoint changes.
 pub const SAFE_MOVES: u32 = 3;
 
 /// A command, with the facts that are needed to check and apply it.
@@ -42,7 +42,7 @@ pub struct Envelope {
     pub feature_level: u32,
     /// The request that the command belongs to.
     pub request_id: RequestId,
-    /// The caller who asked.
+    /// The requesting caller.
     pub caller: Caller,
     /// The time of the proposal.
     pub at: Timestamp,
@@ -52,7 +52,7 @@ pub struct Envelope {
 
 /// The part that is read first. Its layout never changes.
 #[derive(Deserialize)]
-struct Head {
+struct Header {
     format: u32,
     feature_level: u32,
 }
@@ -98,10 +98,10 @@ impl Envelope {
 
     /// Reads what [`Envelope::encode`] wrote, here or in an older binary.
     pub fn decode(bytes: &[u8]) -> Result<Self, BadEnvelope> {
-        let head: Head = serde_json::from_slice(bytes)?;
+        let header: Header = serde_json::from_slice(bytes)?;
         for (what, found, known) in [
-            ("format", head.format, FORMAT),
-            ("feature level", head.feature_level, FEATURE_LEVEL),
+            ("format", header.format, FORMAT),
+            ("feature level", header.feature_level, FEATURE_LEVEL),
         ] {
             if found > known {
                 return Err(BadEnvelope::TooNew { what, found, known });
@@ -116,16 +116,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_envelope_reads_back_as_it_was_written() {
+    fn envelope_round_trips() {
         let request = RequestId::from_bytes([7; 16]);
         let body = Command::Release { request };
         let envelope = Envelope::new(request, Caller::local(), Timestamp::UNIX_EPOCH, body);
         let bytes = envelope.encode();
-        assert_eq!(Envelope::decode(&bytes).expect("reads"), envelope);
+        assert_eq!(Envelope::decode(&bytes).expect("parses"), envelope);
     }
 
     #[test]
-    fn what_a_newer_binary_wrote_is_refused_before_its_body_is_read() {
+    fn newer_envelopes_are_rejected_by_their_header() {
         let refuse = |text: &str| {
             Envelope::decode(text.as_bytes())
                 .expect_err(text)

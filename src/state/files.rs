@@ -1,6 +1,6 @@
-//! Commands about secrets and configs.
+//! Commands for secrets and configs.
 //!
-//! **Invariant**: the data of an object is kept as long as the object, and no longer. What a service uses is not removed.
+//! **Invariant**: data is stored exactly as long as its object. Objects in use by a service cannot be removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::{Cluster, SAFE_MOVES, removals};
 /// A secret or a config that a client creates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewFile {
-    /// Its id.
+    /// The ID.
     pub id: FileId,
     /// A secret or a config.
     pub kind: Kind,
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// Its labels.
+    /// The labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// The data is a template.
@@ -31,20 +31,20 @@ pub struct NewFile {
     pub data: BlobId,
 }
 
-/// Look-ups.
+/// Queries.
 impl Cluster {
-    /// All secrets and configs, by id.
+    /// Returns all secrets and configs, by ID.
     pub fn files(&self) -> impl Iterator<Item = &Arc<ServiceFile>> {
         self.files.values()
     }
 
-    /// The secrets or the configs that clients see.
+    /// Returns the secrets or the configs that clients see.
     pub fn files_of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<ServiceFile>> {
         self.files()
             .filter(move |file| file.kind == kind && !file.is_retired)
     }
 
-    /// The secrets or configs whose names begin with `prefix`.
+    /// Returns the secrets or configs whose names begin with `prefix`.
     pub fn files_beginning(&self, kind: Kind, prefix: &str) -> Vec<Arc<ServiceFile>> {
         let from = self.index.file_names.range((kind, prefix.to_owned())..);
         let found = from.take_while(|((of, name), _)| *of == kind && name.starts_with(prefix));
@@ -53,19 +53,19 @@ impl Cluster {
             .collect()
     }
 
-    /// The secret or config with this id.
+    /// Returns the secret or config with this ID.
     pub fn file(&self, id: FileId) -> Option<&Arc<ServiceFile>> {
         self.files.get(&id)
     }
 
-    /// The secret or config with this name.
+    /// Returns the secret or config with this name.
     pub fn file_named(&self, kind: Kind, name: &str) -> Option<&Arc<ServiceFile>> {
         let id = self.index.file_names.get(&(kind, name.to_owned()))?;
         self.files.get(id)
     }
 }
 
-/// Changes.
+/// Mutations.
 impl Cluster {
     pub(super) fn add_file(&mut self, new: NewFile) -> Result<Change, Refusal> {
         self.with_new_data(new, |cluster, new| {
@@ -76,7 +76,7 @@ impl Cluster {
         })
     }
 
-    /// Makes a change that brings data, and releases the data unless the change has kept it.
+    /// Applies a change that carries a blob, and releases the blob if the change did not store it.
     pub(super) fn with_new_data(
         &mut self,
         new: NewFile,

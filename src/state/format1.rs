@@ -1,9 +1,10 @@
 //! Rebuilds the cluster from the snapshot and the commands of a log in format 1.
 //!
-//! That format has other names for some commands and fields, and keeps each kind of deferred job in a place of its own. Its JSON is
-//! rewritten to today's and applied by today's rules, corrected where those of format 1 decided otherwise.
+//! That format has other names for some commands and fields, and keeps each kind of deferred job in a place of its own.
+//! Its JSON is rewritten to today's and applied by today's rules, corrected where those of format 1 decided otherwise.
 //!
-//! **Invariant**: a command that was accepted when it was written is accepted here, and one that was refused is refused.
+//! **Invariant**: a command that was accepted when it was written is accepted here, and one that was rejected is
+//! rejected.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ pub struct Format1Replay {
 /// The commands that reported deferred jobs as done.
 #[derive(Deserialize)]
 #[serde(tag = "command")]
-enum Settled {
+enum CompletedJob {
     #[serde(rename = "settle")]
     Container { request: RequestId },
     #[serde(rename = "settle_leave")]
@@ -57,10 +58,10 @@ impl Format1Replay {
     pub fn apply(&mut self, command: &[u8]) -> Result<(), RestoreError> {
         let mut envelope: Object = serde_json::from_slice(command)?;
         let at = Timestamp::deserialize(envelope.get("at").ok_or("it has no time")?)?;
-        self.cluster.pass_time(at);
+        self.cluster.advance_time(at);
         let body = envelope.get_mut("body").ok_or("it has no body")?;
-        if let Ok(settled) = Settled::deserialize(&*body) {
-            self.settle(settled);
+        if let Ok(completed) = CompletedJob::deserialize(&*body) {
+            self.complete_job(completed);
             return Ok(());
         }
         translate_command(body.as_object_mut().ok_or("its body is not an object")?);
@@ -94,7 +95,10 @@ impl Format1Replay {
             Command::Release { request } | Command::Remove { request } => {
                 let was_placed = self.cluster.placement(request).is_some();
                 if self.cluster.apply(envelope).is_ok() && was_placed {
-                    let cause = self.cluster.tombstone(request).map(|stone| stone.cause);
+                    let cause = self
+                        .cluster
+                        .tombstone(request)
+                        .map(|tombstone| tombstone.cause);
                     self.expire_after(request, cause.map_or(SignedDuration::ZERO, retention));
                 }
             }
@@ -114,7 +118,7 @@ impl Format1Replay {
     fn remove_node(&mut self, node: NodeId, envelope: Envelope) {
         let endpoint = self.cluster.node(node).map(|node| node.endpoint.clone());
         let deferred = self.cluster.deferred_removals_on(node);
-        let deferred: Vec<_> = deferred.map(|stone| stone.request).collect();
+        let deferred: Vec<_> = deferred.map(|tombstone| tombstone.request).collect();
         if self.cluster.apply(envelope).is_err() {
             return;
         }
@@ -126,16 +130,20 @@ impl Format1Replay {
         }
     }
 
-    fn settle(&mut self, settled: Settled) {
-        match settled {
-            Settled::Container { request } => {
-                if let Some(node) = self.cluster.tombstone(request).map(|stone| stone.node) {
+    fn complete_job(&mut self, completed: CompletedJob) {
+        match completed {
+            CompletedJob::Container { request } => {
+                if let Some(node) = self
+                    .cluster
+                    .tombstone(request)
+                    .map(|tombstone| tombstone.node)
+                {
                     let job = DeferredJob::RemoveContainer { request };
                     self.cluster.job_done(node, job);
                     self.expire_after(request, retention(Cause::Removed));
                 }
             }
-            Settled::Disconnect { request, network } => {
+            CompletedJob::Disconnect { request, network } => {
                 let placement = self.cluster.placement(request).cloned();
                 if let Some(placement) = placement.filter(|it| self.cluster.is_leaving(it, network))
                 {
@@ -145,8 +153,8 @@ impl Format1Replay {
                     self.cluster.put(Placement::clone(&placement));
                 }
             }
-            Settled::Image { image, node } => self.cluster.forget_image_removal(node, &image),
-            Settled::Volume { name, node } => {
+            CompletedJob::Image { image, node } => self.cluster.forget_image_removal(node, &image),
+            CompletedJob::Volume { name, node } => {
                 let job = DeferredJob::RemoveVolume { name };
                 self.cluster.job_done(node, job);
             }
@@ -162,10 +170,10 @@ impl Format1Replay {
     fn drop_expired_tombstone(&mut self, request: RequestId) {
         let expiry = self.expiries.get(&request);
         if expiry.is_some_and(|expiry| *expiry <= self.cluster.now)
-            && let Some(stone) = self.cluster.tombstones.remove(request)
+            && let Some(tombstone) = self.cluster.tombstones.remove(request)
         {
             let job = DeferredJob::RemoveContainer { request };
-            self.cluster.deferred.remove(&(stone.node, job));
+            self.cluster.deferred.remove(&(tombstone.node, job));
         }
     }
 }
@@ -202,7 +210,8 @@ fn translate_command(body: &mut Object) {
     body.insert("command".to_owned(), name.into());
 }
 
-/// Rewrites the member `settings` of `parent`. Clusters in format 1 did not reschedule containers, and do not start to unasked.
+/// Rewrites the `settings` field of `parent`. Format 1 did not reschedule containers, and an upgrade must not enable
+/// that.
 fn translate_settings(parent: &mut Object) {
     let Some(Value::Object(settings)) = parent.get_mut("settings") else {
         return;
@@ -234,11 +243,11 @@ fn translate_snapshot(snapshot: &mut Object) {
     for tag in objects(snapshot, "tags") {
         rename(tag, "twins", "alternate_ids");
     }
-    for stone in objects(snapshot, "tombstones") {
-        if stone.get("cause").is_some_and(|it| it == "removal_due") {
-            stone.insert("cause".to_owned(), "removal_deferred".into());
-            let job = json!({"job": "remove_container", "request": stone.get("request")});
-            deferred.push(json!([stone.get("node"), job]));
+    for tombstone in objects(snapshot, "tombstones") {
+        if tombstone.get("cause").is_some_and(|it| it == "removal_due") {
+            tombstone.insert("cause".to_owned(), "removal_deferred".into());
+            let job = json!({"job": "remove_container", "request": tombstone.get("request")});
+            deferred.push(json!([tombstone.get("node"), job]));
         }
     }
     for due in take_list(snapshot, "images_due") {
@@ -258,7 +267,7 @@ fn rename(object: &mut Object, from: &str, to: &str) {
     }
 }
 
-/// The objects in the list `key`.
+/// Returns the objects in the list `key`.
 fn objects<'a>(
     parent: &'a mut Object,
     key: &str,

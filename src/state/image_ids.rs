@@ -1,24 +1,24 @@
-//! Alternate ids of images. Engines with different kinds of image stores give one image different ids: the digest of
+//! Alternate IDs of images. Engines with different kinds of image stores give one image different IDs: the digest of
 //! its configuration, or the digest of its manifest.
 //!
-//! **Invariant**: an id stands for one image. From the same arguments, every manager shows the same id.
+//! **Invariant**: an ID stands for one image. From the same arguments, every manager shows the same ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_model::Tag;
 
-/// The ids of images that have more than one.
+/// The IDs of images that have more than one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ImageIds {
-    /// Maps each hidden id to the id that users see.
+    /// Maps each hidden ID to the ID that users see.
     shown: BTreeMap<String, String>,
-    /// Maps each id that users see to the hidden ones.
+    /// Maps each ID that users see to the hidden ones.
     others: BTreeMap<String, Vec<String>>,
 }
 
 impl ImageIds {
-    /// Collects ids from tags, and from `seen`: pairs of ids that different image stores gave to one image. Users see
-    /// the id that a tag was pointed at, or else the first of a pair.
+    /// Collects IDs from tags, and from `seen`: pairs of IDs that different image stores gave to one image. Users see
+    /// the ID that a tag was pointed at, or else the first of a pair.
     pub fn new<'a>(
         tags: impl Iterator<Item = &'a Tag>,
         seen: impl Iterator<Item = (&'a str, &'a str)>,
@@ -28,40 +28,40 @@ impl ImageIds {
         for tag in tags {
             pointed.insert(&*tag.image);
             for alternate_id in &tag.alternate_ids {
-                ids.unite(&tag.image, alternate_id);
+                ids.merge(&tag.image, alternate_id);
             }
         }
         for (first, second) in seen {
             let is_pointed = |id: &str| pointed.contains(ids.shown(id));
             if is_pointed(second) && !is_pointed(first) {
-                ids.unite(second, first);
+                ids.merge(second, first);
             } else {
-                ids.unite(first, second);
+                ids.merge(first, second);
             }
         }
         ids
     }
 
-    /// The id that users see for the image with this id.
+    /// Returns the ID that users see for the image with this ID.
     pub fn shown<'a>(&'a self, id: &'a str) -> &'a str {
         self.shown.get(id).map_or(id, String::as_str)
     }
 
-    /// All ids of the image with this id, starting with the one that users see.
+    /// Returns all IDs of the image with this ID, starting with the one that users see.
     pub fn all<'a>(&'a self, id: &'a str) -> impl Iterator<Item = &'a str> {
         let shown = self.shown(id);
         let others = self.others.get(shown).into_iter().flatten();
         std::iter::once(shown).chain(others.map(String::as_str))
     }
 
-    /// Each hidden id with the id that users see.
+    /// Each hidden ID with the ID that users see.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         let pairs = self.shown.iter();
         pairs.map(|(id, shown)| (id.as_str(), shown.as_str()))
     }
 
-    /// Records that two ids mean one image. Users see the first one's shown id for both.
-    fn unite(&mut self, first: &str, second: &str) {
+    /// Records that two IDs refer to the same image, displayed under the first one's ID.
+    fn merge(&mut self, first: &str, second: &str) {
         let shown = self.shown(first).to_owned();
         let hidden = self.shown(second).to_owned();
         if shown == hidden {
@@ -84,7 +84,7 @@ mod tests {
     use flotilla_model::Realm;
 
     /// `tags` has one word per tag: `image+alternate_id+alternate_id`. `seen` has one word per pair.
-    fn check(tags: &str, seen: &str, id: &str, wanted: &str) {
+    fn check(tags: &str, seen: &str, id: &str, expected: &str) {
         let tag = |word: &str| {
             let mut ids = word.split('+').map(str::to_owned);
             Tag {
@@ -101,7 +101,7 @@ mod tests {
             .filter_map(|pair| pair.split_once('='));
         let ids = ImageIds::new(all.iter(), pairs);
         let found: Vec<_> = ids.all(id).collect();
-        assert_eq!(found.join(" "), wanted, "{tags} {seen} {id}");
+        assert_eq!(found.join(" "), expected, "{tags} {seen} {id}");
     }
 
     #[test]
@@ -117,7 +117,7 @@ mod tests {
         // A manifest has one image for each platform.
         check("", "m=c m=d", "d", "m c d");
         check("c", "m=c m=d", "d", "c m d");
-        // Two tags may know the same image by different ids.
+        // Two tags may know the same image by different IDs.
         check("a+x x+a", "", "x", "a x");
         check("a+x b+y", "x=y", "b", "a x y b");
     }

@@ -1,11 +1,11 @@
-//! Decides which image a tag means. The answer is one image for the whole cluster, even if single engines disagree.
+//! Resolves a tag to one image for the whole cluster, even if engines disagree.
 //!
-//! The state keeps only tags that the cluster has changed. A pull, load, build, commit, import or `tag` points one at
-//! an image; a removal forgets it. The images of all other tags follow from what nodes report. A removal on a node
-//! that is down is deferred, and dropped if the name is used again before.
+//! The state stores only tags that the cluster has changed. A pull, load, build, commit, import or `tag` sets one; a
+//! removal deletes it. Other tags are resolved from what nodes report. A removal on a down node is deferred, and
+//! cancelled if the name is reused first.
 //!
-//! **Invariant**: a tag's image changes only when the tag is moved, not when nodes come, go or drift. From the same
-//! arguments, every manager finds the same image.
+//! **Invariant**: a tag's image changes only when the tag is moved, not when nodes join, leave or drift. Resolution is
+//! deterministic.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,16 +18,16 @@ use crate::refusal::Change;
 
 impl Cluster {
     pub(super) fn point_tag(&mut self, realm: Realm, name: String, image: String) -> Change {
-        // The new image must not fall to a deferred removal of the old one.
+        // A deferred removal of the old image must not remove the new one.
         if !self.deferred.is_empty() {
             for node in self.nodes.keys().copied().collect::<Vec<_>>() {
                 self.forget_image_removal(node, &name);
             }
         }
         let key = (realm, name.clone());
-        let means = |tag: &Arc<Tag>| tag.ids().any(|id| id == image);
-        // An alternate id is the same image: the tag does not move, and its shown id stays.
-        if !self.tags.get(&key).is_some_and(means) {
+        let has_image = |tag: &Arc<Tag>| tag.ids().any(|id| id == image);
+        // An alternate ID is the same image: the tag does not move, and its shown ID stays.
+        if !self.tags.get(&key).is_some_and(has_image) {
             let tag = Tag {
                 realm,
                 name: name.clone(),
@@ -67,17 +67,16 @@ impl Cluster {
 /// The image that a ready node has under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sighting<'a> {
-    /// The image's id on that node.
+    /// The image's ID on that node.
     pub image: &'a str,
-    /// The time of its build, in seconds since 1970.
+    /// The time of its build, in seconds since the Unix epoch.
     pub created: i64,
 }
 
-/// Returns the id of the image that a name means, or `None` if no ready node has the name.
+/// Resolves a name to an image ID. Returns `None` if no ready node has the name.
 ///
-/// The image that the tag was last pointed at wins, as long as a ready node has it (`is_held` is called with each of
-/// its ids). Otherwise the image that most nodes have under the name wins, then the newest, then the one with the
-/// smallest id.
+/// The tag's recorded image wins while a ready node has it (`is_held` is called with each of its IDs). Otherwise the
+/// image that most nodes have under the name wins, then the newest, then the one with the smallest ID.
 pub fn meant<'a>(
     tag: Option<&'a Tag>,
     seen: &[Sighting<'a>],
@@ -107,7 +106,7 @@ mod tests {
     use jiff::Timestamp;
     use proptest::prelude::*;
 
-    /// Parses `a+x`: a tag that means `a` and has the alternate id `x`. An empty text is no tag.
+    /// Parses `a+x`: a tag for image `a` with the alternate ID `x`. Returns `None` for empty text.
     fn tag(text: &str) -> Option<Tag> {
         let mut ids = text.split('+').filter(|id| !id.is_empty());
         Some(Tag {
@@ -120,7 +119,7 @@ mod tests {
     }
 
     /// `seen` has one word per node: the image under the name, and its build time.
-    fn check(pointed: &str, seen: &str, held: &str, wanted: &str) {
+    fn check(pointed: &str, seen: &str, held: &str, expected: &str) {
         let pointed = tag(pointed);
         let seen: Vec<_> = seen
             .split_whitespace()
@@ -132,11 +131,11 @@ mod tests {
             .collect();
         let is_held = |id: &str| held.split_whitespace().any(|held| held == id);
         let found = meant(pointed.as_ref(), &seen, is_held).unwrap_or_default();
-        assert_eq!(found, wanted, "{pointed:?} {seen:?} {held}");
+        assert_eq!(found, expected, "{pointed:?} {seen:?} {held}");
     }
 
     #[test]
-    fn a_tag_means_one_image() {
+    fn tag_resolves_to_one_image() {
         // The cluster has pointed the tag at an image, which wins.
         check("a", "b@9 b@9 a@1", "a b", "a");
         check("a", "b@9", "a b", "a");
@@ -144,7 +143,7 @@ mod tests {
         // No ready node has that image any more.
         check("a", "b@9", "b", "b");
         check("a+x", "b@9", "b", "b");
-        // The cluster has never pointed the tag: most nodes win, then the newest, then the smallest id.
+        // The cluster has never pointed the tag: most nodes win, then the newest, then the smallest ID.
         check("", "a@1 b@9 a@1", "a b", "a");
         check("", "a@1 b@9", "a b", "b");
         check("", "b@1 a@1", "a b", "a");
@@ -156,10 +155,10 @@ mod tests {
     proptest! {
         /// The order of the nodes does not matter, and a tag keeps its image as long as a node has it.
         #[test]
-        fn what_is_meant_does_not_depend_on_order(
+        fn resolution_is_independent_of_node_order(
             words in prop::collection::vec(("[abc]", 0i64..3), 0..6),
             pointed in prop::option::of("[abcd]"),
-            turn in 0usize..6,
+            offset in 0usize..6,
         ) {
             // An image has one build time.
             let created = |id: &str| words.iter().find(|(image, _)| image == id).map_or(0, |(_, at)| *at);
@@ -170,8 +169,8 @@ mod tests {
             let pointed = pointed.and_then(|id| tag(&id));
             let is_held = |id: &str| words.iter().any(|(image, _)| image == id);
             let first = meant(pointed.as_ref(), &seen, is_held);
-            let turn = turn.min(seen.len());
-            seen.rotate_left(turn);
+            let offset = offset.min(seen.len());
+            seen.rotate_left(offset);
             prop_assert_eq!(meant(pointed.as_ref(), &seen, is_held), first);
             if let Some(pointed) = pointed.as_ref().filter(|pointed| is_held(&pointed.image)) {
                 prop_assert_eq!(first, Some(pointed.image.as_str()));

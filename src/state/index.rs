@@ -1,6 +1,6 @@
-//! The index: lookups that follow from the records of the state, so that no query needs a scan.
+//! Secondary indexes over the state's records, so that no query needs a scan.
 //!
-//! **Invariant**: an index that is rebuilt from them is equal to this one.
+//! **Invariant**: rebuilding the index from the records gives an equal index.
 
 use std::net::Ipv4Addr;
 
@@ -21,7 +21,7 @@ pub(super) struct Index {
     pub(super) node_names: OrdMap<NodeName, NodeId>,
     pub(super) endpoints: OrdMap<String, NodeId>,
     pub(super) containers: OrdMap<ContainerId, RequestId>,
-    /// The earlier containers of placements, whose nodes were lost.
+    /// The previous container IDs of rescheduled placements.
     pub(super) past: OrdMap<ContainerId, RequestId>,
     pub(super) names: OrdMap<Name, NameHolder>,
     pub(super) volume_users: OrdMap<Name, u32>,
@@ -35,15 +35,15 @@ pub(super) struct Index {
     pub(super) ports: PortBook,
     by_node: OrdSet<(NodeId, RequestId)>,
     /// Placements whose containers do not exist yet.
-    pub(super) unmade: OrdSet<RequestId>,
+    pub(super) unbound: OrdSet<RequestId>,
     pub(super) service_names: OrdMap<String, ServiceId>,
     /// Secrets and configs by kind and name.
     pub(super) file_names: OrdMap<(Kind, String), FileId>,
-    /// The services with the published ports of the entry point.
+    /// Services by ingress port.
     pub(super) ingress: OrdSet<((Protocol, u16), ServiceId)>,
-    /// The services with the ports that they publish on their tasks' own nodes.
+    /// Services by host-mode port.
     host_ports: OrdSet<((Protocol, u16), ServiceId)>,
-    /// The services with an address of their own in a network.
+    /// Services by network and virtual IP.
     pub(super) service_addresses: OrdMap<(NetworkId, Ipv4Addr), ServiceId>,
     /// The services whose current or previous spec refers to a network.
     pub(super) service_networks: OrdSet<(NetworkId, ServiceId)>,
@@ -98,7 +98,7 @@ impl Index {
         }
     }
 
-    /// The nodes whose placements join a network, with their number of such placements.
+    /// Returns the nodes whose placements join a network, with their number of such placements.
     pub(super) fn network_users(&self, id: NetworkId) -> impl Iterator<Item = (NodeId, u32)> {
         let first = (id, NodeId::from_bytes([0; 16]));
         self.network_users
@@ -133,7 +133,7 @@ impl Index {
         self.by_node.insert((placement.node, request));
         match placement.container {
             Some(container) => drop(self.containers.insert(container, request)),
-            None => drop(self.unmade.insert(request)),
+            None => drop(self.unbound.insert(request)),
         }
         for earlier in &placement.past {
             self.past.insert(*earlier, request);
@@ -153,7 +153,7 @@ impl Index {
         if placement.holds_resources {
             totals.claimed = totals.claimed.saturating_add(placement.claim);
             totals.digest = totals.digest.wrapping_add(digest(placement));
-            for (name, count) in some(&placement.generic) {
+            for (name, count) in nonzero(&placement.generic) {
                 let sum = self
                     .generic
                     .entry((placement.node, name.to_owned()))
@@ -166,7 +166,7 @@ impl Index {
 
     pub(super) fn remove_placement(&mut self, placement: &Placement) {
         self.by_node.remove(&(placement.node, placement.request));
-        self.unmade.remove(&placement.request);
+        self.unbound.remove(&placement.request);
         if let Some(container) = placement.container {
             self.containers.remove(&container);
         }
@@ -177,10 +177,10 @@ impl Index {
             self.names.remove(&name);
         }
         for volume in volumes(placement) {
-            count_down(&mut self.volume_users, volume);
+            decrement(&mut self.volume_users, volume);
         }
         for network in &placement.networks {
-            count_down(&mut self.network_users, (*network, placement.node));
+            decrement(&mut self.network_users, (*network, placement.node));
         }
         if let Some(mut totals) = self.totals.get(&placement.node).copied() {
             totals.placements -= 1;
@@ -194,7 +194,7 @@ impl Index {
                 self.totals.insert(placement.node, totals);
             }
         }
-        for (name, count) in some(&placement.generic).filter(|_| placement.holds_resources) {
+        for (name, count) in nonzero(&placement.generic).filter(|_| placement.holds_resources) {
             let key = (placement.node, name.to_owned());
             match self.generic.get(&key).copied() {
                 Some(sum) if sum > count => drop(self.generic.insert(key, sum - count)),
@@ -236,7 +236,7 @@ impl Index {
         }
     }
 
-    /// The services that publish a port on their tasks' own nodes.
+    /// Returns the services that publish a port in host mode.
     pub(super) fn publishers(&self, port: (Protocol, u16)) -> impl Iterator<Item = ServiceId> {
         let first = (port, ServiceId::from_number(0));
         let from = self.host_ports.range(first..);
@@ -247,7 +247,7 @@ impl Index {
     /// Adds a task, or its next state in place of `old`. Its slot never changes.
     pub(super) fn put_task(&mut self, task: &Task, old: Option<&Task>) {
         match old {
-            Some(old) => self.count_out(old),
+            Some(old) => self.uncount_task(old),
             None => drop(self.by_slot.insert((task.service, task.slot, task.id))),
         }
         if let Some(node) = task.node.filter(|_| task.is_live()) {
@@ -257,19 +257,19 @@ impl Index {
 
     pub(super) fn remove_task(&mut self, task: &Task) {
         self.by_slot.remove(&(task.service, task.slot, task.id));
-        self.count_out(task);
+        self.uncount_task(task);
     }
 
-    fn count_out(&mut self, task: &Task) {
+    fn uncount_task(&mut self, task: &Task) {
         if let Some(node) = task.node.filter(|_| task.is_live()) {
-            count_down(&mut self.live_tasks, (task.service, node));
+            decrement(&mut self.live_tasks, (task.service, node));
         }
     }
 
     pub(super) fn tasks_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = TaskId> {
         self.by_slot
             .range((service, slot, TaskId::from_number(0))..)
-            .take_while(move |(of, its, _)| (*of, *its) == (service, slot))
+            .take_while(move |(of, task_slot, _)| (*of, *task_slot) == (service, slot))
             .map(|(.., task)| *task)
     }
 
@@ -293,7 +293,7 @@ impl Index {
         }
     }
 
-    /// The generic resources that the placements on a node hold.
+    /// Returns the generic resources that the placements on a node hold.
     pub(super) fn generic_on(&self, node: NodeId) -> Counts {
         self.generic
             .range((node, String::new())..)
@@ -303,22 +303,22 @@ impl Index {
     }
 }
 
-/// Takes one off a count. No count of zero is kept.
-fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
+/// Decrements a count, and removes it at zero.
+fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, key: K) {
     match counts.get(&key).copied() {
         Some(count) if count > 1 => drop(counts.insert(key, count - 1)),
         Some(_) | None => drop(counts.remove(&key)),
     }
 }
 
-/// The ports with numbers that a service publishes, and those that it gets back if its update fails. True for those of the entry
-/// point.
+/// Returns a service's numbered ports, including those that a rollback would restore. The flag is true for ingress
+/// ports.
 fn published(service: &Service) -> impl Iterator<Item = ((Protocol, u16), bool)> {
-    let may_go_back = service
+    let may_roll_back = service
         .update
         .as_ref()
         .is_some_and(|one| one.completed_at.is_none());
-    let previous = service.previous.as_ref().filter(|_| may_go_back);
+    let previous = service.previous.as_ref().filter(|_| may_roll_back);
     let specs = [Some(&service.spec), previous].into_iter().flatten();
     let ports = specs
         .flat_map(|spec| &spec.ports)
@@ -327,7 +327,7 @@ fn published(service: &Service) -> impl Iterator<Item = ((Protocol, u16), bool)>
 }
 
 /// Skips zero counts.
-fn some(counts: &Counts) -> impl Iterator<Item = (&str, u64)> {
+fn nonzero(counts: &Counts) -> impl Iterator<Item = (&str, u64)> {
     counts.iter().filter(|(_, count)| *count > 0)
 }
 
@@ -348,14 +348,14 @@ fn digest(placement: &Placement) -> u64 {
         })
 }
 
-/// The names that a placement holds. There are two during a rename.
+/// Returns the names that a placement holds. There are two during a rename.
 pub(super) fn names(placement: &Placement) -> impl Iterator<Item = Name> {
     std::iter::once(&placement.name)
         .chain(placement.renaming.as_ref())
         .map(|name| Name::container(placement.realm, name))
 }
 
-/// The volumes that a placement mounts.
+/// Returns the volumes that a placement mounts.
 pub(super) fn volumes(placement: &Placement) -> impl Iterator<Item = Name> {
     placement
         .volumes

@@ -1,10 +1,10 @@
-//! The replicated cluster: a [`Command`] goes in, a [`Change`] or a [`Refusal`] comes out.
+//! The replicated state machine: applies a [`Command`] and returns a [`Change`] or a [`Refusal`].
 //!
-//! All reservations live here and nowhere else; observations never do. `apply` checks again whatever may have changed
-//! since the leader decided. A refused command changes nothing.
+//! It holds all reservations and no observations. `apply` revalidates whatever may have changed since the leader's
+//! decision. A rejected command changes nothing.
 //!
-//! **Invariant**: nothing here awaits, reads a clock or draws a random number, so the same commands give the same
-//! cluster everywhere. No command becomes slower as placements grow in number.
+//! **Invariant**: no I/O, clock or RNG, so the same commands produce the same state everywhere. No command slows down
+//! as the number of placements grows.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -97,7 +97,7 @@ pub type View = Arc<Cluster>;
 /// The replicated state of the cluster. Clones share unchanged parts.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Cluster {
-    founding: Option<Founding>,
+    founding: Option<Initialisation>,
     /// The newest timestamp of any command.
     now: Timestamp,
     nodes: OrdMap<NodeId, Arc<Node>>,
@@ -105,18 +105,18 @@ pub struct Cluster {
     networks: OrdMap<NetworkId, Arc<Network>>,
     /// The times at which the last networks were removed. A delayed create may still bring one back on an engine.
     removed_networks: OrdMap<NetworkId, Timestamp>,
-    /// The times at which the last services were removed. A create that is repeated at a new leader has the same id.
+    /// The times at which the last services were removed. A create that is repeated at a new leader has the same ID.
     removed_services: OrdMap<ServiceId, Timestamp>,
     /// The same for secrets and configs.
     removed_files: OrdMap<FileId, Timestamp>,
     /// The images of tags that the cluster has changed.
     tags: OrdMap<(Realm, String), Arc<Tag>>,
     volumes: OrdMap<Name, Arc<Volume>>,
-    /// The volumes that go to other nodes, and for a while those that went or could not.
+    /// Volume moves in progress, and recently finished ones.
     volume_moves: OrdMap<RequestId, Arc<VolumeMove>>,
-    /// Tasks for engines once their nodes are back.
+    /// Engine operations that wait for their nodes to return.
     deferred: OrdSet<(NodeId, DeferredJob)>,
-    /// Volumes that nodes brought back after the cluster had replaced or removed them.
+    /// Volumes on returned nodes that the cluster had replaced or removed.
     superseded_volumes: OrdSet<(NodeId, String)>,
     /// Rescheduled containers that their former nodes keep.
     replaced: OrdMap<(NodeId, RequestId), Replaced>,
@@ -129,26 +129,26 @@ pub struct Cluster {
     authority: Option<Arc<Authority>>,
     /// The clients' certificates, revoked ones too, until some days after they expire.
     certificates: OrdMap<Serial, Arc<ClientCertificate>>,
-    /// The generation of the tokens with which machines join as managers.
+    /// The current generation of join tokens.
     join_generation: u64,
-    /// Set while the cluster takes services.
+    /// Set while swarm mode is enabled.
     swarm: Option<Arc<SwarmMode>>,
     services: OrdMap<ServiceId, Arc<Service>>,
-    /// The tasks of each service, also of those that are gone while their containers are removed.
+    /// Tasks by service. They outlive their service until their containers are removed.
     tasks: OrdMap<(ServiceId, TaskId), Arc<Task>>,
-    /// The specs of before, as long as tasks have them.
+    /// Earlier specs that tasks still refer to.
     old_specs: OrdMap<(ServiceId, u64), Arc<String>>,
     /// Secrets and configs.
     files: OrdMap<FileId, Arc<ServiceFile>>,
     /// Counts the changes of services and tasks. Their versions come from it.
     changes: u64,
-    /// Follows from the nodes, placements, networks, volumes, services, tasks, secrets and configs alone.
+    /// Derived entirely from the other records.
     index: Index,
-    /// Blobs that became unused since the store last asked.
+    /// Unreferenced blobs that the store has yet to collect.
     released: Vec<BlobId>,
 }
 
-/// An endpoint that is not in use: an operator removed its node, gave that another endpoint, or kept its engine out.
+/// An endpoint whose node was removed or moved to another endpoint, or whose engine was excluded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retired {
     /// The node's name, or `None` if the engine never joined.
@@ -165,7 +165,7 @@ pub struct Retired {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Founding {
+struct Initialisation {
     id: ClusterId,
     settings: Settings,
     feature_level: u32,
@@ -175,52 +175,52 @@ struct Founding {
 }
 
 impl Cluster {
-    /// Returns a cluster that has not been founded.
+    /// Returns a cluster that has not been initialised.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The cluster's id, once founded.
+    /// Returns the cluster's ID, once initialised.
     pub fn id(&self) -> Option<ClusterId> {
         self.founding.as_ref().map(|founding| founding.id)
     }
 
-    /// The start of the log behind this state. The cluster itself may be older.
+    /// Returns the start of the log behind this state. The cluster itself may be older.
     pub fn log_began(&self) -> Timestamp {
         let founding = self.founding.as_ref();
         founding.map_or(Timestamp::UNIX_EPOCH, |founding| founding.at)
     }
 
-    /// The cluster's settings, once founded.
+    /// Returns the cluster's settings, once initialised.
     pub fn settings(&self) -> Option<&Settings> {
         self.founding.as_ref().map(|founding| &founding.settings)
     }
 
-    /// The settings by which the cluster decides.
+    /// Returns the cluster settings.
     pub fn policy(&self) -> Policy {
         self.settings()
             .map(|settings| settings.policy)
             .unwrap_or_default()
     }
 
-    /// The feature level that every manager of the cluster understands.
+    /// Returns the feature level that every manager of the cluster understands.
     pub fn feature_level(&self) -> u32 {
         self.founding
             .as_ref()
             .map_or(FEATURE_LEVEL, |founding| founding.feature_level)
     }
 
-    /// The newest timestamp of any command.
+    /// Returns the newest timestamp of any command.
     pub fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// All nodes, by id.
+    /// Returns all nodes, by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values()
     }
 
-    /// The node with this id.
+    /// Returns the node with this ID.
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
     }
@@ -235,13 +235,13 @@ impl Cluster {
         self.node(id).is_some_and(|node| node.is_down())
     }
 
-    /// Returns true if an operator has the node give its containers away.
+    /// Returns true if the node's availability is `drain`.
     pub fn is_drained(&self, id: NodeId) -> bool {
         let node = self.node(id);
         node.is_some_and(|node| node.availability == Availability::Drain)
     }
 
-    /// The node with this name.
+    /// Returns the node with this name.
     pub fn node_named(&self, name: &NodeName) -> Option<&Arc<Node>> {
         self.index
             .node_names
@@ -249,7 +249,7 @@ impl Cluster {
             .and_then(|id| self.nodes.get(id))
     }
 
-    /// The node whose engine has this endpoint.
+    /// Returns the node whose engine has this endpoint.
     pub fn node_at(&self, endpoint: &str) -> Option<&Arc<Node>> {
         self.index
             .endpoints
@@ -257,22 +257,22 @@ impl Cluster {
             .and_then(|id| self.nodes.get(id))
     }
 
-    /// The record of an engine that an operator removed and nobody has added again.
+    /// Returns the record of an engine that was removed and not added again.
     pub fn retired(&self, endpoint: &str) -> Option<&Retired> {
         self.retired.get(endpoint)
     }
 
-    /// All placements, by request id.
+    /// Returns all placements, by request ID.
     pub fn placements(&self) -> impl Iterator<Item = &Arc<Placement>> {
         self.placements.values()
     }
 
-    /// The placement for this request.
+    /// Returns the placement for this request.
     pub fn placement(&self, request: RequestId) -> Option<&Arc<Placement>> {
         self.placements.get(&request)
     }
 
-    /// The placement of this container.
+    /// Returns the placement of this container.
     pub fn placement_of(&self, container: ContainerId) -> Option<&Arc<Placement>> {
         self.index
             .containers
@@ -280,36 +280,36 @@ impl Cluster {
             .and_then(|request| self.placements.get(request))
     }
 
-    /// The placement that replaced the one of this request, whether or not that had a container.
+    /// Returns the placement that replaced the one of this request, whether or not that had a container.
     pub fn successor_of(&self, request: RequestId) -> Option<&Arc<Placement>> {
-        let stone = self.tombstone(request)?;
-        match stone.container {
+        let tombstone = self.tombstone(request)?;
+        match tombstone.container {
             Some(container) => self.replacement_of(container),
             None => self
-                .placement_named(Realm::DEFAULT, &stone.name)
+                .placement_named(Realm::DEFAULT, &tombstone.name)
                 .filter(|placement| placement.is_made_by_cluster()),
         }
     }
 
-    /// The placement that replaced the one of this container.
+    /// Returns the placement that replaced the one of this container.
     pub fn replacement_of(&self, container: ContainerId) -> Option<&Arc<Placement>> {
         let request = self.index.past.get(&container)?;
         self.placements.get(request)
     }
 
-    /// The requests of the placements that have no container yet.
+    /// Returns the requests of the placements that have no container yet.
     pub fn unbound_requests(&self) -> impl Iterator<Item = RequestId> {
-        self.index.unmade.iter().copied()
+        self.index.unbound.iter().copied()
     }
 
-    /// The placements whose containers do not exist yet and take the places of earlier ones.
+    /// Returns the rescheduled placements whose containers do not exist yet.
     pub fn being_made(&self) -> impl Iterator<Item = &Arc<Placement>> {
-        let unmade = self.index.unmade.iter();
-        let unmade = unmade.filter_map(|request| self.placements.get(request));
-        unmade.filter(|placement| placement.is_made_anew())
+        let unbound = self.index.unbound.iter();
+        let unbound = unbound.filter_map(|request| self.placements.get(request));
+        unbound.filter(|placement| placement.is_made_anew())
     }
 
-    /// The placement whose earlier container had an id with this prefix, if there is only one. Its node was lost.
+    /// Returns the placement with a previous container ID that has this prefix, if the match is unique.
     pub fn placement_that_had(&self, prefix: &str) -> Option<&Arc<Placement>> {
         let first = format!("{prefix:0<64}").parse::<ContainerId>().ok()?;
         let earlier = self.index.past.range(first..);
@@ -321,7 +321,7 @@ impl Cluster {
             .then(|| self.placements.get(request))?
     }
 
-    /// The placements whose container id has this prefix.
+    /// Returns the placements whose container ID has this prefix.
     pub fn placements_by_prefix<'a>(
         &'a self,
         prefix: &'a str,
@@ -334,7 +334,7 @@ impl Cluster {
             .filter_map(|(_, request)| self.placements.get(request))
     }
 
-    /// The placement that holds this container name. During a rename, both names find it.
+    /// Returns the placement that holds this container name. During a rename, both names find it.
     pub fn placement_named(&self, realm: Realm, name: &str) -> Option<&Arc<Placement>> {
         match self.index.names.get(&Name::container(realm, name))? {
             NameHolder::Placement(request) => self.placements.get(request),
@@ -342,32 +342,32 @@ impl Cluster {
         }
     }
 
-    /// The placements on a node.
+    /// Returns the placements on a node.
     pub fn placements_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Placement>> {
         self.index
             .requests_on(node)
             .filter_map(|request| self.placements.get(&request))
     }
 
-    /// The sums over the placements on a node.
+    /// Returns the sums over the placements on a node.
     pub fn totals(&self, node: NodeId) -> Totals {
         self.index.totals.get(&node).copied().unwrap_or_default()
     }
 
-    /// The nodes that were added, changed or removed since `before`. Takes time in proportion to the changes.
+    /// Returns the nodes that were added, changed or removed since `before`. Linear in the number of changes.
     pub fn nodes_updated_since(&self, before: &Self) -> Vec<NodeId> {
         let nodes = before.nodes.diff(&self.nodes);
         nodes.map(|item| key(&item)).collect()
     }
 
-    /// The secrets and configs that differ from `before`.
+    /// Returns the secrets and configs that differ from `before`.
     pub fn files_changed_since(&self, before: &Self) -> Vec<FileId> {
         let files = before.files.diff(&self.files);
         files.map(|item| key(&item)).collect()
     }
 
-    /// The nodes that differ from `before`, in themselves or in the resources that their placements hold. Takes time
-    /// in proportion to the changes.
+    /// Returns the nodes that differ from `before`, in themselves or in the resources that their placements hold.
+    /// Linear in the number of changes.
     pub fn nodes_changed_since(&self, before: &Self) -> BTreeSet<NodeId> {
         if self.policy() != before.policy() {
             return self
@@ -386,8 +386,8 @@ impl Cluster {
             .collect()
     }
 
-    /// The placements that differ from `before`. Removed placements appear as they were. Takes time in proportion to
-    /// the changes.
+    /// Returns the placements that differ from `before`. Removed placements appear as they were. Linear in the number
+    /// of changes.
     pub fn placements_changed_since<'a>(
         &'a self,
         before: &'a Self,
@@ -399,7 +399,7 @@ impl Cluster {
         })
     }
 
-    /// The records of replaced containers that differ from `before`. Takes time in proportion to the changes.
+    /// Returns the records of replaced containers that differ from `before`. Linear in the number of changes.
     pub fn replaced_changed_since<'a>(
         &'a self,
         before: &'a Self,
@@ -411,7 +411,7 @@ impl Cluster {
         })
     }
 
-    /// The networks that differ from `before`. Takes time in proportion to the changes.
+    /// Returns the networks that differ from `before`. Linear in the number of changes.
     pub fn networks_changed_since<'a>(
         &'a self,
         before: &'a Self,
@@ -423,8 +423,7 @@ impl Cluster {
         })
     }
 
-    /// The nodes that may have new work since `before`: something to create, to remove or to do once they are back.
-    /// Takes time in proportion to the changes.
+    /// Returns the nodes that need reconciling because of changes since `before`. Linear in the number of changes.
     pub fn nodes_to_look_at(&self, before: &Self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = before
             .nodes
@@ -443,7 +442,8 @@ impl Cluster {
         for placement in self.placements_changed_since(before) {
             let node = self.node(placement.node);
             let is_drained = node.is_some_and(|node| node.availability == Availability::Drain);
-            // A container may have to leave a drained node only now: somebody has started it, or it is known now how it was made.
+            // A container on a drained node may just have become movable: it was started, or its create spec was
+            // stored.
             if is_drained || !placement.networks.is_empty() || !placement.volumes.is_empty() {
                 nodes.insert(placement.node);
             }
@@ -457,7 +457,7 @@ impl Cluster {
         nodes
     }
 
-    /// The node's free CPU and memory. Does not subtract what unmanaged containers use.
+    /// Returns the node's free CPU and memory. Does not subtract what unmanaged containers use.
     pub fn free(&self, node: NodeId) -> Resources {
         let capacity = self
             .nodes
@@ -466,7 +466,7 @@ impl Cluster {
         capacity.saturating_sub(self.totals(node).claimed)
     }
 
-    /// The node's generic resources, and how much of them placements hold. Does not subtract what unmanaged
+    /// Returns the node's generic resources, and how much of them placements hold. Does not subtract what unmanaged
     /// containers use.
     pub fn stock(&self, node: NodeId) -> Stock {
         let has = self.nodes.get(&node).map(|node| node.generic());
@@ -476,54 +476,54 @@ impl Cluster {
         )
     }
 
-    /// Keeps the wishes for tracked resources. A resource that no node reports is not tracked: the engine decides.
-    pub fn tracked_resources(&self, mut wishes: Wishes) -> Wishes {
-        wishes.retain(|name| {
+    /// Filters a request down to tracked resources. Those that no node reports are left to the engine.
+    pub fn tracked_resources(&self, mut requests: Wishes) -> Wishes {
+        requests.retain(|name| {
             let mut nodes = self.nodes();
             nodes.any(|node| node.generic().get(name).is_some())
         });
-        wishes
+        requests
     }
 
-    /// The placement or network that holds a name.
+    /// Returns the placement or network that holds a name.
     pub fn holder(&self, name: &Name) -> Option<NameHolder> {
         self.index.names.get(name).copied()
     }
 
-    /// All volumes that have a record, by name.
+    /// Returns all volumes that have a record, by name.
     pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
         self.volumes.values()
     }
 
-    /// The record of a volume.
+    /// Returns the record of a volume.
     pub fn volume(&self, realm: Realm, name: &str) -> Option<&Arc<Volume>> {
         self.volumes.get(&Name::volume(realm, name))
     }
 
-    /// The number of placements that mount a volume.
+    /// Returns the number of placements that mount a volume.
     pub fn volume_users(&self, realm: Realm, name: &str) -> u32 {
         let name = Name::volume(realm, name);
         self.index.volume_users.get(&name).copied().unwrap_or(0)
     }
 
-    /// The volumes that a node has or may have.
+    /// Returns the volumes that a node has or may have.
     pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Volume>> {
         self.index
             .volumes_on(node)
             .filter_map(|name| self.volumes.get(name))
     }
 
-    /// All networks of the cluster, by id.
+    /// Returns all networks of the cluster, by ID.
     pub fn networks(&self) -> impl Iterator<Item = &Arc<Network>> {
         self.networks.values()
     }
 
-    /// The network with this id, which is the cluster's, not an engine's.
+    /// Returns the network with this ID, which is the cluster's, not an engine's.
     pub fn network(&self, id: NetworkId) -> Option<&Arc<Network>> {
         self.networks.get(&id)
     }
 
-    /// The aliases that a container got by connecting to overlay networks, with the name of each network.
+    /// Returns the aliases that a container got by connecting to overlay networks, with the name of each network.
     pub fn connected_aliases(&self, container: ContainerId) -> Vec<(&str, &[String])> {
         let placement = self.placement_of(container).into_iter();
         let all = placement.flat_map(|placement| placement.aliases.iter());
@@ -531,7 +531,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The network with this name.
+    /// Returns the network with this name.
     pub fn network_named(&self, realm: Realm, name: &str) -> Option<&Arc<Network>> {
         match self.index.names.get(&Name::network(realm, name))? {
             NameHolder::Network(id) => self.networks.get(id),
@@ -539,7 +539,7 @@ impl Cluster {
         }
     }
 
-    /// The networks whose ids have this prefix.
+    /// Returns the networks whose IDs have this prefix.
     pub fn networks_by_prefix<'a>(
         &'a self,
         prefix: &'a str,
@@ -552,7 +552,7 @@ impl Cluster {
             .map(|(_, network)| network)
     }
 
-    /// The networks of a group.
+    /// Returns the networks of a group.
     pub fn networks_of_group<'a>(
         &'a self,
         group: &'a str,
@@ -563,18 +563,18 @@ impl Cluster {
             .filter_map(|(_, id)| self.networks.get(id))
     }
 
-    /// The number of placements that join a network.
+    /// Returns the number of placements that join a network.
     pub fn network_users(&self, id: NetworkId) -> u32 {
         self.index.network_users(id).map(|(_, users)| users).sum()
     }
 
-    /// The nodes with placements that join a network.
+    /// Returns the nodes with placements that join a network.
     pub fn network_nodes(&self, id: NetworkId) -> impl Iterator<Item = NodeId> {
         self.index.network_users(id).map(|(node, _)| node)
     }
 
-    /// The networks that cross hosts and may have changed since `before`: their records, their containers' placements, or
-    /// their nodes.
+    /// Returns the overlay networks and may have changed since `before`: their records, their containers' placements,
+    /// or their nodes.
     pub fn crossing_networks_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
         let records = before.networks.diff(&self.networks);
         let mut changed: BTreeSet<_> = records.map(|item| key(&item)).collect();
@@ -597,27 +597,27 @@ impl Cluster {
         changed
     }
 
-    /// The record of a tag, such as `busybox:latest`, if the cluster has changed it.
+    /// Returns the record of a tag, such as `busybox:latest`, if the cluster has changed it.
     pub fn tag(&self, realm: Realm, name: &str) -> Option<&Arc<Tag>> {
         self.tags.get(&(realm, name.to_owned()))
     }
 
-    /// All tags that the cluster has changed, by realm and name.
+    /// Returns all tags that the cluster has changed, by realm and name.
     pub fn tags(&self) -> impl Iterator<Item = &Arc<Tag>> {
         self.tags.values()
     }
 
-    /// The host ports that placements hold.
+    /// Returns the host ports that placements hold.
     pub fn ports(&self) -> &PortBook {
         &self.index.ports
     }
 
-    /// The tombstone of a request that was given up or whose container was removed.
+    /// Returns the tombstone of a request that was abandoned or whose container was removed.
     pub fn tombstone(&self, request: RequestId) -> Option<&Tombstone> {
         self.tombstones.get(request)
     }
 
-    /// Inserts or replaces a placement. Nothing else does, so that the index stays true.
+    /// Inserts or replaces a placement. All such changes must go through here to keep the index consistent.
     fn put(&mut self, mut placement: Placement) {
         let old = self.placements.get(&placement.request).cloned();
         if let Some(old) = &old {
@@ -634,7 +634,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a placement another request id and recipe. All that it holds stays.
+    /// Changes a placement's request ID and create spec, keeping its reservations.
     fn rename_request(&mut self, before: &Arc<Placement>, again: RequestId, recipe: BlobId) {
         let placement = Placement {
             request: again,
@@ -649,7 +649,7 @@ impl Cluster {
         self.placements.insert(again, Arc::new(placement));
     }
 
-    /// Removes a placement. Nothing else does, so that the index stays true.
+    /// Removes a placement. All such changes must go through here to keep the index consistent.
     fn take(&mut self, request: RequestId) -> Option<Arc<Placement>> {
         let placement = self.placements.remove(&request)?;
         self.index.remove_placement(&placement);
@@ -674,7 +674,7 @@ impl Cluster {
         self.networks.insert(network.id, Arc::new(network));
     }
 
-    /// Inserts or replaces a volume's record. Nothing else does, so that the index stays true.
+    /// Inserts or replaces a volume's record. All such changes must go through here to keep the index consistent.
     fn put_volume(&mut self, volume: Volume) {
         let name = Name::volume(volume.realm, &volume.spec.name);
         if let Some(old) = self.volumes.get(&name) {
@@ -690,14 +690,14 @@ impl Cluster {
         self.volumes.insert(name, Arc::new(volume));
     }
 
-    /// Removes a volume's record. Nothing else does, so that the index stays true.
+    /// Removes a volume's record. All such changes must go through here to keep the index consistent.
     fn take_volume(&mut self, name: &Name) {
         if let Some(old) = self.volumes.remove(name) {
             self.index.remove_volume(&old);
         }
     }
 
-    /// The node's name for a message, or its id if the node is gone.
+    /// Returns the node's name for a message, or its ID if the node is gone.
     fn node_label(&self, id: NodeId) -> String {
         self.nodes
             .get(&id)

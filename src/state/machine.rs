@@ -15,8 +15,7 @@ impl Machine for Cluster {
 
     /// # Panics
     ///
-    /// Panics if this binary does not understand the command. Going on would make this manager's state differ from
-    /// that of the others.
+    /// Panics if this binary cannot decode the command, because skipping it would make the replicas diverge.
     fn apply(&mut self, index: u64, command: &[u8]) -> Bytes {
         let outcome = match Envelope::decode(command) {
             Ok(envelope) => Self::apply(self, envelope),
@@ -48,7 +47,7 @@ impl Machine for Cluster {
     }
 }
 
-/// Reads the machine's answer to a proposal.
+/// Decodes the result of a proposal.
 pub fn read_outcome(bytes: &[u8]) -> Result<Outcome, serde_json::Error> {
     serde_json::from_slice(bytes)
 }

@@ -1,6 +1,6 @@
-//! Which nodes' machines have managers. Each manager says it of itself, so that all of them agree.
+//! Tracks which nodes run managers. Each manager commits its own location, so that all agree.
 //!
-//! **Invariant**: a manager is on one node's machine at most.
+//! **Invariant**: a manager runs on at most one node.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use crate::Cluster;
 use crate::refusal::{Change, Refusal};
 
 impl Cluster {
-    /// The node whose machine has this manager.
+    /// Returns the node that a manager runs on.
     pub fn node_of_manager(&self, manager: ManagerId) -> Option<&Arc<Node>> {
         self.nodes()
             .find(|node| node.managers.contains_key(&manager))
     }
 
-    /// Records that a manager is on a node's machine, or on that of none.
+    /// Records which node a manager runs on, if any.
     pub(super) fn locate_manager(
         &mut self,
         manager: ManagerId,

@@ -1,10 +1,10 @@
-//! Commands that move containers to other nodes, and that record what is needed for it.
+//! Commands that reschedule containers and record the data needed for that.
 //!
-//! The new container is another placement with the same name, which knows the ids that its container had before. The old
-//! one is stopped by a deferred job: once its node is back, or if the node was there all the time, once the new one runs.
-//! Then it is [kept](crate::replaced) for a while, or removed.
+//! The replacement is a new placement with the same name and a list of previous container IDs. A deferred job stops the
+//! old container when its node returns or, if the node never went down, once the replacement runs. It is then
+//! [retained](crate::replaced) for a while, or removed.
 //!
-//! **Invariant**: a container and the one that replaces it never have a placement at the same time.
+//! **Invariant**: a container and its replacement never have placements at the same time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 use crate::{Cluster, DeferredJob, MOVES};
 
-/// Limit for the earlier ids by which a container is found.
-pub(super) const PAST_IDS: usize = 16;
+/// The maximum number of previous IDs that still resolve to a container.
+pub(super) const MAX_PAST_IDS: usize = 16;
 
 impl Reservation {
-    /// The reservation of a container on its new node. It has what the old one had, host ports included.
+    /// Copies a placement into a reservation on another node, including its host ports.
     pub fn elsewhere(
         cluster: &Cluster,
         replaced: &Placement,
@@ -36,7 +36,7 @@ impl Reservation {
             spec: volume.spec.clone(),
             made: false,
         });
-        // It does not wait for a port there: the scheduler has chosen a node on which the port is free.
+        // The scheduler chose a node where the ports are free, so none is waiting.
         let mut ports = replaced.ports.clone();
         for claim in &mut ports {
             if claim.origin == PortOrigin::Waiting {
@@ -62,7 +62,7 @@ impl Reservation {
 }
 
 impl Cluster {
-    /// Records that a container has run, and whether it has volumes without a name.
+    /// Records that a container has run, and whether it has anonymous volumes.
     pub(super) fn started(
         &mut self,
         request: RequestId,
@@ -75,7 +75,7 @@ impl Cluster {
         Ok(Change::Placement(request))
     }
 
-    /// Changes a placement in a way that its recipe does not know.
+    /// Stores a changed placement and marks its create spec as stale.
     pub(super) fn put_changed(&mut self, mut placement: Placement) {
         if self.feature_level() >= MOVES {
             placement.recipe_outdated = placement.version + 1;
@@ -83,8 +83,8 @@ impl Cluster {
         self.put(placement);
     }
 
-    /// Marks a placement's recipe as outdated, so that it is read from the engine again.
-    pub(super) fn outdate_recipe(
+    /// Marks a placement's create spec as outdated, so that it is read from the engine again.
+    pub(super) fn invalidate_create_spec(
         &mut self,
         request: RequestId,
         leaves: Option<String>,
@@ -97,8 +97,8 @@ impl Cluster {
         Ok(Change::Placement(request))
     }
 
-    /// Stores how a container is made, unless it was changed again meanwhile.
-    pub(super) fn set_recipe(&mut self, new: &NewRecipe) -> Result<Change, Refusal> {
+    /// Stores a create spec, unless the container has changed again.
+    pub(super) fn set_create_spec(&mut self, new: &NewRecipe) -> Result<Change, Refusal> {
         let mut placement = self.expect_placement(new.request)?.clone();
         if placement.lacks_recipe() && placement.recipe_outdated == new.outdated {
             placement.recipe = Some(new.recipe);
@@ -112,9 +112,9 @@ impl Cluster {
         Ok(Change::Placement(new.request))
     }
 
-    /// Gives a container that does not exist yet another request id. If it comes to exist for the first one after all, the
-    /// tombstone says that it is to be removed.
-    pub(super) fn ask_again(
+    /// Assigns a new request ID to an unbound placement. If the first attempt creates a container after all, the
+    /// tombstone causes its removal.
+    pub(super) fn retry_create(
         &mut self,
         request: RequestId,
         again: RequestId,
@@ -123,14 +123,14 @@ impl Cluster {
         if self.placement(again).is_some() {
             return Ok(Change::Placement(again));
         }
-        self.check_not_over(again)?;
+        self.check_no_tombstone(again)?;
         let placement = self.placement(request).cloned();
         let placement = placement.ok_or(Refusal::NoSuchPlacement { request })?;
         if placement.container.is_some() || !placement.is_made_by_cluster() {
             return Ok(Change::Placement(request));
         }
         self.forget_disconnects(&placement);
-        let stone = Tombstone {
+        let tombstone = Tombstone {
             request,
             node: placement.node,
             container: None,
@@ -141,7 +141,7 @@ impl Cluster {
         self.watch_volumes_of(&placement);
         self.rename_request(&placement, again, recipe);
         self.reassign_task(&placement.owner, again);
-        self.tombstones.add(self.now, stone);
+        self.tombstones.add(self.now, tombstone);
         Ok(Change::Placement(again))
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
             *self = moved;
         }
         for (request, recipe) in recipes {
-            self.release_unless_kept(request, recipe);
+            self.release_if_unused(request, recipe);
         }
         outcome
     }
@@ -173,7 +173,7 @@ impl Cluster {
         volumes: Option<RequestId>,
     ) -> Result<Change, Refusal> {
         if let Some(volumes) = volumes {
-            self.take_volumes_along(volumes)?;
+            self.complete_volume_move(volumes)?;
         }
         let mut sizes = BTreeMap::<RequestId, usize>::new();
         let replacing = moves.iter().filter(|one| one.reservation.is_some());
@@ -181,7 +181,7 @@ impl Cluster {
             *sizes.entry(group).or_default() += 1;
         }
         let mut arriving = Vec::new();
-        // All of them leave first: then their names, ports and networks are free.
+        // End all old placements first, to free their names, ports and networks.
         for Move {
             replaced,
             reservation,
@@ -212,7 +212,7 @@ impl Cluster {
             }
         }
         for (replaced, reservation, original) in arriving {
-            self.arrive(realm, &replaced, reservation, original)?;
+            self.reserve_replacement(realm, &replaced, reservation, original)?;
         }
         if let Some(volumes) = volumes {
             self.check_users_left(volumes)?;
@@ -245,9 +245,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Reserves what a moved container needs. One that did not run holds nothing, as before. The reservation says whether it
-    /// is to run although it would not have moved by itself.
-    fn arrive(
+    /// Reserves resources for a rescheduled container. A stopped one holds none. The reservation can request a start
+    /// for a container that would not have moved on its own.
+    fn reserve_replacement(
         &mut self,
         realm: Realm,
         replaced: &Placement,
@@ -257,14 +257,14 @@ impl Cluster {
         let (request, node) = (reservation.request, reservation.node);
         let is_needed = reservation.if_lost.was_started && replaced.holds_resources;
         let runs = replaced.is_meant_to_run() || is_needed;
-        self.check_not_over(request)?;
-        self.check_takes_work(node)?;
+        self.check_no_tombstone(request)?;
+        self.check_schedulable(node)?;
         self.check_reservation(realm, &reservation)?;
         self.check_chosen_unique(request, &reservation.ports)?;
         let ports = reservation.ports.iter();
         self.check_ports_free(node, request, ports.filter(|claim| is_held(claim, runs)))?;
         if runs {
-            self.check_room(node, reservation.claim)?;
+            self.check_capacity(node, reservation.claim)?;
             self.check_generic(node, &reservation.generic)?;
         }
         self.hold(realm, reservation, None, runs);
@@ -272,7 +272,7 @@ impl Cluster {
         placement.generation = replaced.generation.saturating_add(1);
         placement.past.clone_from(&replaced.past);
         placement.past.extend(replaced.container);
-        let too_many = placement.past.len().saturating_sub(PAST_IDS);
+        let too_many = placement.past.len().saturating_sub(MAX_PAST_IDS);
         placement.past.drain(..too_many);
         placement.if_lost.was_started = runs;
         if let Some(original) = &original {

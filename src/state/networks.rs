@@ -1,13 +1,12 @@
-//! Commands about networks.
+//! Commands for networks.
 //!
-//! A network that no engine has is *unbound*. The first placement that joins it binds it to its node. The command
-//! that takes out the last placement unbinds it again. So a network is bound only where a placement needs it, unless
-//! its user named a node.
+//! A network that no engine has is *unbound*. The first placement that joins it binds it to that node, and removing the
+//! last placement unbinds it, unless the user pinned it to a node.
 //!
-//! A network that crosses hosts is never bound. Each node gets a number in it with its first placement there.
+//! An overlay network is never bound. Each node is assigned a number with its first placement in the network.
 //!
-//! **Invariant**: all placements that join a single-host network are on the node that it is bound to. No two nodes have the
-//! same number in a network that crosses hosts.
+//! **Invariant**: all placements of a single-host network are on its node. Node numbers are unique in an overlay
+//! network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +15,12 @@ use flotilla_model::{
     Realm, RequestId,
 };
 
-use crate::node_numbers::{give, next_number};
+use crate::node_numbers::{assign_number, next_number};
 use crate::refusal::{Change, Refusal};
 use crate::{Cluster, DeferredJob, SAFE_MOVES, removals};
 
 /// The number of disconnects that a placement remembers.
-const DISCONNECTS_KEPT: usize = 16;
+const MAX_DISCONNECTS: usize = 16;
 
 /// The arguments of a new network.
 pub(super) struct NewNetwork {
@@ -34,16 +33,15 @@ pub(super) struct NewNetwork {
 }
 
 impl Cluster {
-    /// Adds a network. For one that is there already, only what nodes bring counts: the numbers by which they have made their
-    /// parts.
+    /// Adds a network. If it exists, only adopts the node numbers found on the engines' copies.
     pub(super) fn add_network(
         &mut self,
         realm: Realm,
         mut new: NewNetwork,
     ) -> Result<Change, Refusal> {
         let overlay = new.overlay.as_mut();
-        let brought = overlay.map(|overlay| std::mem::take(&mut overlay.numbers));
-        let brought = brought.unwrap_or_default();
+        let reported = overlay.map(|overlay| std::mem::take(&mut overlay.numbers));
+        let reported = reported.unwrap_or_default();
         let NewNetwork { id, name, .. } = &new;
         if let Some(before) = self.networks.get(id)
             && before.name != *name
@@ -55,7 +53,7 @@ impl Cluster {
         }
         match self.holder(&Name::network(realm, name)) {
             Some(NameHolder::Network(holder)) if holder == *id => {
-                self.keep_numbers(holder, &brought);
+                self.adopt_numbers(holder, &reported);
                 return Ok(Change::Network(holder));
             }
             Some(NameHolder::Network(_) | NameHolder::Placement(_)) => {
@@ -101,11 +99,11 @@ impl Cluster {
             deleting: false,
             unmanaged_use: BTreeMap::new(),
         });
-        self.keep_numbers(id, &brought);
+        self.adopt_numbers(id, &reported);
         Ok(Change::Network(id))
     }
 
-    /// Returns an error if another network that crosses hosts has some of the addresses, or the same number on the wire.
+    /// Returns an error if another overlay network has an overlapping subnet or the same VNI.
     fn check_addresses(&self, new: &Overlay) -> Result<(), Refusal> {
         if Division::of(new).is_none() {
             return Err(Refusal::SubnetTooSmall { subnet: new.subnet });
@@ -135,7 +133,7 @@ impl Cluster {
         Ok(Change::Network(id))
     }
 
-    /// Returns true if a network has this number on the wire.
+    /// Returns true if a network uses this VNI.
     pub fn has_vni(&self, vni: u32) -> bool {
         let mut overlays = self.networks.values().filter_map(|it| it.overlay.as_ref());
         overlays.any(|overlay| overlay.vni == vni)
@@ -242,9 +240,10 @@ impl Cluster {
     ) -> Result<Change, Refusal> {
         let placement = self.expect_placement(request)?;
         let node = placement.node;
-        let was_there = placement.networks.contains(&id) || placement.former_networks.contains(&id);
+        let was_attached =
+            placement.networks.contains(&id) || placement.former_networks.contains(&id);
         self.leave_network(request, id)?;
-        if was_there {
+        if was_attached {
             let network = id;
             self.defer(node, DeferredJob::Disconnect { request, network });
         }
@@ -309,7 +308,7 @@ impl Cluster {
                 users,
             });
         }
-        // Nobody has asked to disconnect these containers, so their recipes keep the network's name.
+        // No client disconnected these containers, so their create specs keep the network's name.
         for request in at_rest {
             self.change_networks(request, |placement| {
                 take(placement, id);
@@ -382,14 +381,14 @@ impl Cluster {
         }
     }
 
-    /// Binds an unbound network to the node of its first container. In a network that crosses hosts, the node gets a number.
+    /// Binds an unbound network to the node of its first container. In an overlay network, the node gets a number.
     pub(super) fn bind_network(&mut self, id: NetworkId, node: NodeId) {
         let unbound = self.networks.get(&id).cloned();
         if let Some(mut overlay) = unbound.as_ref().and_then(|network| network.overlay.clone()) {
             if !overlay.numbers.contains_key(&node)
                 && let Some(number) = next_number(&overlay, node)
             {
-                give(&mut overlay, node, number);
+                assign_number(&mut overlay, node, number);
                 self.change_overlay(id, overlay);
             }
             return;
@@ -436,7 +435,7 @@ impl Cluster {
     /// Unbinds all networks of a node that leaves the cluster. Scans all networks: they are few, and nodes leave
     /// seldom.
     pub(super) fn unbind_networks_of(&mut self, gone: NodeId) {
-        self.take_numbers(gone);
+        self.retire_numbers(gone);
         let bound: Vec<_> = self
             .networks
             .values()
@@ -460,18 +459,18 @@ impl Cluster {
     }
 }
 
-/// Inserts an id into a sorted list.
+/// Inserts an ID into a sorted list.
 fn add(networks: &mut Vec<NetworkId>, id: NetworkId) {
     if let Err(at) = networks.binary_search(&id) {
         networks.insert(at, id);
     }
 }
 
-/// Makes an item the last of a list of disconnects, and drops the oldest one if the list is full.
+/// Moves an item to the end of a list of disconnects, and drops the oldest if the list is full.
 pub(super) fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
     list.retain(|other| *other != item);
     list.push(item);
-    if list.len() > DISCONNECTS_KEPT {
+    if list.len() > MAX_DISCONNECTS {
         list.remove(0);
     }
 }

@@ -1,13 +1,11 @@
-//! Decides which number a node has in a network that crosses hosts. The addresses of its containers follow from it.
+//! Assigns node numbers in overlay networks. The number selects the node's address block.
 //!
-//! | a node | gets |
-//! | --- | --- |
-//! | with its first container of the network | the next number |
-//! | that brings a part of the network, made for a number | that number, if no other node has it |
+//! A node gets the next number with its first container in the network. A node that already has a copy of the network
+//! keeps that copy's number, if it is free.
 //!
-//! What ran on a node that has left may go on sending. So its number is remembered, and other nodes get it only if none is left.
+//! Containers on a removed node may keep sending, so its number is reused only when no other is left.
 //!
-//! **Invariant**: no two nodes have the same number, and a node keeps its number for as long as it is in the cluster.
+//! **Invariant**: numbers are unique, and a node keeps its number until it leaves the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +13,20 @@ use flotilla_model::{Division, NetworkId, NodeId, Overlay};
 
 use crate::Cluster;
 
-/// The number of former numbers that a network remembers: switches have a rule for each.
-pub(super) const FORMER: usize = 100;
+/// The maximum number of retired node numbers per network. Switches need a rule for each.
+pub(super) const MAX_RETIRED_NUMBERS: usize = 100;
 
 impl Cluster {
-    /// Gives nodes the numbers by which they have made their parts, so that their containers keep their addresses.
-    pub(super) fn keep_numbers(&mut self, id: NetworkId, brought: &BTreeMap<NodeId, u32>) {
+    /// Adopts the numbers of the nodes' existing copies, so that their containers keep their addresses.
+    pub(super) fn adopt_numbers(&mut self, id: NetworkId, reported: &BTreeMap<NodeId, u32>) {
         let record = self.networks.get(&id);
         let Some(mut overlay) = record.and_then(|network| network.overlay.clone()) else {
             return;
         };
         let mut is_changed = false;
-        for (node, number) in brought {
+        for (node, number) in reported {
             if self.node(*node).is_some() && is_number_free(&overlay, *node, *number) {
-                give(&mut overlay, *node, *number);
+                assign_number(&mut overlay, *node, *number);
                 is_changed = true;
             }
         }
@@ -37,14 +35,14 @@ impl Cluster {
         }
     }
 
-    /// Takes the numbers of a node that leaves the cluster.
-    pub(super) fn take_numbers(&mut self, gone: NodeId) {
-        let crossing = self.networks.values();
-        let crossing = crossing.filter_map(|network| Some((network.id, network.overlay.clone()?)));
-        for (id, mut overlay) in crossing.collect::<Vec<_>>() {
+    /// Retires the numbers of a removed node.
+    pub(super) fn retire_numbers(&mut self, gone: NodeId) {
+        let overlays = self.networks.values();
+        let overlays = overlays.filter_map(|network| Some((network.id, network.overlay.clone()?)));
+        for (id, mut overlay) in overlays.collect::<Vec<_>>() {
             if let Some(number) = overlay.numbers.remove(&gone) {
                 overlay.former.push(number);
-                let too_many = overlay.former.len().saturating_sub(FORMER);
+                let too_many = overlay.former.len().saturating_sub(MAX_RETIRED_NUMBERS);
                 overlay.former.drain(..too_many);
                 self.change_overlay(id, overlay);
             }
@@ -52,8 +50,8 @@ impl Cluster {
     }
 }
 
-/// Gives a number to a node.
-pub(super) fn give(overlay: &mut Overlay, node: NodeId, number: u32) {
+/// Assigns a number to a node.
+pub(super) fn assign_number(overlay: &mut Overlay, node: NodeId, number: u32) {
     overlay.former.retain(|former| *former != number);
     overlay.numbers.insert(node, number);
 }
@@ -67,21 +65,21 @@ pub fn is_number_free(overlay: &Overlay, node: NodeId, number: u32) -> bool {
 
 /// Returns true if a node has no number in a network and there is none left for it.
 pub fn is_full_for(overlay: &Overlay, node: NodeId) -> bool {
-    let most = Division::of(overlay).map_or(0, |division| division.nodes());
-    let is_full = u32::try_from(overlay.numbers.len()).is_ok_and(|count| count >= most);
+    let max = Division::of(overlay).map_or(0, |division| division.nodes());
+    let is_full = u32::try_from(overlay.numbers.len()).is_ok_and(|count| count >= max);
     is_full && overlay.former.is_empty() && !overlay.numbers.contains_key(&node)
 }
 
-/// The number that a node has or gets in a network. `None` if there is none left.
+/// Returns the number that a node has or gets in a network. `None` if there is none left.
 pub(super) fn next_number(overlay: &Overlay, node: NodeId) -> Option<u32> {
     if let Some(number) = overlay.numbers.get(&node) {
         return Some(*number);
     }
-    let most = Division::of(overlay)?.nodes();
+    let max = Division::of(overlay)?.nodes();
     let used = overlay.numbers.values().chain(&overlay.former);
     let used: BTreeSet<u32> = used.copied().collect();
     let next = used.last().map_or(1, |last| last + 1);
-    let unused = || (1..=most).find(|number| !used.contains(number));
-    let next = Some(next).filter(|next| *next <= most).or_else(unused);
+    let unused = || (1..=max).find(|number| !used.contains(number));
+    let next = Some(next).filter(|next| *next <= max).or_else(unused);
     next.or_else(|| overlay.former.first().copied())
 }

@@ -1,4 +1,4 @@
-//! Commands about nodes.
+//! Commands for nodes.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ impl Cluster {
         address: Option<String>,
         labels: BTreeMap<String, String>,
     ) -> Result<Change, Refusal> {
-        if let Some(there) = self.node_at(&endpoint) {
-            return if there.id == id {
+        if let Some(existing) = self.node_at(&endpoint) {
+            return if existing.id == id {
                 Ok(Change::Node(id))
             } else {
                 Err(Refusal::EndpointTaken {
                     endpoint,
-                    node: there.name.clone(),
+                    node: existing.name.clone(),
                 })
             };
         }
@@ -120,7 +120,7 @@ impl Cluster {
         Ok(Change::Node(id))
     }
 
-    /// Records whether volumes leave the node with their containers.
+    /// Records whether the node's drain also moves volumes.
     pub(super) fn drain_volumes(
         &mut self,
         id: NodeId,
@@ -157,7 +157,7 @@ impl Cluster {
                 placements,
             });
         }
-        self.check_nobody_waits(id)?;
+        self.check_no_waiting_replacement(id)?;
         let requests: Vec<_> = self.index.requests_on(id).collect();
         for request in requests {
             self.take(request);
@@ -216,14 +216,14 @@ impl Cluster {
     }
 
     pub(super) fn mark_ready(&mut self, id: NodeId) -> Result<Change, Refusal> {
-        self.judge(id, NodeStatus::Ready)
+        self.set_status(id, NodeStatus::Ready)
     }
 
     pub(super) fn mark_down(&mut self, id: NodeId, reason: String) -> Result<Change, Refusal> {
-        self.judge(id, NodeStatus::Down { reason })
+        self.set_status(id, NodeStatus::Down { reason })
     }
 
-    fn judge(&mut self, id: NodeId, status: NodeStatus) -> Result<Change, Refusal> {
+    fn set_status(&mut self, id: NodeId, status: NodeStatus) -> Result<Change, Refusal> {
         let mut node = self.expect_node(id)?.clone();
         let is_lost = node.is_ready() && matches!(status, NodeStatus::Down { .. });
         let is_expected = node.maintained_until.is_some_and(|until| until > self.now);
@@ -245,8 +245,8 @@ impl Cluster {
         Ok(Change::Node(id))
     }
 
-    /// Forgets that a node was lost.
-    pub(super) fn trust_node(&mut self, id: NodeId) -> Result<Change, Refusal> {
+    /// Resets a node's loss count.
+    pub(super) fn reset_losses(&mut self, id: NodeId) -> Result<Change, Refusal> {
         let mut node = self.expect_node(id)?.clone();
         node.losses = 0;
         self.put_node(node);

@@ -1,4 +1,4 @@
-//! Commands about placements, from the reservation to the end.
+//! Commands for placements, from reservation to removal.
 
 use std::collections::BTreeMap;
 
@@ -21,23 +21,23 @@ impl Cluster {
         reservation: Reservation,
     ) -> Result<Change, Refusal> {
         let request = reservation.request;
-        self.check_not_over(request)?;
+        self.check_no_tombstone(request)?;
         if let Some(before) = self.placements.get(&request) {
             self.check_same(before, &reservation)?;
             return Ok(Change::Placement(request));
         }
-        self.check_takes_work(reservation.node)?;
+        self.check_schedulable(reservation.node)?;
         self.check_reservation(realm, &reservation)?;
         self.check_chosen_unique(request, &reservation.ports)?;
         self.check_ports_free(reservation.node, request, reservation.ports.iter())?;
         let Some(predecessor) = self.predecessor(&reservation).cloned() else {
-            self.check_room(reservation.node, reservation.claim)?;
+            self.check_capacity(reservation.node, reservation.claim)?;
             self.check_generic(reservation.node, &reservation.generic)?;
             self.hold(realm, reservation, None, true);
             return Ok(Change::Placement(request));
         };
         let more = reservation.claim.saturating_sub(predecessor.claim);
-        self.check_room(reservation.node, more)?;
+        self.check_capacity(reservation.node, more)?;
         let more = reservation.generic.beyond(&predecessor.generic);
         self.check_generic(reservation.node, &more)?;
         self.hold(realm, reservation, None, false);
@@ -48,8 +48,8 @@ impl Cluster {
         Ok(Change::Placement(request))
     }
 
-    /// Returns an error if the node takes no new containers.
-    pub(super) fn check_takes_work(&self, node: NodeId) -> Result<(), Refusal> {
+    /// Returns an error if the node accepts no new containers.
+    pub(super) fn check_schedulable(&self, node: NodeId) -> Result<(), Refusal> {
         let node = self.expect_node(node)?;
         if !node.is_ready() {
             let status = node.status.clone();
@@ -68,21 +68,21 @@ impl Cluster {
         Ok(())
     }
 
-    /// The placement that the new one replaces, if it still holds resources on the same node.
+    /// Returns the placement that the new one replaces, if it still holds resources on the same node.
     fn predecessor(&self, reservation: &Reservation) -> Option<&Placement> {
         let replaced = self.placements.get(&reservation.replaces?)?;
         (replaced.holds_resources && replaced.node == reservation.node).then_some(replaced)
     }
 
-    /// Gives the resources of an ended placement to its successor. Does nothing if the successor was started before,
-    /// or if the node lacks room for it: then its start will be refused.
-    pub(super) fn hand_over(&mut self, ended: &Placement) {
+    /// Gives the resources of an ended placement to its successor. Does nothing if the successor was started before, or
+    /// if the node lacks capacity for it: then its start will be rejected.
+    pub(super) fn transfer_to_successor(&mut self, ended: &Placement) {
         let successor = ended.successor.filter(|_| ended.holds_resources);
         let Some(next) = successor.and_then(|request| self.placements.get(&request)) else {
             return;
         };
         let never_claimed = !next.holds_resources && next.run == 1;
-        let fits = self.check_room(next.node, next.claim).is_ok()
+        let fits = self.check_capacity(next.node, next.claim).is_ok()
             && self.check_generic(next.node, &next.generic).is_ok()
             && self
                 .check_ports_free(next.node, next.request, next.ports.iter())
@@ -97,8 +97,8 @@ impl Cluster {
         }
     }
 
-    /// Records a container that already exists. Lack of room is no reason to refuse, because the container uses its
-    /// resources anyway. A name, port or volume that another placement holds is one.
+    /// Records an existing container. Capacity is not checked, because the container uses its resources anyway. Name,
+    /// port and volume conflicts are rejected.
     pub(super) fn adopt(
         &mut self,
         realm: Realm,
@@ -107,7 +107,7 @@ impl Cluster {
         holds_resources: bool,
     ) -> Result<Change, Refusal> {
         let request = reservation.request;
-        self.check_not_over(request)?;
+        self.check_no_tombstone(request)?;
         if let Some(before) = self.placements.get(&request) {
             self.check_same(before, &reservation)?;
             return self.bind(request, container);
@@ -136,7 +136,7 @@ impl Cluster {
         request: RequestId,
         container: ContainerId,
     ) -> Result<Change, Refusal> {
-        self.check_not_over(request)?;
+        self.check_no_tombstone(request)?;
         let placement = self.expect_placement(request)?;
         match placement.container {
             Some(before) if before == container => return Ok(Change::Placement(request)),
@@ -156,7 +156,7 @@ impl Cluster {
             container,
             ..placement.clone()
         };
-        self.volumes_are_made(&placement);
+        self.mark_volumes_created(&placement);
         self.put(placement);
         Ok(Change::Placement(request))
     }
@@ -210,7 +210,7 @@ impl Cluster {
             }
             None => {}
         }
-        // A rename to the container's own name is refused too, as engines do.
+        // A rename to the container's own name is rejected too, as engines do.
         self.check_name_free(placement.realm, &new_name)?;
         let renaming = Some(new_name);
         self.put(Placement {
@@ -246,14 +246,14 @@ impl Cluster {
     ) -> Result<Change, Refusal> {
         let placement = self.expect_placement(request)?;
         if placement.holds_resources && !observed {
-            // Only the increase needs room. A decrease is always granted, even on an overcommitted node.
+            // Only the increase needs capacity. A decrease is always granted, even on an overcommitted node.
             let more = Resources::new(
                 claim.cpu_nanos.saturating_sub(placement.claim.cpu_nanos),
                 claim
                     .memory_bytes
                     .saturating_sub(placement.claim.memory_bytes),
             );
-            self.check_room(placement.node, more)?;
+            self.check_capacity(placement.node, more)?;
         }
         let changed = Placement {
             claim,
@@ -294,7 +294,7 @@ impl Cluster {
             restarts: Restarts::default(),
             ..ended.clone()
         });
-        self.hand_over(&ended);
+        self.transfer_to_successor(&ended);
         Ok(Change::Placement(request))
     }
 
@@ -308,7 +308,7 @@ impl Cluster {
             self.check_ports_free(placement.node, request, placement.ports.iter())?;
             // A running container uses its resources anyway.
             if !running {
-                self.check_room(placement.node, placement.claim)?;
+                self.check_capacity(placement.node, placement.claim)?;
                 self.check_generic(placement.node, &placement.generic)?;
             }
         }
@@ -324,8 +324,8 @@ impl Cluster {
         Ok(Change::Placement(request))
     }
 
-    /// Releases a recipe that no placement uses: its reservation was refused, or already had one.
-    pub(super) fn release_unless_kept(&mut self, request: RequestId, recipe: Option<BlobId>) {
+    /// Releases a create spec that no placement uses: its reservation was rejected, or already had one.
+    pub(super) fn release_if_unused(&mut self, request: RequestId, recipe: Option<BlobId>) {
         let kept = self.placements.get(&request).and_then(|p| p.recipe);
         self.released
             .extend(recipe.filter(|recipe| kept != Some(*recipe)));
@@ -393,7 +393,7 @@ impl Cluster {
             version: 1,
         };
         if container.is_some() {
-            self.volumes_are_made(&placement);
+            self.mark_volumes_created(&placement);
         }
         self.put(placement);
     }
@@ -402,10 +402,10 @@ impl Cluster {
         let Some(placement) = self.take(request) else {
             return;
         };
-        self.let_go_of_volumes(&placement);
+        self.release_volumes(&placement);
         self.watch_volumes_of(&placement);
         self.forget_disconnects(&placement);
-        let stone = Tombstone {
+        let tombstone = Tombstone {
             request,
             node: placement.node,
             container: placement.container,
@@ -413,12 +413,15 @@ impl Cluster {
             cause,
             until: self.now,
         };
-        self.tombstones.add(self.now, stone);
-        self.hand_over(&placement);
+        self.tombstones.add(self.now, tombstone);
+        self.transfer_to_successor(&placement);
     }
 
     fn removed(&self, request: RequestId) -> Change {
-        let cause = self.tombstones.get(request).map(|stone| stone.cause);
+        let cause = self
+            .tombstones
+            .get(request)
+            .map(|tombstone| tombstone.cause);
         Change::Removed {
             request,
             deferred: cause == Some(Cause::RemovalDeferred),
@@ -432,12 +435,12 @@ impl Cluster {
             .ok_or(Refusal::NoSuchPlacement { request })
     }
 
-    pub(super) fn check_not_over(&self, request: RequestId) -> Result<(), Refusal> {
+    pub(super) fn check_no_tombstone(&self, request: RequestId) -> Result<(), Refusal> {
         match self.tombstones.get(request) {
-            Some(stone) => Err(Refusal::Tombstoned {
+            Some(tombstone) => Err(Refusal::Tombstoned {
                 request,
-                name: stone.name.clone(),
-                node: self.node_label(stone.node),
+                name: tombstone.name.clone(),
+                node: self.node_label(tombstone.node),
             }),
             None => Ok(()),
         }
@@ -512,15 +515,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns an error if a port that the cluster chose is in use anywhere. Such a port leads to the same container
-    /// on every manager.
+    /// Returns an error if a cluster-assigned port is in use on any node. Such a port routes to the same container on
+    /// every manager.
     pub(super) fn check_chosen_unique(
         &self,
         request: RequestId,
         ports: &[PortClaim],
     ) -> Result<(), Refusal> {
         for PortClaim { port, .. } in ports.iter().filter(|claim| is_held(claim, false)) {
-            if let Some((node, holder)) = self.ports().conflict_in_pool(port, request) {
+            if let Some((node, holder)) = self.ports().conflict_in_cluster(port, request) {
                 return Err(self.port_taken(*port, node, holder)?);
             }
         }
@@ -543,7 +546,7 @@ impl Cluster {
         })
     }
 
-    pub(super) fn check_room(&self, id: NodeId, claim: Resources) -> Result<(), Refusal> {
+    pub(super) fn check_capacity(&self, id: NodeId, claim: Resources) -> Result<(), Refusal> {
         let node = self.expect_node(id)?;
         match claim.shortfall(self.free(id), node.capacity()) {
             Some(short) => Err(Refusal::NoRoom {
@@ -556,11 +559,11 @@ impl Cluster {
 
     pub(super) fn check_generic(&self, id: NodeId, claim: &Counts) -> Result<(), Refusal> {
         let node = self.expect_node(id)?;
-        let wishes = self.tracked_resources(claim.into());
-        if wishes.is_empty() {
+        let requests = self.tracked_resources(claim.into());
+        if requests.is_empty() {
             return Ok(());
         }
-        match self.stock(id).scarcity(&wishes) {
+        match self.stock(id).scarcity(&requests) {
             Some(scarcity) => Err(Refusal::Scarce {
                 node: node.name.clone(),
                 scarcity,

@@ -1,4 +1,4 @@
-//! The port book: which placement holds which host port.
+//! The port table: which placement holds which host port.
 
 use std::net::IpAddr;
 
@@ -43,12 +43,12 @@ pub struct PortHold {
     pub request: RequestId,
     /// The party that chose the number: the user or the cluster.
     pub origin: PortOrigin,
-    /// The holder's group. Containers of one group share the port's entry at the managers.
+    /// The holder's group, whose containers share the ingress port.
     pub group: Option<String>,
 }
 
 impl PortBook {
-    /// The holders of a port number, each with its node and address.
+    /// Returns the holders of a port number, each with its node and address.
     pub fn holders(
         &self,
         protocol: Protocol,
@@ -65,12 +65,12 @@ impl PortBook {
         .map(|(slot, hold)| (slot.node, slot.port(), hold))
     }
 
-    /// The holder on `node` that conflicts with `port`.
+    /// Returns the holder on `node` that conflicts with `port`.
     pub fn holder_on(&self, node: NodeId, port: &PublishedPort) -> Option<&PortHold> {
         self.on_node(node, port).next().map(|(_, hold)| hold)
     }
 
-    /// A container on the network of `node` that exposes `port`, so it may listen there.
+    /// Returns a container on the network of `node` that exposes `port`, so it may listen there.
     pub fn exposer_on(&self, node: NodeId, port: &PublishedPort) -> Option<RequestId> {
         let place = (port.protocol, port.number, node);
         let first = (place.0, place.1, place.2, RequestId::from_bytes([0; 16]));
@@ -78,7 +78,7 @@ impl PortBook {
         ((protocol, number, on) == place).then_some(request)
     }
 
-    /// The nodes with a placement that publishes this number, on any address, whether it runs or not.
+    /// Returns the nodes with a placement that publishes this number, on any address, whether it runs or not.
     pub fn published_on(&self, protocol: Protocol, number: u16) -> impl Iterator<Item = NodeId> {
         let first = (protocol, number, NodeId::from_bytes([0; 16]));
         let publishers = self.published.range(first..);
@@ -88,22 +88,24 @@ impl PortBook {
             .map(|key| key.2)
     }
 
-    /// The first number from `start` on that nobody in the cluster holds and that `will_do` accepts. The search wraps
-    /// around at the end of the range. Callers pass a random start.
+    /// Returns the first number from `start` that is free cluster-wide and passes `is_acceptable`, wrapping around at the end
+    /// of the range. Callers pass a random start.
     pub fn free_number(
         &self,
         protocol: Protocol,
         range: RandomPorts,
         start: u16,
-        will_do: impl Fn(u16) -> bool,
+        is_acceptable: impl Fn(u16) -> bool,
     ) -> Option<u16> {
         let start = start.clamp(range.first, range.last.max(range.first));
         (start..=range.last)
             .chain(range.first..start)
-            .find(|number| self.holders(protocol, *number).next().is_none() && will_do(*number))
+            .find(|number| {
+                self.holders(protocol, *number).next().is_none() && is_acceptable(*number)
+            })
     }
 
-    /// The placement on `node`, other than `request`, that conflicts with `port`.
+    /// Returns the placement on `node`, other than `request`, that conflicts with `port`.
     pub(super) fn conflict_on(
         &self,
         node: NodeId,
@@ -115,8 +117,8 @@ impl PortBook {
             .find(|holder| *holder != request)
     }
 
-    /// The placement on any node, other than `request`, that holds this number.
-    pub(super) fn conflict_in_pool(
+    /// Returns the placement on any node, other than `request`, that holds this number.
+    pub(super) fn conflict_in_cluster(
         &self,
         port: &PublishedPort,
         request: RequestId,
@@ -196,7 +198,7 @@ impl PortBook {
     }
 }
 
-/// The ports that a placement holds now.
+/// Returns the ports that a placement holds now.
 pub(super) fn held(placement: &Placement) -> impl Iterator<Item = &PortClaim> {
     placement
         .ports
@@ -214,7 +216,7 @@ pub(super) fn is_held(claim: &PortClaim, holds_resources: bool) -> bool {
     }
 }
 
-/// The ports that a placement may listen on now, on its node's network.
+/// Returns the ports that a placement may listen on now, on its node's network.
 fn exposed(
     placement: &Placement,
 ) -> impl Iterator<Item = (Protocol, u16, NodeId, RequestId)> + use<'_> {

@@ -17,27 +17,27 @@ use crate::restarts::why_not_twice;
 pub enum Change {
     /// The cluster exists.
     Founded(ClusterId),
-    /// The settings are as the command wants them.
+    /// The settings were updated.
     Policy,
     /// The cluster has a certificate authority.
     Authority,
-    /// The certificates are as the command wants them.
+    /// The certificates were recorded or revoked.
     Certificates(Vec<Serial>),
     /// The cluster has this feature level.
     FeatureLevel(u32),
     /// The tokens for new managers have this generation, or a later one.
     JoinToken(u64),
-    /// The manager is where the command says.
+    /// The manager's location was recorded.
     Manager(ManagerId),
-    /// The node is as the command wants it.
+    /// The node is in the requested state.
     Node(NodeId),
     /// The node is gone.
     NodeRemoved(NodeId),
-    /// The engine is kept out.
+    /// The engine was excluded.
     EngineRetired(String),
-    /// The placement is as the command wants it.
+    /// The placement is in the requested state.
     Placement(RequestId),
-    /// The containers have left their lost nodes.
+    /// The containers were rescheduled.
     Moved,
     /// The placement is gone.
     Removed {
@@ -46,27 +46,27 @@ pub enum Change {
         /// The container is still on a node that is down. It is removed once the node is back.
         deferred: bool,
     },
-    /// The network is as the command wants it.
+    /// The network is in the requested state.
     Network(NetworkId),
     /// The network is gone.
     NetworkRemoved(NetworkId),
-    /// The tag is as the command wants it.
+    /// The tag is in the requested state.
     Tag(String),
     /// The tag is forgotten.
     TagDropped(String),
-    /// The deferred removals of the image are as the command wants them.
+    /// The image's removal was deferred.
     ImageRemoval(String),
-    /// The volume is as the command wants it, or as it was.
+    /// The volume was recorded, or already existed.
     Volume(String),
     /// The volume, or one node's copy of it, is gone.
     VolumeRemoved(String),
-    /// The volume move is as the command wants it, or was over before.
+    /// The volume move was updated, or had already ended.
     VolumeMove(RequestId),
-    /// The swarm is as the command wants it, or as it was.
+    /// The swarm was initialised, updated or left.
     Swarm,
-    /// The service is as the command wants it.
+    /// The service is in the requested state.
     Service(ServiceId),
-    /// The secret or config is as the command wants it.
+    /// The secret or config is in the requested state.
     File(FileId),
 }
 
@@ -75,7 +75,8 @@ pub enum Change {
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
     /// A command came before `InitCluster`.
-    #[error("the cluster has not been founded")]
+    #[error("the cluster is not initialised")]
+    #[serde(rename = "not_founded")]
     NotFounded,
     /// Some managers would not understand the command.
     #[error(
@@ -84,8 +85,9 @@ pub enum Refusal {
     TooNew,
     /// Another cluster exists here.
     #[error("this is cluster {cluster} already")]
+    #[serde(rename = "founded_before")]
     FoundedBefore {
-        /// The id of the existing cluster.
+        /// The ID of the existing cluster.
         cluster: ClusterId,
     },
     /// The node was removed or never existed.
@@ -110,8 +112,8 @@ pub enum Refusal {
     },
     /// The node still has placements.
     #[error(
-        "node {node} has {placements} container{} of the cluster: remove {}, or force it (--force, force=1): what is on \
-         its engine then stays there as it is and is no longer the cluster's, and names become free",
+        "node {node} has {placements} container{} of the cluster: remove {}, or force it (--force, force=1): its containers \
+         then stay on the engine, unmanaged, and their names are released",
         if *placements == 1 { "" } else { "s" },
         if *placements == 1 { "it" } else { "them" }
     )]
@@ -188,7 +190,7 @@ pub enum Refusal {
         kind: NameKind,
         /// The name.
         name: String,
-        /// The holder in words, with its node.
+        /// A description of the holder, with its node.
         holder: String,
         /// The holder's request, if the holder is a container.
         request: Option<RequestId>,
@@ -205,18 +207,18 @@ pub enum Refusal {
         /// The node in the command.
         node: NodeName,
     },
-    /// The volume is on its way to another node.
+    /// The volume is being moved.
     #[error(
-        "volume {volume} is moving to node {node}: wait for its end, or give it up with `flotilla volume move --stop {volume}`"
+        "volume {volume} is moving to node {node}: wait for it to finish, or abort it with `flotilla volume move --stop {volume}`"
     )]
     VolumeMoves {
         /// The volume.
         volume: String,
-        /// The node that gets it.
+        /// The destination node.
         node: String,
     },
-    /// The volume move was given up, or never began.
-    #[error("the volumes do not move any more")]
+    /// The volume move was aborted or never started.
+    #[error("the volume move is no longer in progress")]
     NoSuchVolumeMove,
     /// Another driver has a volume with that name.
     #[error("driver '{driver}' already has volume '{volume}': volume name must be unique")]
@@ -261,16 +263,16 @@ pub enum Refusal {
         /// The network in the command.
         network: NetworkId,
     },
-    /// Two different networks have the same id.
+    /// Two different networks have the same ID.
     #[error("network {network} is called {name} already")]
     NetworkReused {
-        /// The id.
+        /// The ID.
         network: NetworkId,
         /// The name of the existing network.
         name: String,
     },
-    /// Another network that crosses hosts has some of the addresses.
-    #[error("subnet {subnet} has addresses of network {network}: choose another subnet")]
+    /// The subnet overlaps that of another overlay network.
+    #[error("subnet {subnet} overlaps network {network}: choose another subnet")]
     SubnetTaken {
         /// The subnet of the new network.
         subnet: Subnet,
@@ -278,7 +280,7 @@ pub enum Refusal {
         network: String,
     },
     /// The subnet cannot be divided among nodes.
-    #[error("subnet {subnet} has too few addresses for a network that crosses hosts")]
+    #[error("subnet {subnet} has too few addresses for an overlay network")]
     SubnetTooSmall {
         /// The subnet of the new network.
         subnet: Subnet,
@@ -286,7 +288,7 @@ pub enum Refusal {
     /// All blocks of the network's subnet belong to other nodes.
     #[error(
         "network {network} has no addresses left for node {node}, since as many nodes as its subnet allows have had containers of \
-         it: make a network with a larger subnet"
+         it: create a network with a larger subnet"
     )]
     NetworkFull {
         /// The network's name.
@@ -314,8 +316,8 @@ pub enum Refusal {
         /// The request in the command.
         request: RequestId,
     },
-    /// The request was given up or its container removed. It cannot come back.
-    #[error("request {request} for container {name} was given up on node {node}")]
+    /// The request was abandoned or its container removed, so its ID cannot be reused.
+    #[error("request {request} for container {name} was abandoned on node {node}")]
     Tombstoned {
         /// The request.
         request: RequestId,
@@ -324,7 +326,7 @@ pub enum Refusal {
         /// The container's node.
         node: String,
     },
-    /// Two different containers have the same request id.
+    /// Two different containers have the same request ID.
     #[error("request {request} is container {name} on node {node} already")]
     RequestReused {
         /// The request.
@@ -376,21 +378,21 @@ pub enum Refusal {
         /// The container's node.
         node: String,
     },
-    /// The cluster takes no services.
+    /// Swarm mode is disabled.
     #[error(
         "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again."
     )]
     NoSwarm,
     /// The swarm has services.
     #[error(
-        "the swarm has {services} service{}, which would be removed: use --force to leave it nevertheless",
+        "the swarm has {services} service{}, which would be removed: use --force to leave anyway",
         if *services == 1 { "" } else { "s" }
     )]
     SwarmInUse {
         /// The number of services.
         services: usize,
     },
-    /// Somebody else has changed the object since the client has read it.
+    /// The object changed after the client read it.
     #[error("update out of sequence")]
     OutOfSequence,
     /// The service was removed or never existed.
@@ -405,7 +407,7 @@ pub enum Refusal {
         /// The name.
         name: String,
     },
-    /// Another service has the port of the entry point.
+    /// Another service uses the ingress port.
     #[error("port '{port}' is already in use by service '{name}' ({service}) as an ingress port")]
     IngressTaken {
         /// The port.
@@ -415,7 +417,7 @@ pub enum Refusal {
         /// That service.
         service: ServiceId,
     },
-    /// Another service publishes the port on its tasks' own nodes.
+    /// Another service publishes the port in host mode.
     #[error(
         "port '{port}' is already in use by service '{name}' ({service}) as a host-published port"
     )]
@@ -436,7 +438,7 @@ pub enum Refusal {
     /// The secret or config was removed or never existed.
     #[error("secret or config {file} not found")]
     NoSuchFile {
-        /// The id in the command.
+        /// The ID in the command.
         file: FileId,
     },
     /// Another object of this kind has the name.
@@ -452,7 +454,7 @@ pub enum Refusal {
     FileInUse {
         /// A secret or a config.
         kind: Kind,
-        /// Its name.
+        /// The name.
         name: String,
         /// The names of the services.
         services: Vec<String>,

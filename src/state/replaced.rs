@@ -26,12 +26,12 @@ pub struct Replaced {
 }
 
 impl Cluster {
-    /// The record of a container that a node keeps, or is going to keep.
+    /// Returns the record of a container that a node keeps, or is going to keep.
     pub fn replaced(&self, node: NodeId, request: RequestId) -> Option<&Replaced> {
         self.replaced.get(&(node, request))
     }
 
-    /// The replaced containers of a node.
+    /// Returns the replaced containers of a node.
     pub fn replaced_on(&self, node: NodeId) -> impl Iterator<Item = &Replaced> {
         let from = self
             .replaced

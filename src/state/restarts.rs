@@ -1,8 +1,8 @@
-//! Commands about containers that must not run twice. Their engines have no restart policy, and the cluster restarts them.
+//! Commands for exclusive containers, which must never run twice. The cluster restarts them instead of their engines.
 //!
-//! A container that waits for its restart holds its resources, as one does that its engine restarts.
+//! A container holds its resources during the backoff, like one that its engine restarts.
 //!
-//! **Invariant**: a step that belongs to an earlier run of the container changes nothing.
+//! **Invariant**: events from an earlier run of the container are ignored.
 
 use api_compat::restart_policy::RestartPolicy;
 use flotilla_model::{ContainerId, NodeId, Placement, RequestId, Restarts};
@@ -11,24 +11,25 @@ use serde::{Deserialize, Serialize};
 use crate::Cluster;
 use crate::refusal::{Change, Refusal};
 
-/// A step in the life of a container that the cluster restarts.
+/// A lifecycle event of a container that the cluster restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartStep {
-    /// It has ended, and is to start again after a pause.
+    /// The container exited and will restart after a backoff.
     Ended,
-    /// It runs again.
+    /// The container was restarted.
     RunsAgain,
-    /// A client stops it. It does not start again by itself. Several managers record this for other containers too.
+    /// A client is stopping the container, which disables restarts. With several managers, this is recorded for other
+    /// containers too.
     Stopped,
     /// A client has changed its restart policy.
     Policy(RestartPolicy),
 }
 
-/// The reason why a container must not start yet, or must not leave its node. `what` is the container.
+/// Explains why the exclusive container `what` cannot start or be rescheduled yet.
 pub fn why_not_twice(what: &str, node: &str) -> String {
     format!(
-        "{what} must not run twice, and node {node} may still run it: if {node} is off, say `flotilla node confirm-lost {node}`"
+        "{what} must not run twice, and node {node} may still run it: if {node} is off, run `flotilla node confirm-lost {node}`"
     )
 }
 
@@ -67,7 +68,7 @@ impl Cluster {
         Ok(Change::Placement(request))
     }
 
-    /// Records whether an operator says that a node's machine is off.
+    /// Sets or clears an operator's confirmation that a node is powered off.
     pub(super) fn confirm_lost(&mut self, node: NodeId, is_off: bool) -> Result<Change, Refusal> {
         let mut changed = self.expect_node(node)?.clone();
         changed.confirmed_lost = is_off;
@@ -75,20 +76,20 @@ impl Cluster {
         Ok(Change::Node(node))
     }
 
-    /// The node whose engine has yet to remove the container, and may run it until then.
+    /// Returns the node whose engine has yet to remove the container, and may run it until then.
     pub fn node_to_remove_from(&self, container: ContainerId) -> Option<NodeId> {
         let nodes = self.nodes().filter(|node| !node.confirmed_lost);
         let mut due = nodes.flat_map(|node| self.deferred_removals_on(node.id));
-        let stone = due.find(|stone| stone.container == Some(container))?;
-        Some(stone.node)
+        let tombstone = due.find(|tombstone| tombstone.container == Some(container))?;
+        Some(tombstone.node)
     }
 
-    /// Returns an error if the node may still run a container whose place another one waits for.
-    pub(super) fn check_nobody_waits(&self, id: NodeId) -> Result<(), Refusal> {
+    /// Returns an error if the node may still run an exclusive container whose replacement is waiting.
+    pub(super) fn check_no_waiting_replacement(&self, id: NodeId) -> Result<(), Refusal> {
         let node = self.expect_node(id)?;
         let mut due = self.deferred_removals_on(id);
-        let waits = due.find_map(|stone| {
-            let new = self.replacement_of(stone.container?)?;
+        let waits = due.find_map(|tombstone| {
+            let new = self.replacement_of(tombstone.container?)?;
             new.if_lost.exclusive.map(|_| new.name.clone())
         });
         match waits.filter(|_| !node.confirmed_lost) {
@@ -101,7 +102,7 @@ impl Cluster {
     }
 }
 
-/// What was decided by the former policy is decided again.
+/// Sets the restart policy and cancels a restart scheduled under the old one.
 fn set_policy(placement: &mut Placement, policy: RestartPolicy) {
     placement.if_lost.exclusive = Some(policy);
     placement.if_lost.restarts = policy != RestartPolicy::No;

@@ -1,7 +1,7 @@
 //! Gives a secret or a config new data under the same name.
 //!
-//! The data of an object never changes. A new object takes the name, and the specs of services get its id. The retired one stays
-//! for as long as a rollback or a task could need it.
+//! The data of an object never changes. A new object takes the name, and the specs of services get its ID. The retired
+//! one stays for as long as a rollback or a task could need it.
 //!
 //! **Invariant**: one command changes the name and all services, so no crash leaves a service out.
 
@@ -15,14 +15,14 @@ use crate::refusal::{Change, Refusal};
 use crate::{Cluster, NewFile, ServiceChange, WantedService};
 
 impl Cluster {
-    /// The services that have a secret or a config, with its present data or with former data.
+    /// Returns the services that use any generation of a secret or config.
     pub fn users_of_file(&self, kind: Kind, name: &str) -> impl Iterator<Item = &Arc<Service>> {
         let ids = self.file_generations(kind, name);
         self.services()
             .filter(move |one| !one.spec.files.is_disjoint(&ids))
     }
 
-    /// The objects that have or had a name.
+    /// Returns the current and retired objects with this name.
     pub(super) fn file_generations(&self, kind: Kind, name: &str) -> BTreeSet<FileId> {
         let named = self
             .files()
@@ -44,7 +44,7 @@ impl Cluster {
         let users = self.services().filter(|one| swap.changes(&one.spec));
         let (updated, others): (Vec<_>, Vec<_>) =
             users.cloned().partition(|one| rolling.contains(&one.id));
-        // Nothing below is refused after this.
+        // Nothing after this check can be rejected.
         updated
             .iter()
             .try_for_each(|one| self.check_files(&one.spec.files))?;
@@ -86,7 +86,7 @@ impl Cluster {
         }
     }
 
-    /// Removes the former data that no service has or can go back to, and that no task may start with.
+    /// Removes retired objects that no service, rollback or task still needs.
     pub(super) fn forget_retired_files(&mut self) {
         let is_needed = |id: &FileId| {
             let mut specs = self
@@ -109,7 +109,7 @@ impl Cluster {
     }
 }
 
-/// The replacement of ids in specs.
+/// The replacement of IDs in specs.
 struct Swap {
     old: BTreeSet<FileId>,
     new: FileId,
@@ -149,7 +149,8 @@ impl Swap {
     }
 }
 
-/// An id as a spec has it. Ids are long and random, so they are found without reading the spec, and alike by managers of any version.
+/// Returns an ID as it appears in a spec. IDs are long and random, so a text search finds them without parsing,
+/// identically in all manager versions.
 fn quoted(id: FileId) -> String {
     format!("\"{id}\"")
 }

@@ -1,6 +1,6 @@
-//! The addresses that services have of their own in networks that cross hosts.
+//! The virtual IPs of services in overlay networks.
 //!
-//! **Invariant**: an address of a network belongs to one service at most.
+//! **Invariant**: an address in a network belongs to at most one service.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,7 +11,7 @@ use flotilla_model::{NetworkId, Service, ServiceId};
 use crate::{Cluster, key};
 
 impl Cluster {
-    /// The services that have an address of their own in a network, by address.
+    /// Returns the services with a virtual IP in a network, sorted by address.
     pub fn services_in(
         &self,
         network: NetworkId,
@@ -28,8 +28,8 @@ impl Cluster {
         taken.contains_key(&(network, address))
     }
 
-    /// The networks in which the address of a service, or a task behind it, may have changed since `before`. Takes time in
-    /// proportion to the changes.
+    /// Returns the networks in which the address of a service, or a task behind it, may have changed since `before`.
+    /// Linear in the number of changes.
     pub(super) fn service_networks_changed_since(&self, before: &Self) -> BTreeSet<NetworkId> {
         let services = before.services.diff(&self.services);
         let tasks = before.tasks.diff(&self.tasks).map(|item| key(&item).0);
@@ -41,8 +41,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Gives a service an address in a network, or takes it back. It keeps one that it has, and does not get one that another
-    /// service has by now.
+    /// Assigns or releases a virtual IP. An assignment is ignored if the service has one, or the address is taken.
     pub(super) fn set_address(
         &mut self,
         id: ServiceId,

@@ -22,14 +22,14 @@ impl Cluster {
             .find(|service| needs(service, network))
     }
 
-    /// The networks of a spec that no longer exist.
+    /// Returns the networks of a spec that no longer exist.
     pub fn missing_networks(&self, spec: &VersionedSpec) -> Vec<NetworkId> {
         let missing = network_ids(spec).filter(|id| self.network(*id).is_none());
         missing.collect()
     }
 }
 
-/// The networks of a service's current and previous spec.
+/// Returns the networks of a service's current and previous spec.
 pub(super) fn referenced_networks(service: &Service) -> impl Iterator<Item = NetworkId> {
     let specs = std::iter::once(&service.spec).chain(&service.previous);
     specs.flat_map(network_ids)

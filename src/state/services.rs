@@ -1,9 +1,8 @@
-//! Commands about the swarm and its services.
+//! Commands for the swarm and its services.
 //!
-//! A change of a service only says what is wanted. What follows for its tasks is decided by
-//! [`reconcile`](flotilla_planner::reconcile), step by step.
+//! These commands only change the desired state. The reconciler in `flotilla-planner` derives the task transitions.
 //!
-//! **Invariant**: each task has the spec from which it is made, for as long as there is a record of it.
+//! **Invariant**: a task's spec is stored as long as the task's record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +18,12 @@ use serde::{Deserialize, Serialize};
 use crate::refusal::{Change, Refusal};
 use crate::{Cluster, SAFE_MOVES, removals};
 
-/// What a client wants of a service.
+/// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedService {
     /// The spec as the client sent it.
     pub spec: String,
-    /// Its published ports in the order of the spec, with the numbers that the cluster chose.
+    /// The published ports in the order of the spec, with the numbers that the cluster chose.
     #[serde(default)]
     pub ports: Vec<ServicePort>,
     /// The encrypted credentials with which its image is pulled.
@@ -41,7 +40,7 @@ pub struct WantedService {
     pub scaling: Option<Box<Scaling>>,
 }
 
-/// A change of what is wanted of a service.
+/// A change to a service's desired state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ServiceChange {
@@ -51,13 +50,13 @@ pub enum ServiceChange {
     Tasks(WantedService),
     /// The service is a job and runs again.
     JobRun(WantedService),
-    /// The service is a job that has this spec from its next scheduled run on.
+    /// Changes a job's spec, starting with its next scheduled run.
     NextJobRun(WantedService),
-    /// The service goes back to its previous spec.
+    /// Restores the previous spec.
     Rollback {
-        /// The reason, in words.
+        /// The human-readable reason.
         why: String,
-        /// The cluster has decided it, so the spec of now is not worth a way back.
+        /// The cluster triggered the rollback, so the failed spec is not kept as the previous one.
         is_automatic: bool,
     },
 }
@@ -74,34 +73,34 @@ pub(super) struct ServiceRecords {
     files: Vec<ServiceFile>,
 }
 
-/// Look-ups.
+/// Queries.
 impl Cluster {
-    /// The swarm, while the cluster takes services.
+    /// Returns the swarm, if swarm mode is enabled.
     pub fn swarm(&self) -> Option<&Arc<SwarmMode>> {
         self.swarm.as_ref()
     }
 
-    /// All services, by id.
+    /// Returns all services, by ID.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values()
     }
 
-    /// The service with this id.
+    /// Returns the service with this ID.
     pub fn service(&self, id: ServiceId) -> Option<&Arc<Service>> {
         self.services.get(&id)
     }
 
-    /// The service with this name.
+    /// Returns the service with this name.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.services.get(self.index.service_names.get(name)?)
     }
 
-    /// One of the services to which a port of the entry point leads.
+    /// Returns one of the services behind an ingress port.
     pub fn service_at(&self, protocol: Protocol, port: u16) -> Option<&Arc<Service>> {
         self.services_at(protocol, port).next()
     }
 
-    /// The services to which a port of the entry point leads. If there are several, all have routes.
+    /// Returns the services behind an ingress port. If there are several, all have routes.
     pub fn services_at(
         &self,
         protocol: Protocol,
@@ -113,12 +112,12 @@ impl Cluster {
             .filter_map(move |(_, id)| self.services.get(id))
     }
 
-    /// All tasks, by service.
+    /// Returns all tasks, by service.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks.values()
     }
 
-    /// The tasks of a service, also those that have ended.
+    /// Returns the tasks of a service, including terminated ones.
     pub fn tasks_of(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         let first = (service, TaskId::from_number(0));
         let from = self.tasks.range(first..);
@@ -126,24 +125,24 @@ impl Cluster {
             .map(|(_, task)| task)
     }
 
-    /// The tasks of one slot, also those that have ended.
+    /// Returns the tasks of one slot, including terminated ones.
     pub fn tasks_in(&self, service: ServiceId, slot: Slot) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.index.tasks_in(service, slot);
         ids.filter_map(move |id| self.task(service, id))
     }
 
-    /// The number of a service's live tasks on each node that has some.
+    /// Returns the number of a service's live tasks on each node that has some.
     pub fn live_tasks_by_node(&self, service: ServiceId) -> BTreeMap<NodeId, u64> {
         self.index.live_tasks(service).collect()
     }
 
-    /// A task of a service.
+    /// Returns a task of a service.
     pub fn task(&self, service: ServiceId, id: TaskId) -> Option<&Arc<Task>> {
         self.tasks.get(&(service, id))
     }
 
-    /// The services that may have something to do since `before`: they, their tasks or nodes have changed. Takes time in
-    /// proportion to the changes, and to the number of services if a node has changed.
+    /// Returns the services that need reconciling because they, their tasks or nodes changed since `before`. Linear in
+    /// the number of changes, and in the number of services if a node changed.
     pub fn services_changed_since(&self, before: &Self) -> BTreeSet<ServiceId> {
         let services = before.services.diff(&self.services);
         let mut changed: BTreeSet<_> = services.map(|item| crate::key(&item)).collect();
@@ -162,7 +161,7 @@ impl Cluster {
         changed
     }
 
-    /// The tasks that `before` has too and that differ, each as it was and as it is.
+    /// Returns the old and new value of each task that was modified since `before`.
     pub fn tasks_updated_since<'a>(
         &'a self,
         before: &'a Self,
@@ -176,7 +175,7 @@ impl Cluster {
             })
     }
 
-    /// The spec of the service from which a task is made.
+    /// Returns the spec of the service from which a task was created.
     pub fn spec_of(&self, task: &Task) -> Option<&str> {
         let service = self.service(task.service);
         let current = service.filter(|one| one.spec.version == task.spec_version);
@@ -187,7 +186,7 @@ impl Cluster {
     }
 }
 
-/// Changes.
+/// Mutations.
 impl Cluster {
     pub(super) fn set_swarm(
         &mut self,
@@ -300,7 +299,7 @@ impl Cluster {
             }
         };
         self.check_published_free(id, &service.spec.ports)?;
-        // An update that fails goes back in any case. Then the new tasks say what they lack.
+        // An automatic rollback proceeds even if files are missing. The new tasks then report them.
         if is_kept {
             self.check_files(&service.spec.files)?;
         }
@@ -310,7 +309,7 @@ impl Cluster {
         }
         service.previous = Some(before.spec).filter(|_| is_kept);
         service.update = match service.job_iteration == before.job_iteration {
-            true => self.begun_update(&service, rollback),
+            true => self.new_update(&service, rollback),
             false => None,
         };
         service.version = next;
@@ -339,9 +338,9 @@ impl Cluster {
         Ok(Change::Service(id))
     }
 
-    /// The replacement of the tasks that were made from another spec. `None` if there are none.
-    fn begun_update(&self, service: &Service, rollback: Option<String>) -> Option<Update> {
-        // Tasks that ended by themselves are still wanted. The latest one of each slot counts.
+    /// Returns the rolling update for tasks with another spec, or `None` if none is needed.
+    fn new_update(&self, service: &Service, rollback: Option<String>) -> Option<Update> {
+        // Tasks that exited on their own keep their desired state. Only the latest in each slot counts.
         let mut slots = BTreeMap::new();
         for task in self.tasks_of(service.id).filter(|task| task.is_wanted()) {
             let newest = slots.entry(task.slot).or_insert(task);
@@ -374,7 +373,7 @@ impl Cluster {
             self.keep_old_spec(&service);
             let tasks: Vec<_> = self.tasks_of(id).cloned().collect();
             for task in tasks {
-                self.want(&task, TaskState::Remove);
+                self.set_desired_state(&task, TaskState::Remove);
             }
             self.forget_old_specs(id);
             self.forget_retired_files();
@@ -382,7 +381,7 @@ impl Cluster {
         Change::Service(id)
     }
 
-    /// Inserts or replaces a service. Nothing else does, so that the index stays true.
+    /// Inserts or replaces a service. All such changes must go through here to keep the index consistent.
     pub(super) fn put_service(&mut self, service: Service) {
         let service = Arc::new(service);
         if let Some(old) = self.services.insert(service.id, Arc::clone(&service)) {
@@ -409,7 +408,7 @@ impl Cluster {
         self.old_specs.insert(key, Arc::new(text));
     }
 
-    /// Forgets the specs of before from which no task is made.
+    /// Deletes the earlier specs that no task refers to.
     pub(super) fn forget_old_specs(&mut self, id: ServiceId) {
         let old = self.old_specs.range((id, 0)..);
         let old = old.map(|(key, _)| key).take_while(|(of, _)| *of == id);
@@ -434,8 +433,8 @@ impl Cluster {
         service.ok_or(Refusal::NoSuchService { service: id })
     }
 
-    /// Returns an error if another service is in the way of one of these ports. Several may publish one port on their tasks' own
-    /// nodes, if none has it at the entry point. There, only services with routes share one.
+    /// Returns an error if a port conflicts with another service. Services may share a host-mode port unless it is also
+    /// an ingress port. Only routed services may share an ingress port.
     pub fn check_published_free(
         &self,
         id: ServiceId,
@@ -448,7 +447,7 @@ impl Cluster {
                 port.is_routed
                     && holder
                         .ingress(key.0, key.1)
-                        .is_some_and(|(_, its)| its.is_routed)
+                        .is_some_and(|(_, existing)| existing.is_routed)
             };
             let mut holders = self.services_at(key.0, key.1).filter(other);
             if let Some(holder) = holders.find(|holder| !shares(holder)) {

@@ -1,6 +1,6 @@
-//! Writes the cluster as bytes and reads it back. Such a snapshot replaces the log when the log gets long.
+//! Encodes and decodes the snapshots used for log compaction.
 //!
-//! A snapshot does not contain the index, which is rebuilt from the rest.
+//! The index is not stored, but rebuilt on restore.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +19,17 @@ use crate::envelope::FEATURE_LEVEL;
 use crate::index::Index;
 use crate::services::ServiceRecords;
 use crate::tombstones::Tombstones;
-use crate::{Authority, Cluster, DeferredJob, Founding, Replaced, Retired, Tombstone, VolumeWatch};
+use crate::{
+    Authority, Cluster, DeferredJob, Initialisation, Replaced, Retired, Tombstone, VolumeWatch,
+};
 
 /// The layout of snapshots that this binary writes.
 const FORMAT: u32 = 1;
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct SnapshotRef<'a> {
     format: u32,
-    founding: &'a Option<Founding>,
+    founding: &'a Option<Initialisation>,
     now: Timestamp,
     nodes: Vec<&'a Node>,
     placements: Vec<&'a Placement>,
@@ -56,8 +58,8 @@ struct Written<'a> {
 }
 
 #[derive(Deserialize)]
-struct Read {
-    founding: Option<Founding>,
+struct Snapshot {
+    founding: Option<Initialisation>,
     now: Timestamp,
     nodes: Vec<Node>,
     placements: Vec<Placement>,
@@ -92,20 +94,20 @@ struct Read {
 
 /// The part that is read first. Its layout never changes.
 #[derive(Deserialize)]
-struct Head {
+struct Header {
     format: u32,
 }
 
 impl Cluster {
-    /// Has the log behind this state begin at `at`. Anything that was created before and is not in the state is found on the
-    /// engines.
+    /// Sets the start time of the log. Older objects that are missing from the state are recovered from the engines.
     pub fn begin_log_at(&mut self, at: Timestamp) {
         if let Some(founding) = &mut self.founding {
             founding.at = at;
         }
     }
 
-    /// The blobs that the cluster needs: recipes, and the data of secrets and configs. They are stored beside the log.
+    /// Returns the blobs that the cluster needs: create specs, and the data of secrets and configs. They are stored
+    /// beside the log.
     pub fn blobs(&self) -> impl Iterator<Item = BlobId> {
         let recipes = self.placements.values().flat_map(|it| it.recipes());
         recipes.chain(self.files().map(|file| file.data))
@@ -113,7 +115,7 @@ impl Cluster {
 
     /// Encodes the whole cluster.
     pub(super) fn to_snapshot(&self) -> Bytes {
-        let written = Written {
+        let written = SnapshotRef {
             format: FORMAT,
             founding: &self.founding,
             now: self.now,
@@ -146,11 +148,11 @@ impl Cluster {
 
     /// Restores the cluster from a snapshot. Refuses a snapshot of a newer binary.
     pub(super) fn from_snapshot(snapshot: &[u8]) -> Result<Self, RestoreError> {
-        let head: Head = serde_json::from_slice(snapshot)?;
-        if head.format > FORMAT {
-            return Err(newer("format", head.format, FORMAT));
+        let header: Header = serde_json::from_slice(snapshot)?;
+        if header.format > FORMAT {
+            return Err(newer("format", header.format, FORMAT));
         }
-        let read: Read = serde_json::from_slice(snapshot)?;
+        let read: Snapshot = serde_json::from_slice(snapshot)?;
         let level = read.founding.as_ref().map_or(0, |f| f.feature_level);
         if level > FEATURE_LEVEL {
             return Err(newer("feature level", level, FEATURE_LEVEL));
@@ -222,7 +224,7 @@ impl Cluster {
         for volume in read.volumes {
             cluster.put_volume(volume);
         }
-        cluster.record_what_is_mounted();
+        cluster.record_mounted_volumes();
         cluster.restore_services(read.services);
         Ok(cluster)
     }

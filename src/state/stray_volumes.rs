@@ -24,7 +24,7 @@ pub struct VolumeWatch {
 }
 
 impl Cluster {
-    /// The watched volumes of a node.
+    /// Returns the watched volumes of a node.
     pub fn watched_volumes_on(&self, node: NodeId) -> impl Iterator<Item = (&str, VolumeWatch)> {
         self.watched_volumes
             .range((node, String::new())..)
@@ -32,7 +32,7 @@ impl Cluster {
             .map(|((_, name), watch)| (name.as_str(), *watch))
     }
 
-    /// The watch of a volume on a node, if there is one.
+    /// Returns the watch of a volume on a node, if there is one.
     pub fn volume_watch(&self, node: NodeId, name: &str) -> Option<VolumeWatch> {
         self.watched_volumes.get(&(node, name.to_owned())).copied()
     }

@@ -1,10 +1,10 @@
-//! Commands about superseded containers and volumes: the cluster replaced or removed them while their node was down,
-//! and the node brought them back.
+//! Commands for superseded containers and volumes: the cluster replaced or removed them while their node was down, and
+//! the node brought them back.
 //!
 //! A tombstone identifies such a container until its engine has renamed it. A volume cannot be renamed, so the state
 //! remembers it for as long as its node has it.
 //!
-//! **Invariant**: no volume is superseded on a node while its record says that it is on that node.
+//! **Invariant**: no volume is superseded on a node that its record includes.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ use crate::refusal::{Change, Refusal};
 use crate::tombstones::{Cause, Tombstone};
 
 impl Cluster {
-    /// Returns true if a node's volume of this name is superseded. Only a request that names the node can mean it.
+    /// Returns true if the node's volume of this name is superseded. Only a request that names the node resolves to it.
     pub fn is_superseded_volume(&self, node: NodeId, name: &str) -> bool {
         !self.superseded_volumes.is_empty()
             && self.superseded_volumes.contains(&(node, name.to_owned()))
     }
 
-    /// The superseded volumes of a node.
+    /// Returns the superseded volumes of a node.
     pub fn superseded_volumes_on(&self, node: NodeId) -> impl Iterator<Item = &str> {
         self.superseded_volumes
             .range((node, String::new())..)
@@ -34,8 +34,8 @@ impl Cluster {
         !self.superseded_volumes.is_empty()
     }
 
-    /// Gives up a container, though it carries the cluster's labels. Its placement, if any, ends, which frees the
-    /// name. Its volumes are superseded too, unless other placements mount them.
+    /// Stops managing a container despite its cluster labels. Its placement, if any, ends, which frees the name. Its
+    /// volumes are superseded too, unless other placements mount them.
     pub(super) fn supersede(
         &mut self,
         request: RequestId,
@@ -51,9 +51,9 @@ impl Cluster {
             }
             self.take(request);
             self.supersede_volumes_of(placement);
-            self.hand_over(placement);
+            self.transfer_to_successor(placement);
         }
-        let stone = Tombstone {
+        let tombstone = Tombstone {
             request,
             node,
             container: Some(container),
@@ -61,18 +61,18 @@ impl Cluster {
             cause: Cause::Superseded,
             until: self.now,
         };
-        self.tombstones.add(self.now, stone);
+        self.tombstones.add(self.now, tombstone);
         Ok(Change::Removed {
             request,
             deferred: false,
         })
     }
 
-    /// Forgets the tombstone of a superseded container, whose name now says that it is superseded. A user can rename
-    /// it to get it back.
+    /// Deletes the tombstone of a superseded container, which its name now identifies. A user can rename it to have it
+    /// adopted again.
     pub(super) fn forget_tombstone(&mut self, request: RequestId) -> Change {
-        let stone = self.tombstones.get(request);
-        if stone.is_some_and(|stone| stone.cause == Cause::Superseded) {
+        let tombstone = self.tombstones.get(request);
+        if tombstone.is_some_and(|tombstone| tombstone.cause == Cause::Superseded) {
             self.tombstones.remove(request);
         }
         Change::Removed {
@@ -83,11 +83,11 @@ impl Cluster {
 
     pub(super) fn supersede_volumes_of(&mut self, placement: &Placement) {
         for name in &placement.volumes {
-            let is_there = self.volume(placement.realm, name).is_some_and(|volume| {
+            let is_on_node = self.volume(placement.realm, name).is_some_and(|volume| {
                 matches!(volume.residence, Residence::On { node, .. } if node == placement.node)
             });
             let stays = self.check_not_moving(placement.realm, name).is_ok();
-            if is_there && stays && self.volume_users(placement.realm, name) == 0 {
+            if is_on_node && stays && self.volume_users(placement.realm, name) == 0 {
                 self.take_volume(&Name::volume(placement.realm, name));
                 self.superseded_volumes
                     .insert((placement.node, name.clone()));
@@ -95,15 +95,15 @@ impl Cluster {
         }
     }
 
-    /// Marks volumes of a node as superseded, except those whose record says that they are on this node.
+    /// Marks a node's volumes as superseded, except those recorded on that node.
     pub(super) fn supersede_volumes(
         &mut self,
         node: NodeId,
         names: Vec<String>,
     ) -> Result<Change, Refusal> {
         self.expect_node(node)?;
-        let there: BTreeSet<_> = self.volumes_on(node).map(|v| v.spec.name.clone()).collect();
-        let others = names.into_iter().filter(|name| !there.contains(name));
+        let recorded: BTreeSet<_> = self.volumes_on(node).map(|v| v.spec.name.clone()).collect();
+        let others = names.into_iter().filter(|name| !recorded.contains(name));
         self.superseded_volumes
             .extend(others.map(|name| (node, name)));
         Ok(Change::Node(node))

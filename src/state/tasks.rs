@@ -1,9 +1,8 @@
-//! Steps of tasks. A task goes forward only: what restarts is another task in the same slot.
+//! Task transitions. A task's state only advances: a restart creates a new task in the same slot.
 //!
-//! The container of a task has a placement like any other. It begins with its reservation, and lasts until the container is
-//! removed.
+//! A task's container has an ordinary placement, from its reservation until its removal.
 //!
-//! **Invariant**: a task that has ended holds no resources, and nothing starts its container again.
+//! **Invariant**: a terminated task holds no resources, and its container is never restarted.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -20,20 +19,20 @@ use crate::command::Reservation;
 use crate::refusal::{Change, Refusal};
 use crate::{Cluster, SAFE_MOVES};
 
-/// A step of one task, or of the update that replaces tasks.
+/// A transition of a task or of a rolling update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum TaskStep {
     /// The service needs another task.
     Add {
-        /// Its place in the service.
+        /// The slot.
         slot: Slot,
-        /// What it should be: ready, running or complete.
+        /// The desired state: ready, running or complete.
         desired: TaskState,
-        /// It does not start before this time.
+        /// The earliest start time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         not_before: Option<Timestamp>,
-        /// What became of the tasks before it in its slot.
+        /// The restart history of the slot.
         #[serde(default)]
         attempts: Attempts,
         /// Set if it is added because of a node loss.
@@ -50,14 +49,14 @@ pub enum TaskStep {
         /// The task.
         task: TaskId,
     },
-    /// The task should be something else now.
+    /// Changes the task's desired state.
     Want {
         /// The task.
         task: TaskId,
-        /// What it should be.
+        /// The new desired state.
         desired: TaskState,
     },
-    /// The task runs, and is healthy if it says so.
+    /// The task is running and has passed its health check, if any.
     Runs {
         /// The task.
         task: TaskId,
@@ -66,30 +65,30 @@ pub enum TaskStep {
     Ended {
         /// The task.
         task: TaskId,
-        /// How it ended.
+        /// The terminal state.
         state: TaskState,
-        /// What went wrong.
+        /// The error message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         error: Option<String>,
         /// The exit code of its container.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exit_code: Option<i32>,
-        /// It was made by an update and ended too soon.
+        /// The task was created by an update and exited early.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         fails_update: bool,
-        /// Its container has yet to stop, and keeps its room until then.
+        /// The container is still stopping, and holds its resources until then.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         still_runs: bool,
         /// Its engine has reported the container's state. The container is kept even if its node is still marked down.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_observed: bool,
     },
-    /// Nobody needs the record of the task any more.
+    /// Deletes the task's record.
     Forget {
         /// The task.
         task: TaskId,
     },
-    /// The service has an address of its own in a network, or none any more.
+    /// Assigns or releases the service's virtual IP in a network.
     Address {
         /// The network.
         network: NetworkId,
@@ -98,21 +97,21 @@ pub enum TaskStep {
     },
     /// A scheduled run of the job begins. Its first tasks follow in the same command.
     BeginRun {
-        /// Its time in the schedule.
+        /// The time in the schedule.
         planned: Timestamp,
     },
-    /// A scheduled run is left out, because the one before it still goes on.
+    /// Skips a scheduled run, because the previous one is still in progress.
     SkipRun {
-        /// Its time in the schedule.
+        /// The time in the schedule.
         planned: Timestamp,
     },
-    /// The run of a job with a schedule is over.
+    /// Ends the run of a scheduled job.
     EndRun,
-    /// The update goes on or ends.
+    /// Changes the state of the rolling update.
     Update {
-        /// Its new state.
+        /// The new state.
         state: UpdateState,
-        /// The state in words.
+        /// The status message.
         message: String,
     },
 }
@@ -175,7 +174,7 @@ impl Cluster {
                         moved: Some(TaskMove::Cancelled),
                         ..Task::clone(&task)
                     };
-                    self.want(&cancelled, TaskState::Remove);
+                    self.set_desired_state(&cancelled, TaskState::Remove);
                 }
             }
             TaskStep::Settle { task } => {
@@ -188,7 +187,7 @@ impl Cluster {
             }
             TaskStep::Want { task, desired } => {
                 if let Some(task) = known(task) {
-                    self.want(&task, desired);
+                    self.set_desired_state(&task, desired);
                 }
             }
             TaskStep::Runs { task } => {
@@ -211,7 +210,7 @@ impl Cluster {
                     let mut next = self.next(&task, state);
                     (next.error, next.exit_code) = (error, exit_code);
                     self.put_task(next);
-                    self.let_go(&task, still_runs, is_observed);
+                    self.release_task(&task, still_runs, is_observed);
                     self.count_failure(id, fails_update);
                 }
             }
@@ -278,15 +277,15 @@ impl Cluster {
             request: None,
             moved,
         });
-        // The service's version is for clients, and stays.
+        // The client-visible service version does not change.
         self.put_service(Service {
             tasks_made: number,
             ..Service::clone(&service)
         });
     }
 
-    /// Changes what a task should be. It never goes back.
-    pub(super) fn want(&mut self, task: &Task, desired: TaskState) {
+    /// Advances a task's desired state. Earlier states are ignored.
+    pub(super) fn set_desired_state(&mut self, task: &Task, desired: TaskState) {
         if desired <= task.desired {
             return;
         }
@@ -299,11 +298,11 @@ impl Cluster {
             ..task.clone()
         };
         let starts = next.is_live() && desired >= TaskState::Running;
-        self.set_meant_to_run(&next, starts);
+        self.set_should_run(&next, starts);
         self.put_task(next);
     }
 
-    /// Reserves room for a container. If it is a task's, the task gets the node in the same step.
+    /// Reserves capacity for a container. If it is a task's, the task gets the node in the same step.
     pub(super) fn reserve_for_owner(
         &mut self,
         realm: Realm,
@@ -317,7 +316,7 @@ impl Cluster {
             return self.reserve(realm, reservation);
         }
         let known = self.task(service, task).cloned();
-        // If the reservation was decided for a task whose commit failed, another task may have that id.
+        // If the reservation was decided for a task whose commit failed, another task may have that ID.
         let is_same =
             |task: &Task| task.owner() == reservation.owner || self.feature_level() < SAFE_MOVES;
         let waiting = known.filter(|task| task.is_waiting() && is_same(task));
@@ -326,12 +325,12 @@ impl Cluster {
         let change = self.reserve(realm, reservation)?;
         let mut next = self.next(&task, TaskState::Assigned);
         (next.node, next.request) = (Some(node), Some(request));
-        self.set_meant_to_run(&next, task.desired >= TaskState::Running);
+        self.set_should_run(&next, task.desired >= TaskState::Running);
         self.put_task(next);
         Ok(change)
     }
 
-    /// Records the other request id under which a task's container is made after a first attempt.
+    /// Records the new request ID under which a task's create is retried.
     pub(super) fn reassign_task(&mut self, owner: &Owner, again: RequestId) {
         let Owner::Task { service, task, .. } = owner else {
             return;
@@ -344,8 +343,8 @@ impl Cluster {
         }
     }
 
-    /// Frees what the container of an ended task holds. What a lost node may still run is removed once it is back.
-    fn let_go(&mut self, task: &Task, still_runs: bool, is_observed: bool) {
+    /// Releases a terminated task's resources. A container on a lost node is removed when the node returns.
+    fn release_task(&mut self, task: &Task, still_runs: bool, is_observed: bool) {
         let Some(placement) = task.request.and_then(|request| self.placement(request)) else {
             return;
         };
@@ -353,8 +352,8 @@ impl Cluster {
         let request = placement.request;
         let is_down = self.node(placement.node).is_some_and(|node| node.is_down());
         if (is_down && !is_observed) || placement.container.is_none() {
-            // Never refused: both kinds of end have been told apart. A container that a silent node has made without saying so
-            // was never started. It is removed whenever it is listed.
+            // Cannot be rejected, since bound and unbound placements are handled separately. A container that an
+            // unresponsive node created unnoticed was never started, and is removed when it is listed.
             let _ = match placement.container {
                 Some(_) => self.remove(request),
                 None => self.release(request),
@@ -362,7 +361,7 @@ impl Cluster {
             return;
         }
         if still_runs {
-            return self.set_meant_to_run(task, false);
+            return self.set_should_run(task, false);
         }
         let mut ended = placement.clone();
         ended.if_lost.was_started = false;
@@ -372,20 +371,20 @@ impl Cluster {
             restarts: Restarts::default(),
             ..ended
         });
-        self.hand_over(&placement);
+        self.transfer_to_successor(&placement);
     }
 
-    fn set_meant_to_run(&mut self, task: &Task, is_meant: bool) {
+    fn set_should_run(&mut self, task: &Task, runs: bool) {
         let placement = task.request.and_then(|request| self.placement(request));
-        let Some(placement) = placement.filter(|one| one.if_lost.was_started != is_meant) else {
+        let Some(placement) = placement.filter(|one| one.if_lost.was_started != runs) else {
             return;
         };
         let mut placement = Placement::clone(placement);
-        placement.if_lost.was_started = is_meant;
+        placement.if_lost.was_started = runs;
         self.put(placement);
     }
 
-    /// The task in its next state.
+    /// Returns the task in its next state.
     fn next(&mut self, task: &Task, state: TaskState) -> Task {
         Task {
             version: self.next_change(),
@@ -396,7 +395,7 @@ impl Cluster {
         }
     }
 
-    /// Inserts or replaces a task. Nothing else does, so that the index stays true.
+    /// Inserts or replaces a task. All such changes must go through here to keep the index consistent.
     pub(super) fn put_task(&mut self, task: Task) {
         let (key, task) = ((task.service, task.id), Arc::new(task));
         let old = self.tasks.insert(key, Arc::clone(&task));

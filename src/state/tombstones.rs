@@ -1,13 +1,13 @@
-//! Tombstones: records of requests that are over, so that none of them comes back to life.
+//! Tombstones: records of finished requests, which prevent their resurrection.
 //!
-//! **Invariant**: every tombstone expires, and their number has a limit.
+//! **Invariant**: every tombstone expires, and their number is bounded.
 
 use flotilla_model::{ContainerId, NodeId, RequestId};
 use imbl::{OrdMap, OrdSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The record of a request that is over.
+/// The record of a finished request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tombstone {
     /// The request.
@@ -24,30 +24,30 @@ pub struct Tombstone {
     pub until: Timestamp,
 }
 
-/// The reason why a request is over.
+/// The reason why a request ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The request was given up before it had a container. A container that appears later is removed, if it never
+    /// The request was abandoned before it had a container. A container that appears later is removed, if it never
     /// started.
     Released,
     /// The request's container was removed.
     Removed,
     /// The request's container will be removed once its node is back.
     RemovalDeferred,
-    /// The cluster gave up the request's container while its node was down. The node keeps it under another name.
+    /// The container was superseded while its node was down. The node keeps it under another name.
     Superseded,
 }
 
 impl Cause {
-    /// The tombstone's lifetime: as long as an earlier message may still arrive, or as long as a lost machine may yet
-    /// come back.
-    const fn kept(self) -> SignedDuration {
+    /// Returns the tombstone's lifetime: as long as an earlier message may still arrive, or as long as a lost machine
+    /// may yet come back.
+    const fn retention(self) -> SignedDuration {
         match self {
             Self::Removed => SignedDuration::from_mins(10),
-            // The request's node may have been lost since, and bring a container for it.
+            // The node may be down, and return with a container for the request.
             Self::Released | Self::Superseded => SignedDuration::from_hours(24 * 30),
-            // What a lost machine still has must not run again, however late the machine is switched on.
+            // A lost host's containers must not run again, however late it returns.
             Self::RemovalDeferred => SignedDuration::from_hours(24 * 365 * 10),
         }
     }
@@ -57,15 +57,15 @@ impl Cause {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Tombstones {
     by_request: OrdMap<RequestId, Tombstone>,
-    by_end: OrdSet<(Timestamp, RequestId)>,
+    by_expiry: OrdSet<(Timestamp, RequestId)>,
 }
 
 impl Tombstones {
-    /// Limit for the number of tombstones. Beyond it, the one nearest to its expiry goes first.
-    pub(super) const MOST: usize = 65_536;
+    /// The maximum number of tombstones. The one closest to expiry is evicted first.
+    pub(super) const MAX: usize = 65_536;
 
-    /// Limit for the tombstones that expire with one command, so that no command takes long.
-    const AT_ONCE: usize = 64;
+    /// The maximum number of tombstones that one command expires, which bounds its latency.
+    const EXPIRY_BATCH: usize = 64;
 
     pub(super) fn get(&self, request: RequestId) -> Option<&Tombstone> {
         self.by_request.get(&request)
@@ -76,59 +76,59 @@ impl Tombstones {
     }
 
     pub(super) fn is_consistent(&self) -> bool {
-        self.by_end.len() == self.by_request.len()
-            && self
-                .by_end
-                .iter()
-                .all(|(end, request)| self.get(*request).is_some_and(|stone| stone.until == *end))
+        self.by_expiry.len() == self.by_request.len()
+            && self.by_expiry.iter().all(|(end, request)| {
+                self.get(*request)
+                    .is_some_and(|tombstone| tombstone.until == *end)
+            })
     }
 
-    /// All tombstones, by request.
+    /// Returns all tombstones, by request.
     pub(super) fn all(&self) -> impl Iterator<Item = &Tombstone> {
         self.by_request.values()
     }
 
     /// Restores tombstones from a snapshot. Each keeps its expiry.
-    pub(super) fn restored(stones: Vec<Tombstone>) -> Self {
+    pub(super) fn restored(tombstones: Vec<Tombstone>) -> Self {
         Self {
-            by_end: stones
+            by_expiry: tombstones
                 .iter()
-                .map(|stone| (stone.until, stone.request))
+                .map(|tombstone| (tombstone.until, tombstone.request))
                 .collect(),
-            by_request: stones
+            by_request: tombstones
                 .into_iter()
-                .map(|stone| (stone.request, stone))
+                .map(|tombstone| (tombstone.request, tombstone))
                 .collect(),
         }
     }
 
     /// Adds a tombstone that starts at `now`. Replaces an older one of the same request.
-    pub(super) fn add(&mut self, now: Timestamp, mut stone: Tombstone) {
-        stone.until = now
-            .saturating_add(stone.cause.kept())
+    pub(super) fn add(&mut self, now: Timestamp, mut tombstone: Tombstone) {
+        tombstone.until = now
+            .saturating_add(tombstone.cause.retention())
             .unwrap_or(Timestamp::MAX);
-        self.remove(stone.request);
-        self.by_end.insert((stone.until, stone.request));
-        self.by_request.insert(stone.request, stone);
-        if self.len() > Self::MOST {
+        self.remove(tombstone.request);
+        self.by_expiry.insert((tombstone.until, tombstone.request));
+        self.by_request.insert(tombstone.request, tombstone);
+        if self.len() > Self::MAX {
             self.drop_first();
         }
     }
 
     pub(super) fn remove(&mut self, request: RequestId) -> Option<Tombstone> {
-        let stone = self.by_request.remove(&request)?;
-        self.by_end.remove(&(stone.until, request));
-        Some(stone)
+        let tombstone = self.by_request.remove(&request)?;
+        self.by_expiry.remove(&(tombstone.until, request));
+        Some(tombstone)
     }
 
     /// Marks pending removals as superseded, because their node leaves the cluster. If the node ever comes back, its
     /// containers are recognised.
     pub(super) fn supersede(&mut self, now: Timestamp, due: Vec<Tombstone>) {
-        for stone in due {
-            self.remove(stone.request);
-            if stone.container.is_some() {
+        for tombstone in due {
+            self.remove(tombstone.request);
+            if tombstone.container.is_some() {
                 let cause = Cause::Superseded;
-                self.add(now, Tombstone { cause, ..stone });
+                self.add(now, Tombstone { cause, ..tombstone });
             }
         }
     }
@@ -136,8 +136,8 @@ impl Tombstones {
     /// Removes expired tombstones and returns them.
     pub(super) fn expire(&mut self, now: Timestamp) -> Vec<Tombstone> {
         let mut expired = Vec::new();
-        while expired.len() < Self::AT_ONCE
-            && let Some((end, _)) = self.by_end.get_min()
+        while expired.len() < Self::EXPIRY_BATCH
+            && let Some((end, _)) = self.by_expiry.get_min()
             && *end <= now
         {
             expired.extend(self.drop_first());
@@ -146,7 +146,7 @@ impl Tombstones {
     }
 
     fn drop_first(&mut self) -> Option<Tombstone> {
-        let (_, request) = self.by_end.get_min().copied()?;
+        let (_, request) = self.by_expiry.get_min().copied()?;
         self.remove(request)
     }
 }

@@ -1,13 +1,12 @@
-//! Commands about volume moves. One commit brings the volumes to their new node, with the containers that mount them
-//! (`moves.rs`).
+//! Commands for volume moves. One commit transfers the volumes and the containers that mount them (see `moves.rs`).
 //!
-//! | phase | ends by |
+//! | phase | next |
 //! | --- | --- |
-//! | copying | the move of the containers: moved; or it is given up |
-//! | given up | the containers run again where they were: failed |
-//! | failed, moved | only remembered, for those who ask what came of it |
+//! | copying | moved, when the containers are rescheduled; or aborted |
+//! | aborted | failed, when the containers run again on the source node |
+//! | failed, moved | none; retained for status queries |
 //!
-//! **Invariant**: while a volume is in an open move, no container begins to mount it, and its record stays.
+//! **Invariant**: a volume in an open move cannot be newly mounted or removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,37 +20,37 @@ use jiff::{SignedDuration, Timestamp};
 use crate::refusal::{Change, Refusal};
 use crate::{Cluster, DeferredJob};
 
-/// The time for which the end of a move is remembered.
-const REMEMBERED: SignedDuration = SignedDuration::from_hours(24);
-/// The time for which the former copy of a volume is kept. A host writes to its disk within half a minute what it was
-/// given, so a new copy that is older outlives a power failure.
-const WRITTEN_AFTER: SignedDuration = SignedDuration::from_secs(60);
+/// How long a finished move is retained.
+const RETENTION: SignedDuration = SignedDuration::from_hours(24);
+/// How long the source copy is kept. Hosts flush writes within 30 seconds, so by then the new copy survives a power
+/// failure.
+const WRITEBACK_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 impl Cluster {
-    /// All volume moves that are remembered.
+    /// Returns the open and recently finished volume moves.
     pub fn volume_moves(&self) -> impl Iterator<Item = &Arc<VolumeMove>> {
         self.volume_moves.values()
     }
 
-    /// The volume move with this id.
+    /// Returns the volume move with this ID.
     pub fn volume_move(&self, id: RequestId) -> Option<&Arc<VolumeMove>> {
         self.volume_moves.get(&id)
     }
 
-    /// The latest move of a volume.
+    /// Returns the latest move of a volume.
     pub fn volume_move_of(&self, realm: Realm, volume: &str) -> Option<&Arc<VolumeMove>> {
         let moves = self.volume_moves();
-        let its = moves.filter(|one| one.realm == realm && one.volumes.contains(volume));
-        its.max_by_key(|one| (one.is_open(), one.since))
+        let matching = moves.filter(|one| one.realm == realm && one.volumes.contains(volume));
+        matching.max_by_key(|one| (one.is_open(), one.since))
     }
 
-    /// The open move that a container waits for.
+    /// Returns the open move that a container waits for.
     pub fn waits_for_volumes(&self, request: RequestId) -> Option<&Arc<VolumeMove>> {
         let mut moves = self.volume_moves();
         moves.find(|one| one.is_open() && one.running.contains_key(&request))
     }
 
-    /// The open move of a volume that a container mounts.
+    /// Returns the open move of a volume that a container mounts.
     pub fn volumes_leave(&self, placement: &Placement) -> Option<&Arc<VolumeMove>> {
         let mounts = |one: &&Arc<VolumeMove>| {
             let mut volumes = placement.volumes.iter();
@@ -62,16 +61,16 @@ impl Cluster {
         open.find(mounts)
     }
 
-    /// The time from which on a node may remove its former copy of a volume. `None` if that is now.
+    /// Returns the earliest time at which a node may remove the source copy of a volume. `None` means immediately.
     pub fn former_copy_kept_until(&self, node: NodeId, volume: &str) -> Option<Timestamp> {
         let moves = self.volume_moves().filter(|one| {
             one.phase == VolumeMovePhase::Moved && one.from == node && one.volumes.contains(volume)
         });
         let since = moves.map(|one| one.since).max()?;
-        since.checked_add(WRITTEN_AFTER).ok()
+        since.checked_add(WRITEBACK_DELAY).ok()
     }
 
-    /// The volume moves that differ from `before`.
+    /// Returns the volume moves that differ from `before`.
     pub fn volume_moves_changed_since<'a>(
         &'a self,
         before: &'a Self,
@@ -83,7 +82,7 @@ impl Cluster {
         })
     }
 
-    /// The containers whose volume moves differ from `before`.
+    /// Returns the containers whose volume moves differ from `before`.
     pub fn waiting_changed_since(&self, before: &Self) -> BTreeSet<RequestId> {
         let changed = self.volume_moves_changed_since(before);
         changed
@@ -96,7 +95,7 @@ impl Cluster {
             return Ok(Change::VolumeMove(new.id));
         }
         self.expect_node(new.from)?;
-        self.check_takes_work(new.to)?;
+        self.check_schedulable(new.to)?;
         if new.from == new.to || new.volumes.is_empty() {
             return Err(Refusal::NoSuchVolumeMove);
         }
@@ -113,7 +112,7 @@ impl Cluster {
                 });
             }
         }
-        // What has moved is remembered, since the former copy is kept for a while.
+        // Keep successful moves, which protect their source copies.
         self.forget_volume_moves(|one| one.has_any(&new.volumes) && one.failure().is_some());
         new.since = self.now;
         new.phase = VolumeMovePhase::Copying;
@@ -122,8 +121,8 @@ impl Cluster {
         Ok(Change::VolumeMove(id))
     }
 
-    /// Gives up a move that still copies. What its new node has of the volumes is removed.
-    pub(super) fn give_up_volume_move(
+    /// Aborts a move that is still copying, and schedules the removal of the partial copies.
+    pub(super) fn abort_volume_move(
         &mut self,
         id: RequestId,
         why: String,
@@ -134,14 +133,14 @@ impl Cluster {
         };
         for name in &known.volumes {
             let name = name.clone();
-            self.defer_there(known.to, DeferredJob::RemoveVolume { name });
+            self.defer_if_member(known.to, DeferredJob::RemoveVolume { name });
         }
         self.remove_move_helpers(&known);
         self.set_phase(&known, VolumeMovePhase::GivenUp { why });
         Ok(Change::VolumeMove(id))
     }
 
-    /// Ends the wait of the containers of a move that was given up.
+    /// Marks an aborted move as failed, which unblocks its containers.
     pub(super) fn end_volume_move(&mut self, id: RequestId) -> Change {
         let known = self.volume_moves.get(&id).cloned();
         if let Some(known) = known
@@ -153,8 +152,8 @@ impl Cluster {
         Change::VolumeMove(id)
     }
 
-    /// Brings the volumes of a move to their new node. Its former node removes them later.
-    pub(super) fn take_volumes_along(&mut self, id: RequestId) -> Result<(), Refusal> {
+    /// Binds a move's volumes to the destination, and schedules the removal of the source copies.
+    pub(super) fn complete_volume_move(&mut self, id: RequestId) -> Result<(), Refusal> {
         let known = self.volume_moves.get(&id).cloned();
         let known = known.ok_or(Refusal::NoSuchVolumeMove)?;
         match known.phase {
@@ -164,7 +163,7 @@ impl Cluster {
                 return Err(Refusal::NoSuchVolumeMove);
             }
         }
-        self.check_takes_work(known.to)?;
+        self.check_schedulable(known.to)?;
         for name in &known.volumes {
             let Some(volume) = self.volume(known.realm, name) else {
                 return Err(Refusal::NoSuchVolumeMove);
@@ -176,14 +175,14 @@ impl Cluster {
             };
             self.put_volume(moved);
             let name = name.clone();
-            self.defer_there(known.from, DeferredJob::RemoveVolume { name });
+            self.defer_if_member(known.from, DeferredJob::RemoveVolume { name });
         }
         self.remove_move_helpers(&known);
         self.set_phase(&known, VolumeMovePhase::Moved);
         Ok(())
     }
 
-    /// Returns an error if a container stays behind that mounts a volume of this move.
+    /// Returns an error if a container left on the source node mounts one of the move's volumes.
     pub(super) fn check_users_left(&self, id: RequestId) -> Result<(), Refusal> {
         let Some(known) = self.volume_moves.get(&id) else {
             return Ok(());
@@ -214,43 +213,42 @@ impl Cluster {
         }
     }
 
-    /// An operator has decided anew about a node. What its drain has begun is given up unless it is still drained, and
-    /// what failed is tried again.
+    /// Handles a change of availability: aborts the drain's moves if it has ended, and lets failed moves be retried.
     pub(super) fn reconsider_volume_moves(&mut self, node: NodeId, is_drained: bool) {
         let from = |one: &&Arc<VolumeMove>| one.from == node && one.is_drain && one.is_copying();
         let begun: Vec<_> = self.volume_moves().filter(from).cloned().collect();
         for one in begun.iter().filter(|_| !is_drained) {
             let why = format!("node {} is drained no more", self.node_label(node));
             // It was copying a moment ago, so this cannot fail.
-            let _ = self.give_up_volume_move(one.id, why);
+            let _ = self.abort_volume_move(one.id, why);
         }
         self.forget_volume_moves(|one| one.from == node && one.failure().is_some());
     }
 
-    /// A node leaves the cluster. No data comes from there any more, and none arrives.
+    /// Ends the moves from and to a removed node.
     pub(super) fn end_volume_moves_of(&mut self, node: NodeId) {
         let name = self.node_label(node);
         let concerned: Vec<_> = self.volume_moves().cloned().collect();
         for one in concerned {
             if one.from == node {
-                // What has arrived so far is no whole copy.
+                // The copy on the destination is incomplete.
                 for name in one.volumes.iter().filter(|_| one.is_copying()) {
                     let name = name.clone();
-                    self.defer_there(one.to, DeferredJob::RemoveVolume { name });
+                    self.defer_if_member(one.to, DeferredJob::RemoveVolume { name });
                 }
-                self.defer_there(one.to, DeferredJob::RemoveHelpers);
+                self.defer_if_member(one.to, DeferredJob::RemoveHelpers);
                 self.volume_moves.remove(&one.id);
             } else if one.to == node {
                 let why = format!("node {name} has left the cluster");
                 // It is in the list, so this cannot fail.
-                let _ = self.give_up_volume_move(one.id, why);
+                let _ = self.abort_volume_move(one.id, why);
             }
         }
     }
 
-    /// Forgets ended moves that are old, or that `is_over` names.
+    /// Deletes finished moves that have expired or match `is_over`.
     fn forget_volume_moves(&mut self, is_over: impl Fn(&VolumeMove) -> bool) {
-        let is_old = |one: &VolumeMove| self.now.duration_since(one.since) > REMEMBERED;
+        let is_old = |one: &VolumeMove| self.now.duration_since(one.since) > RETENTION;
         let ended = self.volume_moves().filter(|one| !one.is_open());
         let ended = ended.filter(|one| is_old(one) || is_over(one));
         for id in ended.map(|one| one.id).collect::<Vec<_>>() {
@@ -258,14 +256,14 @@ impl Cluster {
         }
     }
 
-    /// Has both nodes remove what was made to copy the data.
+    /// Schedules the removal of the copy helpers on both nodes.
     fn remove_move_helpers(&mut self, known: &VolumeMove) {
         for node in [known.from, known.to] {
-            self.defer_there(node, DeferredJob::RemoveHelpers);
+            self.defer_if_member(node, DeferredJob::RemoveHelpers);
         }
     }
 
-    fn defer_there(&mut self, node: NodeId, job: DeferredJob) {
+    fn defer_if_member(&mut self, node: NodeId, job: DeferredJob) {
         if self.nodes.contains_key(&node) {
             self.defer(node, job);
         }

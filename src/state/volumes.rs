@@ -1,14 +1,14 @@
-//! Commands about volumes, and the effects that containers have on volumes.
+//! Commands for volumes, and the effects of placements on them.
 //!
-//! | a volume | begins when | ends when |
+//! | state | entered when | left when |
 //! | --- | --- | --- |
-//! | *unbound* | a user creates it, and names no node | a user removes it |
-//! | *on one node*, promised | a reservation mounts it: its node is the container's | the reservation is given up: it is unbound again, or forgotten if no user created it |
-//! | *on one node*, made | a container with it was created, or the node reported it | a user removes it, or its node leaves |
-//! | *shared*, *per node* | a user creates it, or a container mounts it | a user removes it, or no node has it any more and no user created it |
+//! | unbound | a user creates it without a node | a user removes it |
+//! | reserved on a node | a reservation there mounts it | the reservation is released: unbound if user-created, else deleted |
+//! | created on a node | a container was created with it, or the node reported it | it or its node is removed |
+//! | shared, per node | a user creates it, or a container mounts it | a user removes it, or it is on no node and not user-created |
 //!
-//! **Invariant**: a volume on one node stays there, used or not, as long as it has a record. No container on another
-//! node can mount it.
+//! **Invariant**: a single-node volume stays on its node, used or not, as long as it has a record. Containers on other
+//! nodes cannot mount it.
 
 use flotilla_model::{
     Name, NodeId, Placement, Realm, RequestId, Residence, Volume, VolumeOrigin, VolumeSpec,
@@ -39,7 +39,7 @@ impl Cluster {
             });
         }
         let volume = before.map_or_else(
-            || self.fresh(realm, spec, VolumeOrigin::Asked),
+            || self.new_volume(realm, spec, VolumeOrigin::Asked),
             |before| Volume {
                 origin: VolumeOrigin::Asked,
                 ..Volume::clone(before)
@@ -133,7 +133,7 @@ impl Cluster {
             || {
                 let spec =
                     known.map_or_else(|| VolumeSpec::plain(name), |known| known.spec.clone());
-                self.fresh(realm, spec, VolumeOrigin::Mounted)
+                self.new_volume(realm, spec, VolumeOrigin::Mounted)
             },
             |volume| Volume::clone(volume),
         );
@@ -149,8 +149,8 @@ impl Cluster {
         })
     }
 
-    /// Marks a container's volumes as made, because the engine created them with the container.
-    pub(super) fn volumes_are_made(&mut self, placement: &Placement) {
+    /// Marks a container's volumes as created, since the engine creates them with the container.
+    pub(super) fn mark_volumes_created(&mut self, placement: &Placement) {
         for name in &placement.volumes {
             let volume = self.volume(placement.realm, name).map(|v| Volume::clone(v));
             if let Some(volume) = volume {
@@ -159,8 +159,8 @@ impl Cluster {
         }
     }
 
-    /// Lets the new volumes of a replacement outlive its removal although no engine has created them, as if a user had. Its
-    /// original had volumes of these names, and removing a container removes no volume.
+    /// Marks a replacement's pending volumes as user-created, so that they outlive it. The original had volumes with
+    /// these names, and removing a container must not remove volumes.
     pub(super) fn keep_volumes_of_replacement(&mut self, placement: &Placement) {
         if !placement.is_made_anew() || placement.is_of_task() || self.feature_level() < SAFE_MOVES
         {
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Undoes the binding of volumes that only the ended placement mounted and that no engine has created.
-    pub(super) fn let_go_of_volumes(&mut self, placement: &Placement) {
+    pub(super) fn release_volumes(&mut self, placement: &Placement) {
         for name in &placement.volumes {
             let volume = self.volume(placement.realm, name).cloned();
             let Some(volume) = volume.filter(|_| self.volume_users(placement.realm, name) == 0)
@@ -191,7 +191,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets the volumes of a node that leaves the cluster. Looks at all of them, since nodes leave seldom.
+    /// Drops a removed node from all its volumes.
     pub(super) fn forget_volumes_of(&mut self, node: NodeId) {
         let had: Vec<_> = self.volumes_on(node).cloned().collect();
         for volume in had {
@@ -204,27 +204,27 @@ impl Cluster {
     }
 
     /// Adds missing volume records. Snapshots of early versions have none for mounted volumes.
-    pub(super) fn record_what_is_mounted(&mut self) {
+    pub(super) fn record_mounted_volumes(&mut self) {
         let placements: Vec<_> = self.placements.values().cloned().collect();
         for placement in placements {
             for name in &placement.volumes {
                 if self.volume(placement.realm, name).is_none() {
                     self.mount(placement.realm, name, placement.node, &[]);
                     if placement.container.is_some() {
-                        self.volumes_are_made(&placement);
+                        self.mark_volumes_created(&placement);
                     }
                 }
             }
         }
     }
 
-    /// Takes a node from the volume's record. Forgets the volume if it was made on that node alone, or if no user
-    /// created it and no node has it.
+    /// Removes a node from a volume's record. Deletes the record if the volume existed only there, or is on no node and
+    /// not user-created.
     fn leave(&mut self, volume: &Volume, node: NodeId) {
-        let was_made = matches!(volume.residence, Residence::On { made: true, .. });
+        let was_created = matches!(volume.residence, Residence::On { made: true, .. });
         let residence = volume.residence.without(node);
         let is_nowhere = residence.nodes().next().is_none();
-        let is_kept = !was_made
+        let is_kept = !was_created
             && (volume.origin == VolumeOrigin::Asked
                 || !is_nowhere
                 || self.volume_users(volume.realm, &volume.spec.name) > 0);
@@ -244,7 +244,7 @@ impl Cluster {
         })
     }
 
-    fn fresh(&self, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
+    fn new_volume(&self, realm: Realm, spec: VolumeSpec, origin: VolumeOrigin) -> Volume {
         Volume {
             realm,
             residence: Residence::nowhere(spec.kind()),
@@ -255,7 +255,7 @@ impl Cluster {
     }
 }
 
-/// The volume with one more node that has it. Callers make sure that it is bound to no other node.
+/// Returns the volume with one more node that has it. Callers make sure that it is bound to no other node.
 fn placed(volume: Volume, node: NodeId, made: bool) -> Volume {
     let residence = volume.residence.with(node, made);
     Volume {

@@ -1,52 +1,55 @@
-//! Certificates of clients: the request for one, and those that were signed.
+//! Client certificates.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The body of `POST /flotilla/v1/certificates`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct AskCertificate {
-    /// The client's name.
+pub struct CertificateRequest {
+    /// The client's name: up to 64 letters, digits and `._@-`.
     pub name: String,
-    /// The certificate request (PKCS #10), as PEM.
+    /// The certificate signing request (PKCS #10), as PEM. Only its key is used.
     pub request: String,
-    /// The number of days for which the certificate is valid.
+    /// The validity in days, from 1 to 3650. Defaults to 365.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub days: Option<u32>,
 }
 
 /// A new certificate for a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct SignedCertificate {
     /// The certificate, as PEM.
     pub certificate: String,
-    /// The certificate of the cluster's authority, as PEM. The client checks managers with it.
+    /// The cluster's CA certificate, as PEM, for verifying managers.
     pub authority: String,
-    /// The end of its validity.
+    /// The expiry time.
     pub expires: Timestamp,
-    /// The `HOST:PORT` where the manager listens for TLS; `None` if it does not.
+    /// The `HOST:PORT` where the manager listens for TLS; absent if it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     /// The cluster's name.
     pub cluster: String,
 }
 
-/// A certificate that a client has got.
+/// An issued client certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Certificate {
-    /// Its serial number.
+    /// The serial number.
     #[serde(rename = "ID")]
     pub id: String,
     /// The client's name.
     pub name: String,
-    /// The caller who asked for it.
+    /// The requesting caller.
     pub issued_by: String,
     /// The time at which it was signed.
     pub issued: Timestamp,
-    /// The end of its validity.
+    /// The expiry time.
     pub expires: Timestamp,
     /// The time at which it was revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]

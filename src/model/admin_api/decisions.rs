@@ -1,4 +1,4 @@
-//! The reasons why a container is on its node, or was refused.
+//! Explanations of scheduling decisions.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 use super::nodes::Resources;
 use crate::Strategy;
 
-/// The reasons for a container's placement or refusal: the answer to `GET /flotilla/v1/decisions/{container}`.
+/// A scheduling decision: the response to `GET /flotilla/v1/decisions/{container}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Decision {
     /// The container's name at that time.
     pub container: String,
     /// The time of the decision.
     pub at: Timestamp,
-    /// The chosen node; `None` if the container was refused.
+    /// The chosen node; absent if the container was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The reason for the refusal.
@@ -37,32 +38,33 @@ pub struct Decision {
     /// The generic resources that it requests: numbers by name, or `all`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generic: BTreeMap<String, String>,
-    /// Its constraints.
+    /// The constraints.
     pub constraints: Vec<String>,
-    /// Its affinities.
+    /// The affinities.
     pub affinities: Vec<String>,
     /// Number of nodes.
     pub nodes: usize,
     /// Number of nodes that fit.
     pub fit: usize,
-    /// The best nodes that fit, best first. The list is limited.
+    /// Up to 16 nodes that fit, best first.
     pub best: Vec<Standing>,
     /// The reasons why other nodes do not fit, one sentence each.
     pub unfit: Vec<String>,
-    /// What has become of the container since: it moved, or it waits for its node.
+    /// What happened after the decision: the container was rescheduled, or is waiting for its node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
 }
 
 /// The rank of a node that fits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Standing {
     /// The node.
     pub node: String,
-    /// True if it did not answer the last probe.
+    /// True if the node missed the last probe.
     pub suspect: bool,
-    /// True if it was lost more than once lately.
+    /// True if the node went down more than once recently.
     #[serde(default)]
     pub unsteady: bool,
     /// Number of soft constraints and affinities that it does not meet.
@@ -81,17 +83,17 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// What speaks against the node, in words.
+    /// Describes the factors that lower the node's rank.
     pub fn drawbacks(&self) -> Vec<String> {
-        let plural = if self.soft_unmet == 1 { "" } else { "es" };
+        let plural = if self.soft_unmet == 1 { "" } else { "s" };
         let all = [
             (!self.has_image, "lacks the image"),
             (
                 self.soft_unmet > 0,
-                &format!("breaks {} soft wish{plural}", self.soft_unmet),
+                &format!("violates {} soft constraint{plural}", self.soft_unmet),
             ),
-            (self.suspect, "did not answer just now"),
-            (self.unsteady, "was lost more than once lately"),
+            (self.suspect, "missed the last probe"),
+            (self.unsteady, "went down more than once recently"),
         ];
         all.iter()
             .filter(|one| one.0)

@@ -5,23 +5,25 @@ use serde::{Deserialize, Serialize};
 
 use super::Role;
 
-/// Path of the links. A POST makes one, at the manager that is asked.
+/// Path of dashboard links. A POST creates one for the manager that receives it.
 pub const LINKS: &str = "/flotilla/v1/dashboard-links";
 
 /// A request for a link.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct AskLink {
-    /// The rights of the person who uses it.
+pub struct LinkRequest {
+    /// The role that the link grants.
     pub role: Role,
 }
 
 /// A link that signs one browser in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Link {
     /// The address to open.
     pub url: String,
-    /// The time until which it can be used.
+    /// The expiry time.
     pub expires: Timestamp,
 }

@@ -1,55 +1,60 @@
-//! Managers, and what a machine needs to become one.
+//! Managers and join tokens.
 
 use serde::{Deserialize, Serialize};
 
 /// A manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Manager {
-    /// Its id.
+    /// The ID.
     #[serde(rename = "ID")]
     pub id: String,
-    /// The `HOST:PORT` where the others reach it; `None` if it listens for nobody.
+    /// The `HOST:PORT` for other managers; absent if the manager does not listen for peers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Its part in decisions.
+    /// The Raft role.
     pub role: ManagerRole,
-    /// True if the leader hears it. Another manager that is asked says whether it has a connection to it.
+    /// True if the responding manager is in contact with this one.
     pub reachable: bool,
-    /// The number of decisions that it does not have on disk yet. Only the leader knows.
+    /// The number of log entries that the manager has yet to persist. Only the leader reports this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
-    /// True if its version is older than that of the manager that was asked. What is new begins once no manager is.
+    /// True if the manager runs an older version than the responding one. New features stay disabled until all are
+    /// upgraded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older: bool,
 }
 
-/// A manager's part in decisions.
+/// A manager's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ManagerRole {
-    /// It decides.
+    /// Proposes all changes.
     Leader,
-    /// Each decision needs a majority of these and the leader.
+    /// Counts towards the quorum.
     Voter,
-    /// It follows all decisions and has no vote.
+    /// Replicates the log without voting.
     Learner,
 }
 
 /// The body of `POST /flotilla/v1/managers/token`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
-pub struct AskToken {
-    /// Make the tokens of before worthless.
+pub struct JoinTokenRequest {
+    /// Invalidate all earlier tokens.
     pub rotate: bool,
 }
 
-/// What a machine needs to become a manager.
+/// The credentials for joining as a manager.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct JoinToken {
-    /// The `HOST:PORT` of the manager that was asked.
+    /// The `HOST:PORT` of the responding manager.
     pub address: String,
-    /// The token. Whoever has it can become a manager.
+    /// The secret token. Anyone who holds it can become a manager.
     pub token: String,
 }

@@ -1,9 +1,9 @@
-//! Flotilla's own API, `/flotilla/v1`, as types. The proxy answers with them and `flotilla node` reads them.
+//! Request and response types of the admin API, `/flotilla/v1`.
 //!
-//! Its style is Docker's: the errors, the field names, and as much of Docker's `Node` object as fits.
+//! Errors, field names and the `Node` object follow Docker's conventions. `docs/openapi.json` is generated from these
+//! types and their doc comments.
 //!
-//! **Invariant**: a request with an unknown field is refused, because the field would be ignored. An answer may have
-//! more fields than its reader knows.
+//! **Invariant**: unknown request fields are rejected instead of ignored. Responses may gain fields.
 
 mod certificates;
 mod decisions;
@@ -11,6 +11,8 @@ mod links;
 mod managers;
 mod networks;
 mod nodes;
+#[cfg(test)]
+mod openapi;
 mod plans;
 mod rebalancing;
 mod role;
@@ -18,10 +20,10 @@ mod rotation;
 mod scaling;
 mod volumes;
 
-pub use certificates::{AskCertificate, Certificate, SignedCertificate};
+pub use certificates::{Certificate, CertificateRequest, SignedCertificate};
 pub use decisions::{Decision, Standing};
-pub use links::{AskLink, LINKS, Link};
-pub use managers::{AskToken, JoinToken, Manager, ManagerRole};
+pub use links::{LINKS, Link, LinkRequest};
+pub use managers::{JoinToken, JoinTokenRequest, Manager, ManagerRole};
 pub use networks::{
     MemberWithoutNames, NETWORKS, NetworkCheck, NetworkNode, NetworkPath, NetworkProblem,
     SwitchState,
@@ -30,34 +32,41 @@ pub use nodes::{
     AddNode, Description, Engine, Generic, Kind, Node, Platform, Resources, SetEndpoint, Spec,
     State, Status, Superseded, UpdateNode,
 };
-pub use plans::{AskPlan, Loss, Moved, Plan, Stranded};
-pub use rebalancing::{AskRebalance, Balance, GroupMove, Rebalance, Usage};
+pub use plans::{Loss, Moved, Plan, PlanRequest, Stranded};
+pub use rebalancing::{Balance, GroupMove, Rebalance, RebalanceRequest, Usage};
 pub use role::Role;
-pub use rotation::{AskRotation, CONFIGS, RotatedBy, RotatedService, Rotation, SECRETS};
+pub use rotation::{CONFIGS, RotatedBy, RotatedService, Rotation, RotationRequest, SECRETS};
 pub use scaling::ScaleDecision;
-pub use volumes::{AskVolumeMove, VolumeMove, VolumeMoveState};
+pub use volumes::{VolumeMove, VolumeMoveRequest, VolumeMoveState};
+
+// Aliases for compatibility with existing clients.
+#[doc(hidden)]
+pub use self::{
+    CertificateRequest as AskCertificate, JoinTokenRequest as AskToken, LinkRequest as AskLink,
+    PlanRequest as AskPlan, RebalanceRequest as AskRebalance, RotationRequest as AskRotation,
+    VolumeMoveRequest as AskVolumeMove,
+};
 
 /// Path of the decisions about containers: `/flotilla/v1/decisions/{container}`.
 pub const DECISIONS: &str = "/flotilla/v1/decisions";
-/// Path below which the pages of the dashboard lie.
+/// Path prefix of the dashboard.
 pub const DASHBOARD: &str = "/flotilla/dashboard/";
 
 /// Path for dry runs.
 pub const PLAN: &str = "/flotilla/v1/plan";
-/// Path for moving containers so that nodes are as full as the strategy wants them. A GET plans, a POST begins.
+/// Path for rebalancing. A GET plans moves, a POST starts them.
 pub const REBALANCE: &str = "/flotilla/v1/rebalance";
 /// Path of the certificates of clients: a POST signs one, and a DELETE of `…/{client}` revokes.
 pub const CERTIFICATES: &str = "/flotilla/v1/certificates";
-/// Path of the settings by which the cluster decides: text by name, such as `"strategy": "spread"`. A POST changes those
-/// that it names.
+/// Path of the cluster settings: strings by name, such as `"strategy": "spread"`. A POST changes the given ones.
 pub const SETTINGS: &str = "/flotilla/v1/settings";
 /// Path of a backup of the cluster.
 pub const BACKUP: &str = "/flotilla/v1/backup";
-/// Path of the managers. A POST to `…/token` answers with the token for a new one, and one to `…/step-down` has another one
-/// lead. A DELETE of `…/{manager}` removes one.
+/// Path of the managers. A POST to `…/token` returns a join token, and one to `…/step-down` transfers leadership. A
+/// DELETE of `…/{manager}` removes a manager.
 pub const MANAGERS: &str = "/flotilla/v1/managers";
 /// Path of the nodes.
 pub const NODES: &str = "/flotilla/v1/nodes";
 
-/// Path of the volumes. A POST to `…/{volume}/move` moves one, a GET shows how far that is, and a DELETE gives it up.
+/// Path of the volumes. A POST to `…/{volume}/move` starts a move, a GET reports its progress, and a DELETE aborts it.
 pub const VOLUMES: &str = "/flotilla/v1/volumes";

@@ -1,39 +1,41 @@
-//! How a network that crosses hosts is: its nodes with their switches, the ways between them, and what is wrong.
+//! Connectivity checks of overlay networks.
 //!
-//! **Invariant**: a node appears under its name only, in the paths too, so that one answer explains itself.
+//! **Invariant**: nodes are identified by name throughout, so a response is self-contained.
 
 use flotilla_switch::configuration::Condition;
 use serde::{Deserialize, Serialize};
 
-/// Path of the networks that cross hosts. A GET asks all their switches, one of `…/{network}` those of a single one.
+/// Path of overlay networks. A GET checks all of them, a GET of `…/{network}` only one.
 pub const NETWORKS: &str = "/flotilla/v1/networks";
 
-/// A network that crosses hosts, as its switches find it.
+/// The state of an overlay network, as reported by its switches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkCheck {
-    /// Its id.
+    /// The ID.
     #[serde(rename = "ID")]
     pub id: String,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The UDP port between its nodes.
     pub port: u16,
-    /// The largest packet of a container, in bytes.
+    /// The MTU of containers, in bytes.
     #[serde(rename = "MTU")]
     pub mtu: u32,
-    /// The nodes that have containers of it, by name.
+    /// The nodes with attached containers, sorted by name.
     pub nodes: Vec<NetworkNode>,
-    /// The ways between them, in each direction.
+    /// The links between the nodes, in each direction.
     pub paths: Vec<NetworkPath>,
     /// Running containers that do not resolve the names of other hosts. Only the leader reports them.
     pub without_names: Vec<MemberWithoutNames>,
-    /// What is wrong.
+    /// The problems found.
     pub problems: Vec<NetworkProblem>,
 }
 
-/// A node of a network, with the container that joins it to the others.
+/// A node of an overlay network, and its switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkNode {
     /// The node's name.
@@ -44,62 +46,68 @@ pub struct NetworkNode {
     pub switch: String,
     /// The switch's condition.
     pub state: SwitchState,
-    /// Why the switch is not connected, in its own words. Empty if it does not say.
+    /// The switch's error message, if it is not connected and reports one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
 
 /// The condition of a switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum SwitchState {
-    /// It runs and carries the network.
+    /// Running and forwarding traffic.
     Connected,
-    /// It runs, and the host's kernel does not carry the network.
+    /// Running, but the network is not set up in the host's kernel.
     NotConnected,
-    /// It runs, and does not answer.
+    /// Running, but not responding.
     Silent,
-    /// It does not run, or is not there.
+    /// Stopped or missing.
     Stopped,
-    /// The manager does not reach the node.
+    /// The node is unreachable.
     NodeDown,
 }
 
-/// The way from one node to another, as the first one finds it.
+/// The link from one node to another, as measured by the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkPath {
     /// The name of the node that measures.
     pub from: String,
-    /// The other one's name.
+    /// The name of the destination node.
     pub to: String,
-    /// The condition in a word.
+    /// The link's condition: `good`, `lossy`, `small_only` (MTU-sized packets are lost), `silent`, or `unknown` (not
+    /// measured yet).
+    #[cfg_attr(test, schemars(with = "String"))]
     pub condition: Condition,
-    /// Packets that did not come back, in percent of the last ten.
+    /// The packet loss over the last ten probes, in percent.
     pub loss_percent: u8,
-    /// The median round trip. Absent if nothing came back.
+    /// The median round-trip time in microseconds. Absent if all probes were lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub round_trip_micros: Option<u64>,
     /// True if packets of the other node arrive here, whether or not replies do.
     pub hears: bool,
 }
 
-/// A running container that does not find the names of other hosts, because it joined after it was made.
+/// A running container that cannot resolve names on other hosts, because it was connected after its creation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct MemberWithoutNames {
-    /// Its name.
+    /// The name.
     pub container: String,
-    /// Its node's name.
+    /// The node's name.
     pub node: String,
 }
 
-/// Something that is wrong with a network.
+/// A problem with a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkProblem {
-    /// What is wrong.
+    /// The description.
     pub problem: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub to_do: String,
 }

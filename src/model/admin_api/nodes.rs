@@ -9,17 +9,18 @@ use crate::Availability;
 
 /// A node, or an engine that has not joined yet. The latter has only an endpoint and a status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Node {
-    /// Its id; `None` before it has joined.
+    /// The ID; absent before it has joined.
     #[serde(rename = "ID", default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// The operator's settings for it.
     pub spec: Spec,
-    /// Facts that its engine reports; `None` before it has joined.
+    /// Facts that its engine reports; absent before it has joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<Description>,
-    /// Its health, as the manager sees it.
+    /// The health, as the manager sees it.
     pub status: Status,
     /// The address at which managers reach its engine.
     pub endpoint: String,
@@ -29,16 +30,17 @@ pub struct Node {
     pub running: usize,
     /// CPU and memory reserved by its containers.
     pub reserved: Resources,
-    /// Memory in bytes that its running containers use. `None` if the client did not ask for it, or it could not be
-    /// measured.
+    /// The memory used by running containers, in bytes. Present only with `?usage=1`, if the node responds within 2
+    /// seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_memory_bytes: Option<u64>,
     /// Generic resources, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generic: BTreeMap<String, Generic>,
-    /// True if the manager knows what its containers reserve. Until then it takes no new containers.
+    /// True once the node is synced: the reservations of all its containers are known. Until then it accepts no new
+    /// containers.
     pub counted: bool,
-    /// The time of its last answer.
+    /// The time of the last response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen: Option<Timestamp>,
     /// Containers and volumes that the cluster recreated or removed while the node was down.
@@ -48,25 +50,27 @@ pub struct Node {
 
 /// A container or volume that was replaced or removed in the cluster while its node was down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Superseded {
-    /// Its type.
+    /// The type.
     #[serde(rename = "Type")]
     pub kind: Kind,
-    /// Its new name, which nothing else has.
+    /// The current, unique name.
     pub name: String,
-    /// Its former name.
+    /// The former name.
     pub was: String,
     /// True if it is paused. Its engine would remove it if it were stopped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
-    /// The node of the object that has the former name now; `None` if there is none.
+    /// The node of the object that has the former name now; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub now_on: Option<String>,
 }
 
 /// The type of a superseded object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// A container.
@@ -77,24 +81,26 @@ pub enum Kind {
 
 /// The operator's settings for a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Spec {
-    /// Its name; `None` before it has joined.
+    /// The name; absent before it has joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Its labels.
+    /// The labels.
     pub labels: BTreeMap<String, String>,
-    /// Its availability for containers.
+    /// The availability for containers.
     pub availability: Availability,
 }
 
 /// Facts that an engine reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Description {
     /// The host name of its machine; empty if the engine was not reached since the manager started.
     pub hostname: String,
-    /// Its operating system and architecture.
+    /// The operating system and architecture.
     pub platform: Platform,
     /// The machine's CPU and memory.
     pub resources: Resources,
@@ -107,28 +113,31 @@ pub struct Description {
 
 /// An operating system and an architecture.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Platform {
-    /// `amd64`
+    /// The architecture, such as `amd64`.
     #[serde(rename = "Architecture")]
     pub arch: String,
-    /// `linux`
+    /// The operating system, such as `linux`.
     #[serde(rename = "OS")]
     pub os: String,
 }
 
 /// An amount of CPU and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Resources {
     /// Billionths of a CPU.
     #[serde(rename = "NanoCPUs")]
     pub cpu_nanos: u64,
-    /// Bytes.
+    /// Memory in bytes.
     #[serde(rename = "MemoryBytes")]
     pub memory_bytes: u64,
 }
 
 /// An amount of a generic resource, such as GPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Generic {
     /// The amount reserved by containers.
@@ -139,9 +148,10 @@ pub struct Generic {
 
 /// An engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Engine {
-    /// Its version.
+    /// The version.
     pub engine_version: String,
     /// The labels that it was started with.
     pub labels: BTreeMap<String, String>,
@@ -149,6 +159,7 @@ pub struct Engine {
 
 /// The health of a node, as the manager sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Status {
     /// The state.
@@ -163,23 +174,26 @@ pub struct Status {
 
 /// The state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// Answers and takes containers.
+    /// Reachable and synced.
     Ready,
     /// Missed a probe.
     Suspect,
-    /// Lost.
+    /// Unreachable.
     Down,
-    /// Not reached yet, or the manager does not know all its containers yet.
+    /// Not reached or not synced yet.
     Joining,
 }
 
 /// The body of `POST /flotilla/v1/nodes`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct AddNode {
-    /// The address at which managers reach the engine.
+    /// The engine's address: `tcp://HOST:PORT[?tls=DIR]`, `ssh://[USER@]HOST[:PORT][/SOCKET]` or `unix:///PATH`. `DIR`
+    /// and `PATH` are on the manager's host.
     pub endpoint: String,
     /// The node's name. The default is the name in the manager's settings, else the engine's host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -187,37 +201,40 @@ pub struct AddNode {
     /// The address shown for its published ports. The default is the host of its endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// Its labels.
+    /// The labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }
 
 /// The body of `POST /flotilla/v1/nodes/{node}/update`. Missing fields keep their value.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
 pub struct UpdateNode {
-    /// Labels to add or to give a new value.
+    /// Labels to add or update.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub add_labels: BTreeMap<String, String>,
     /// Labels to remove. Each must exist.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub remove_labels: BTreeSet<String>,
-    /// Its availability for containers.
+    /// The availability for containers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub availability: Option<Availability>,
-    /// With the availability `drain`: volumes leave with their containers.
+    /// With the availability `drain`: also move volumes, with their containers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
     /// The address shown for its published ports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The seconds from now for which nothing leaves the node if it goes away. Zero ends that.
+    /// Starts a maintenance window of this many seconds, in which nothing is rescheduled if the node goes down. Zero
+    /// ends it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub maintenance_seconds: Option<u32>,
 }
 
 /// The body of `POST /flotilla/v1/nodes/{node}/endpoint`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub struct SetEndpoint {
     /// The address at which managers reach the node's engine from now on.
@@ -232,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_in_a_request_is_named() {
+    fn unknown_and_invalid_fields_are_reported() {
         let check = |body: &str, expected: &str| {
             let error = serde_json::from_str::<UpdateNode>(body).expect_err(body);
             assert!(error.to_string().contains(expected), "{error}");
@@ -277,13 +294,13 @@ mod tests {
             last_seen: None,
             superseded: Vec::new(),
         };
-        let text = serde_json::to_string(&node).expect("writes");
+        let text = serde_json::to_string(&node).expect("serialises");
         assert_eq!(
             text,
             r#"{"Spec":{"Labels":{},"Availability":"active"},"Status":{"State":"joining","Message":"refused"},"Endpoint":"tcp://h:1","Containers":0,"Running":0,"Reserved":{"NanoCPUs":0,"MemoryBytes":0},"Counted":false}"#
         );
         // A newer manager may send more fields.
         let more = text.replace("\"Counted\"", "\"New\":1,\"Counted\"");
-        assert_eq!(serde_json::from_str::<Node>(&more).expect("reads"), node);
+        assert_eq!(serde_json::from_str::<Node>(&more).expect("parses"), node);
     }
 }

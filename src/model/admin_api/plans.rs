@@ -4,30 +4,33 @@ use serde::{Deserialize, Serialize};
 
 use super::decisions::Decision;
 
-/// The body of `POST /flotilla/v1/plan`, a dry run. It must have `create`, `lose` or both.
+/// The body of `POST /flotilla/v1/plan`, a dry run. It must have `Create`, `Lose` or both.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
-pub struct AskPlan {
+pub struct PlanRequest {
     /// The body of a `POST /containers/create` that is not carried out. Without `Image`, every node counts as having
     /// the image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub create: Option<serde_json::Value>,
-    /// The number of such containers.
+    /// The number of containers to place, from 1 to 10,000. Defaults to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u32>,
-    /// The node that is assumed to be lost.
+    /// The name or ID of a node whose loss is simulated, after the creates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lose: Option<String>,
-    /// The node is drained and not lost. Containers that are leaving it count as its own until they have stopped there.
+    /// Simulate a drain instead of a loss. Containers that are leaving the node are included until they have stopped
+    /// there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub drain: bool,
-    /// Volumes leave the drained node with their containers.
+    /// With `Drain`: also move volumes, with their containers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub with_volumes: bool,
 }
 
 /// The result of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Plan {
     /// The nodes of the containers, in the order of their placement.
@@ -45,6 +48,7 @@ pub struct Plan {
 
 /// The effect of losing a node on its containers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Loss {
     /// The node.
@@ -57,26 +61,28 @@ pub struct Loss {
 
 /// A container that fits on another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Moved {
-    /// Its name.
+    /// The name.
     pub container: String,
-    /// The node that has room for it.
+    /// The destination node.
     pub node: String,
-    /// The volumes that go along.
+    /// The volumes that move with the container.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
 }
 
 /// A container that could no longer run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Stranded {
-    /// Its name.
+    /// The name.
     pub container: String,
     /// The reason.
     pub why: String,
-    /// It runs and has no restart policy, as a job that comes to its end.
+    /// True if the container is running without a restart policy, like a one-off job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_job: bool,
 }

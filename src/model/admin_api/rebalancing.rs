@@ -1,4 +1,4 @@
-//! Containers that move so that nodes are as full as the strategy wants them.
+//! Rebalancing: moving containers until node usage matches the scheduling strategy.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,15 +6,17 @@ use super::plans::{Moved, Stranded};
 
 /// The body of `POST /flotilla/v1/rebalance`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields, default)]
-pub struct AskRebalance {
-    /// Limit for the moves. Containers that must be together count as one.
+pub struct RebalanceRequest {
+    /// The maximum number of moves. Containers that must stay together count as one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_moves: Option<u32>,
 }
 
-/// The containers that move so that nodes are as full as the strategy wants them.
+/// A rebalancing plan.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Rebalance {
     /// The goal, as a sentence.
@@ -22,15 +24,15 @@ pub struct Rebalance {
     /// The reason why nothing is moved now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_now: Option<String>,
-    /// The seconds until that reason is gone, if it goes by itself.
+    /// The seconds until that reason expires, if it is temporary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_seconds: Option<u64>,
     /// The reason for the first move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// The moves: those that would help, or those that were begun.
+    /// The planned moves (GET), or the started ones (POST).
     pub moves: Vec<GroupMove>,
-    /// Containers that were moving already. No others move before these run.
+    /// Moves already in progress. No others start until these containers are running.
     pub moving: Vec<Moved>,
     /// The reason why the goal is not reached after the moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,18 +45,20 @@ pub struct Rebalance {
 
 /// Containers that move together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct GroupMove {
     /// Their names.
     pub containers: Vec<String>,
-    /// Their node.
+    /// The source node.
     pub from: String,
-    /// Their new node.
+    /// The destination node.
     pub to: String,
 }
 
 /// The usage of a node before and after some moves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Balance {
     /// The node.
@@ -65,8 +69,9 @@ pub struct Balance {
     pub after: Usage,
 }
 
-/// The usage of a node by containers that run or are to run.
+/// The usage of a node by containers that are running or should be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Usage {
     /// The reserved share of CPU or memory, whichever is larger, in thousandths.

@@ -1,21 +1,22 @@
-//! What a visitor may do.
+//! Dashboard roles.
 
 use serde::{Deserialize, Serialize};
 
-/// The rights of a visitor. Each role has those of the roles before it.
+/// The permissions of a dashboard user. Each role includes the preceding ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Sees what runs where and why, and logs. Sees no environment variables and no files.
+    /// Can view workloads, scheduling decisions and logs, but not environment variables or files.
     Look,
-    /// Also scales, restarts and rolls back.
+    /// Can also scale, restart and roll back.
     Operate,
-    /// Does everything, and is thereby root on every node.
+    /// Has full access, equivalent to root on every node.
     All,
 }
 
 impl Role {
-    /// The name that users type.
+    /// Returns the name that users type.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Look => "look",

@@ -1,27 +1,30 @@
-//! New data for a secret or a config.
+//! Rotation of secrets and configs.
 
 use serde::{Deserialize, Serialize};
 
-/// Path of the secrets. A POST to `…/{name}/rotate` gives one new data.
+/// Path of the secrets. A POST to `…/{name}/rotate` replaces a secret's data.
 pub const SECRETS: &str = "/flotilla/v1/secrets";
-/// The same for configs.
+/// Path of the configs. A POST to `…/{name}/rotate` replaces a config's data.
 pub const CONFIGS: &str = "/flotilla/v1/configs";
 
-/// A request for a rotation. It has no `Debug`: the data must not reach a log.
+/// A request to rotate a secret or config.
+// No `Debug`: the data must never be logged.
 #[derive(Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
-pub struct AskRotation {
+pub struct RotationRequest {
     /// The new data in base64.
     pub data: String,
-    /// The signal for running tasks. Without one, tasks are replaced.
+    /// The signal for running tasks: `HUP`, `USR1`, `USR2` or `WINCH`. Without one, tasks are replaced.
     pub signal: Option<String>,
 }
 
 /// The result of a rotation.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct Rotation {
-    /// The services that have the secret or config, by name.
+    /// The services that use the secret or config, sorted by name.
     pub services: Vec<RotatedService>,
     /// A sentence for each task that may lack the new file or the signal.
     pub missed: Vec<String>,
@@ -29,23 +32,25 @@ pub struct Rotation {
 
 /// A service in a rotation.
 #[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct RotatedService {
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// The way in which it gets the data.
+    /// How the service receives the data.
     pub by: RotatedBy,
 }
 
-/// The way in which a service gets new data.
+/// How a service receives rotated data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum RotatedBy {
     /// A rolling update.
     Update,
     /// New files in its running tasks, then a signal.
     Signal,
-    /// It is a job, whose next tasks get the data.
+    /// The job's next run uses the data.
     NextRun,
     /// Its spec has this data already.
     Nothing,

@@ -1,35 +1,36 @@
-//! The reasons for the number of replicas of a service that scales by itself.
+//! Explanations of autoscaling decisions.
 
 use serde::{Deserialize, Serialize};
 
-/// The latest look at an autoscaled service: the answer to `GET /flotilla/v1/decisions/{service}`.
+/// The latest evaluation of an autoscaled service: the response to `GET /flotilla/v1/decisions/{service}`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "PascalCase")]
 pub struct ScaleDecision {
     /// The service's name.
     pub service: String,
-    /// The fewest replicas.
+    /// The minimum replica count.
     pub min: u64,
-    /// The most replicas.
+    /// The maximum replica count.
     pub max: u64,
-    /// The number of now.
+    /// The current replica count.
     pub replicas: u64,
     /// The load of the last 15 seconds, in replicas.
     pub needed: f64,
-    /// The number that the load asks for.
+    /// The desired replica count.
     pub wanted: u64,
-    /// True if nothing is changed.
+    /// True in advisory mode, which changes nothing.
     pub advice: bool,
-    /// The reason for the wanted number.
+    /// The reason for the desired count.
     pub why: String,
-    /// The way in which the pool's room has limited the last growth.
+    /// How cluster capacity limited the last scale-up.
     pub room: Option<String>,
     /// The reason for the last change, unless a client made it.
     pub last_change: Option<String>,
 }
 
 impl ScaleDecision {
-    /// The decision in sentences.
+    /// Formats the decision for display.
     pub fn lines(&self) -> Vec<String> {
         let Self {
             service,

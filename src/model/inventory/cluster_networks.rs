@@ -1,8 +1,8 @@
-//! The cluster's networks on one engine: maps between the engine's ids and the cluster's.
+//! The cluster's networks on one engine: maps between the engine's IDs and the cluster's.
 //!
 //! They are recognised by their labels, so they are found again after any crash or lost connection.
 //!
-//! **Invariant**: clients never see the engine's id of a cluster network, from its create event to its destroy event.
+//! **Invariant**: clients never see the engine's ID of a cluster network, from its create event to its destroy event.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,19 +15,19 @@ use flotilla_switch::Subnet;
 
 use crate::{ClusterId, NetworkId, Overlay};
 
-/// Removed networks that are remembered, because events about them come a moment later.
-const GONE_REMEMBERED: usize = 64;
+/// The number of removed networks to remember, because their events arrive slightly later.
+const MAX_REMOVED: usize = 64;
 
 /// A network of the cluster on one engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnNetwork {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub id: NetworkId,
-    /// The engine's id.
+    /// The engine's ID.
     pub engine_id: NetworkId,
-    /// Its name there.
+    /// The name on the engine.
     pub name: String,
-    /// Set if the network crosses hosts: its addresses as they were when this part was made, with the number of this node.
+    /// For an overlay network: its configuration when this copy was created, including this node's number.
     pub overlay: Option<Box<Overlay>>,
 }
 
@@ -38,23 +38,23 @@ pub struct OwnNetworks(RwLock<Known>);
 #[derive(Debug, Default)]
 struct Known {
     here: Vec<OwnNetwork>,
-    /// Networks being created, by name: the event may come before the engine's answer.
+    /// Networks being created, by name: the event may come before the engine's response.
     expected: BTreeMap<String, NetworkId>,
     gone: VecDeque<OwnNetwork>,
 }
 
 impl OwnNetworks {
-    /// The networks that the engine has.
+    /// Returns the networks that the engine has.
     pub fn here(&self) -> Vec<OwnNetwork> {
         self.read().here.clone()
     }
 
-    /// The engine's network with this id of the cluster's.
+    /// Returns the engine's copy of a cluster network.
     pub fn of(&self, id: NetworkId) -> Option<OwnNetwork> {
         self.read().here.iter().find(|own| own.id == id).cloned()
     }
 
-    /// The cluster's id for a network with this engine id, even if the network was just removed.
+    /// Returns the cluster's ID for a network with this engine ID, even if the network was just removed.
     pub fn our_id(&self, engine_id: &str) -> Option<NetworkId> {
         let engine_id: NetworkId = engine_id.parse().ok()?;
         let known = self.read();
@@ -65,13 +65,15 @@ impl OwnNetworks {
             .next()
     }
 
-    /// Replaces the engine's network ids in a text by the cluster's.
-    pub fn in_our_words<'a>(&self, words: &'a str) -> Cow<'a, str> {
-        with_our_ids(words, &|id| self.our_id(id).map(|ours| ours.to_string()))
+    /// Replaces the engine's network IDs in a text by the cluster's.
+    pub fn in_our_words<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        with_our_ids(text, &|id| {
+            self.our_id(id).map(|managed_id| managed_id.to_string())
+        })
     }
 
-    /// The cluster's id for a network that a container joins. A container that never ran may have only the network's name. One
-    /// that has an id cannot start in another network of that name.
+    /// Returns the cluster's ID for a network that a container joins. A container that never ran may have only the
+    /// network's name. One that has an ID cannot start in another network of that name.
     pub fn joined(&self, name: &str, engine_id: &str) -> Option<NetworkId> {
         let by_name = || {
             let id = engine_id.parse::<NetworkId>().ok();
@@ -82,12 +84,12 @@ impl OwnNetworks {
         self.our_id(engine_id).or_else(by_name)
     }
 
-    /// Returns true if any of them crosses hosts.
+    /// Returns true if any of the networks is an overlay.
     pub fn has_crossing(&self) -> bool {
         self.read().here.iter().any(|own| own.overlay.is_some())
     }
 
-    /// Returns true if the network with this id of the cluster's crosses hosts.
+    /// Returns true if the cluster network is an overlay.
     pub fn crosses(&self, id: NetworkId) -> bool {
         self.subnet_across(id).is_some()
     }
@@ -99,7 +101,7 @@ impl OwnNetworks {
         all.any(|own| own.id == id && own.overlay.is_some())
     }
 
-    /// The subnet of the network with this id of the cluster's, if it crosses hosts.
+    /// Returns the subnet of an overlay network.
     pub fn subnet_across(&self, id: NetworkId) -> Option<Subnet> {
         let known = self.read();
         let mut here = known.here.iter().filter(|own| own.id == id);
@@ -125,7 +127,7 @@ impl OwnNetworks {
         }
     }
 
-    /// The cluster's id for the network of an event.
+    /// Returns the cluster's ID for the network of an event.
     pub fn told(&self, action: &str, engine_id: &str, name: &str) -> Option<NetworkId> {
         let known = self.our_id(engine_id);
         if known.is_some() || action != "create" {
@@ -136,7 +138,7 @@ impl OwnNetworks {
             id: expected,
             engine_id: engine_id.parse().ok()?,
             name: name.to_owned(),
-            // The next list has it.
+            // Filled in by the next list.
             overlay: None,
         });
         Some(expected)
@@ -151,12 +153,12 @@ impl OwnNetworks {
                 known.gone.push_back(own);
             }
         }
-        while known.gone.len() > GONE_REMEMBERED {
+        while known.gone.len() > MAX_REMOVED {
             known.gone.pop_front();
         }
     }
 
-    /// If a holder of the lock panicked, the next list replaces what it left.
+    /// Ignores poisoning, because the next list replaces the contents.
     fn read(&self) -> RwLockReadGuard<'_, Known> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -183,8 +185,8 @@ impl OwnNetwork {
         })
     }
 
-    /// The number by which the node made its part, if the network crosses hosts. The id beside it may be one that the node had
-    /// before it left the cluster and came back.
+    /// Returns the node number with which this copy of an overlay network was created. The node ID stored with it is
+    /// stale if the node left the cluster and rejoined.
     pub fn number(&self) -> Option<u32> {
         self.overlay.as_ref()?.numbers.values().next().copied()
     }
@@ -198,45 +200,45 @@ mod tests {
         NetworkId::from_bytes([number; 32])
     }
 
-    fn own(ours: u8, theirs: u8, name: &str) -> OwnNetwork {
+    fn own(managed_id: u8, local_id: u8, name: &str) -> OwnNetwork {
         OwnNetwork {
-            id: id(ours),
-            engine_id: id(theirs),
+            id: id(managed_id),
+            engine_id: id(local_id),
             name: name.to_owned(),
             overlay: None,
         }
     }
 
     #[test]
-    fn a_network_is_told_of_by_our_id_from_its_making_to_its_end() {
+    fn events_use_the_cluster_id_from_create_to_destroy() {
         let known = OwnNetworks::default();
-        let theirs = id(7).to_string();
-        assert_eq!(known.told("create", &theirs, "front"), None);
+        let local_id = id(7).to_string();
+        assert_eq!(known.told("create", &local_id, "front"), None);
         known.expect("front", id(1));
-        assert_eq!(known.told("create", &theirs, "other"), None);
-        assert_eq!(known.told("create", &theirs, "front"), Some(id(1)));
+        assert_eq!(known.told("create", &local_id, "other"), None);
+        assert_eq!(known.told("create", &local_id, "front"), Some(id(1)));
         assert_eq!(known.of(id(1)), Some(own(1, 7, "front")));
         known.made(own(1, 7, "front"));
         known.listed(vec![own(1, 7, "front"), own(2, 8, "back")]);
         assert_eq!(known.here().len(), 2);
         known.listed(vec![own(2, 8, "back")]);
         assert_eq!(known.of(id(1)), None);
-        assert_eq!(known.told("destroy", &theirs, "front"), Some(id(1)));
-        for _ in 0..GONE_REMEMBERED {
+        assert_eq!(known.told("destroy", &local_id, "front"), Some(id(1)));
+        for _ in 0..MAX_REMOVED {
             known.listed(vec![own(2, 9, "back")]);
             known.listed(vec![]);
         }
-        assert_eq!(known.our_id(&theirs), None);
+        assert_eq!(known.our_id(&local_id), None);
     }
 
     #[test]
-    fn the_engines_words_have_our_ids() {
+    fn engine_messages_use_cluster_ids() {
         let known = OwnNetworks::default();
         known.listed(vec![own(1, 7, "front")]);
         known.listed(vec![]);
-        let words = |id: NetworkId| format!("network {id} not found");
-        assert_eq!(known.in_our_words(&words(id(7))), words(id(1)));
-        assert_eq!(known.in_our_words(&words(id(8))), words(id(8)));
+        let text = |id: NetworkId| format!("network {id} not found");
+        assert_eq!(known.in_our_words(&text(id(7))), text(id(1)));
+        assert_eq!(known.in_our_words(&text(id(8))), text(id(8)));
     }
 
     #[test]
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_made_for_this_cluster_is_its_own() {
+    fn networks_of_other_clusters_are_ignored() {
         let cluster = ClusterId::from_bytes([5; 16]);
         let read = |of: ClusterId| {
             let json = format!(

@@ -1,204 +1,34 @@
-//! One observed container: the engine's own bytes of its list item, and the few facts that are needed without parsing
-//! them again.
+//! An observed container: its raw list item, and the fields that are needed without reparsing it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use api_compat::asked_names::AskedNames;
 use api_compat::container_dns::ContainerDns;
-use api_compat::container_item::{Head, Mount, Network, Port, ShownAs, Template};
+use api_compat::container_item::{Head, ShownAs, Template};
 use api_compat::container_status::{ContainerStatus, Since as Age};
-use api_compat::event::Origin;
 use api_compat::internal_objects::{is_helper, is_switch_item};
 use api_compat::json_view::{Malformed, View};
-use api_compat::published::is_reached_at;
-use api_compat::swarm::task_files;
 use api_compat::version::ApiVersion;
 use api_compat::{compose, labels};
 use jiff::Timestamp;
 
-use super::cluster_networks::OwnNetworks;
-use super::superseded;
-use crate::generic::Wishes;
-use crate::{
-    BadId, ClusterId, ContainerId, Endpoint, NetworkId, NodeId, NodeName, Protocol, PublishedPort,
-    RequestId, Resources,
+use super::list_item::{
+    crossing, ingress, is_image, joined, label_hashes, link_names, own_names, published, volumes,
 };
+use super::superseded;
+use super::{NodeInfo, RunState};
+use crate::generic::Wishes;
+use crate::{BadId, ContainerId, NetworkId, Protocol, PublishedPort, RequestId, Resources};
 
 /// Shown instead of the image of a container that no engine has listed yet.
-const NOT_KNOWN: &str = "(not known)";
+const UNKNOWN_IMAGE: &str = "(not known)";
 const NANOS: i64 = 1_000_000_000;
-/// The accepted times in seconds since 1970, from 1843 to 2255. Sums and differences of such times in nanoseconds fit an
-/// `i64`, whatever an engine reports.
+/// The accepted times in seconds since the Unix epoch, from 1843 to 2255. Sums and differences of such times in
+/// nanoseconds fit an `i64`, whatever an engine reports.
 const TIMES: RangeInclusive<i64> = -4_000_000_000..=9_000_000_000;
-
-/// The facts about a node that all its containers share in their replies.
-#[derive(Debug)]
-pub struct NodeInfo {
-    /// The node's id.
-    pub id: NodeId,
-    /// The node's name.
-    pub name: NodeName,
-    /// The IP address at which its published ports can be reached, if known. Never a host name: clients parse it.
-    pub address: Option<String>,
-    /// That address as the state has it: an IP address or a host name.
-    pub configured_address: Option<String>,
-    /// The address of its engine.
-    pub endpoint: Endpoint,
-    /// [`Self::id`] and [`Self::endpoint`] as events show them.
-    text: NodeText,
-    /// The cluster, by which its containers are told from others.
-    pub cluster: ClusterId,
-    /// True if container names are shown as `/node/name`.
-    pub prefix_names: bool,
-    /// The cluster's networks that this node has.
-    pub networks: OwnNetworks,
-}
-
-/// The texts about a node in events, formatted once.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct NodeText {
-    id: String,
-    addr: String,
-}
-
-impl NodeInfo {
-    /// Creates a node without networks of the cluster.
-    pub fn new(
-        id: NodeId,
-        name: NodeName,
-        address: Option<String>,
-        endpoint: Endpoint,
-        cluster: ClusterId,
-        prefix_names: bool,
-    ) -> Self {
-        let text = NodeText {
-            id: id.to_string(),
-            addr: endpoint.shown(),
-        };
-        Self {
-            id,
-            name,
-            address: address
-                .clone()
-                .filter(|text| text.parse::<IpAddr>().is_ok()),
-            configured_address: address,
-            endpoint,
-            text,
-            cluster,
-            prefix_names,
-            networks: OwnNetworks::default(),
-        }
-    }
-
-    /// Sets the IP address that the configured host name resolves to. A configured IP address is kept: the lookup may have been
-    /// for an earlier address, and only names are looked up again.
-    #[must_use]
-    pub fn resolved_to(mut self, address: Option<IpAddr>) -> Self {
-        if self.is_known_by_name() {
-            self.address = address.map(|address| address.to_string());
-        }
-        self
-    }
-
-    /// The node's IP address, if known.
-    pub fn ip(&self) -> Option<IpAddr> {
-        self.address.as_deref()?.parse().ok()
-    }
-
-    /// Returns true if the configured address is a host name.
-    pub fn is_known_by_name(&self) -> bool {
-        let configured = self.configured_address.as_deref();
-        configured.is_some_and(|text| text.parse::<IpAddr>().is_err())
-    }
-
-    /// The node as events name it.
-    pub fn origin(&self) -> Origin<'_> {
-        Origin {
-            name: self.name.as_str(),
-            id: &self.text.id,
-            addr: self
-                .text
-                .addr
-                .strip_prefix("tcp://")
-                .unwrap_or(&self.text.addr),
-            ip: self.address.as_deref().unwrap_or_default(),
-        }
-    }
-
-    /// Returns true if the node's host is known to have this address.
-    pub fn has(&self, address: IpAddr) -> bool {
-        let known = [self.address.as_deref(), self.endpoint.published_address()];
-        let mut known = known.into_iter().flatten();
-        known.any(|known| known.parse() == Ok(address))
-    }
-
-    /// Returns true if `reference` is this node's name or id.
-    pub fn is(&self, reference: &str) -> bool {
-        self.name.as_str() == reference || self.text.id == reference
-    }
-}
-
-/// A container's state, as list items spell it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RunState {
-    /// Created, never started.
-    Created,
-    /// Running.
-    Running,
-    /// Running, but frozen.
-    Paused,
-    /// Its engine is about to start it again.
-    Restarting,
-    /// Its engine is removing it.
-    Removing,
-    /// It has run and ended.
-    Exited,
-    /// Its engine failed to remove it.
-    Dead,
-}
-
-impl RunState {
-    /// Reads a state. An unknown one counts as running, so that the container's resources count too.
-    pub fn read(text: &str) -> Self {
-        match text {
-            "created" => Self::Created,
-            "paused" => Self::Paused,
-            "restarting" => Self::Restarting,
-            "removing" => Self::Removing,
-            "exited" => Self::Exited,
-            "dead" => Self::Dead,
-            _ => Self::Running,
-        }
-    }
-
-    /// The state's name.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Created => "created",
-            Self::Running => "running",
-            Self::Paused => "paused",
-            Self::Restarting => "restarting",
-            Self::Removing => "removing",
-            Self::Exited => "exited",
-            Self::Dead => "dead",
-        }
-    }
-
-    /// Returns true if `docker ps` lists the container without `-a`. It then uses its resources. An engine counts
-    /// restarting and paused containers as running.
-    pub const fn is_up(self) -> bool {
-        matches!(self, Self::Running | Self::Paused | Self::Restarting)
-    }
-
-    /// Returns true if the container is paused.
-    pub const fn is_paused(self) -> bool {
-        matches!(self, Self::Paused)
-    }
-}
 
 /// The details that an inspect adds to a list item.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -209,39 +39,39 @@ pub struct Details {
     pub generic: Wishes,
     /// The host ports on which it may listen: those it exposes, if it is on its host's network.
     pub exposed: Box<[PublishedPort]>,
-    /// The containers that it depends on, by name or id.
+    /// The containers that it depends on, by name or ID.
     pub needs: Box<[String]>,
-    /// Its hostname and name servers. `None` if it has only defaults.
+    /// The hostname and name servers. `None` if it has only defaults.
     pub dns: Option<Arc<ContainerDns>>,
     /// The seconds between its stop signal and SIGKILL. `None` if that is unknown or unlimited.
     pub stop_timeout: Option<u32>,
     /// True if its engine removes it when it exits (`--rm`).
     pub auto_remove: bool,
-    /// True if the container was updated since. The next inspect brings its new resources.
+    /// True if the container was updated after the inspect, so that its resources are stale.
     pub outdated: bool,
 }
 
 /// The times of a container's last start and end, where known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Since {
-    /// The last start, in nanoseconds since 1970.
+    /// The last start, in nanoseconds since the Unix epoch.
     pub started: Option<i64>,
-    /// The last end, in nanoseconds since 1970.
+    /// The last end, in nanoseconds since the Unix epoch.
     pub finished: Option<i64>,
 }
 
-/// A container's place in a network that crosses hosts.
+/// A container's attachment to an overlay network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Membership {
-    /// The cluster's id of the network.
+    /// The cluster's ID of the network.
     pub network: NetworkId,
-    /// Its address there. `None` while it does not run.
+    /// The address there. `None` while it does not run.
     pub address: Option<Ipv4Addr>,
-    /// The address that its client chose. It has that whenever it runs.
+    /// The static address requested by the client.
     pub chosen: Option<Ipv4Addr>,
-    /// Its further names there.
+    /// The container's aliases in the network.
     pub aliases: Box<[Box<str>]>,
-    /// True if its client chose name servers.
+    /// True if the client specified DNS servers.
     pub has_own_servers: bool,
     /// True if the container is also in a network that the cluster does not manage, such as the default bridge.
     pub has_unmanaged_network: bool,
@@ -252,15 +82,15 @@ pub struct Membership {
 /// A container that the state knows but no engine has listed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unlisted {
-    /// Its id.
+    /// The ID.
     pub id: ContainerId,
-    /// Its name.
+    /// The name.
     pub name: String,
     /// The request that created it.
     pub request: RequestId,
     /// The time of its reservation.
     pub created: Timestamp,
-    /// True if it ran, or was about to start, when it was last heard of.
+    /// True if the container was running or starting when last observed.
     pub runs: bool,
     /// The cluster's networks that it joins, with their names.
     pub networks: Vec<(NetworkId, String)>,
@@ -268,14 +98,14 @@ pub struct Unlisted {
     pub volumes: Vec<String>,
 }
 
-/// A container that was replaced on another node, or removed, while its own node was out.
+/// A container that was replaced on another node, or removed, while its own node was down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Superseded {
     /// The request that created it.
     pub request: RequestId,
     /// The name that it had.
     pub name: Box<str>,
-    /// True if its engine already has it under a superseded name.
+    /// True if the container was already renamed on its engine.
     pub is_renamed: bool,
     /// True if compose would find it by its labels, if they were shown.
     pub is_of_project: bool,
@@ -285,59 +115,59 @@ pub struct Superseded {
     pub has_alias: bool,
 }
 
-/// A port at the managers that leads to a container.
+/// An ingress port that routes to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ingress {
-    /// The transport.
+    /// The protocol.
     pub protocol: Protocol,
-    /// The number at the managers.
+    /// The port on the managers.
     pub number: u16,
-    /// The number at the container's node.
+    /// The port on the container's node.
     pub on_node: u16,
 }
 
 /// One observed container. Immutable: each observation creates a new value.
 #[derive(Debug, Clone)]
 pub struct Container {
-    /// The engine's id for it.
+    /// The engine's ID for it.
     pub id: ContainerId,
-    /// Its node.
+    /// The node.
     pub host: Arc<NodeInfo>,
-    /// The time of its creation in nanoseconds since 1970, which sorts lists. List items have only whole seconds. The
-    /// rest comes from events and inspects, or from the order in which the engine listed it.
+    /// The creation time in nanoseconds since the Unix epoch, which sorts lists. List items have only whole seconds.
+    /// The rest comes from events and inspects, or from the order in which the engine listed it.
     pub created_nanos: i64,
-    /// Its state.
+    /// The state.
     pub state: RunState,
     /// The times from which the age in its status is computed.
     pub since: Since,
     /// The cluster's request that created it, if its labels name one.
     pub request: Option<RequestId>,
-    /// Set if the cluster has replaced or removed the container while its node was out.
+    /// Set if the cluster has replaced or removed the container while its node was down.
     pub superseded: Option<Box<Superseded>>,
     /// `None` before its first inspect.
     pub details: Option<Details>,
-    /// Its names as users write them, without a leading slash or node.
+    /// The names as users write them, without a leading slash or node.
     pub names: Box<[Box<str>]>,
     /// Names that it has from other containers' links, such as `web/db`. They go when the linking container goes.
     pub links: Box<[Box<str>]>,
     /// The ports of its node that it publishes while it runs.
     pub published: Box<[PublishedPort]>,
-    /// Set for a task: the ports of its service on which it answers.
+    /// For a task: the service ports that route to it.
     pub ingress: Option<Box<[Ingress]>>,
-    /// Its service, or the other group with which it shares the ports that it publishes, if it is in one.
+    /// The service or other group with which it shares its published ports.
     pub entry: Option<Box<str>>,
     /// The networks of the cluster that it joins, running or not.
     pub networks: Box<[NetworkId]>,
-    /// Its places in those of them that cross hosts.
+    /// The attachments to overlay networks.
     pub crossing: Box<[Membership]>,
-    /// Set for a switch: the network that it joins with those of other nodes.
+    /// For a switch: the overlay network that it serves.
     pub switch_of: Option<NetworkId>,
     /// The volumes that it mounts. Anonymous ones have their engine's name.
     pub volumes: Box<[Box<str>]>,
     is_helper: bool,
     /// True if it mounts images.
     pub(super) mounts_images: bool,
-    /// True if another cluster has made it.
+    /// True if another cluster created it.
     pub(super) is_of_another_cluster: bool,
     /// [`label_hash`] of each label that clients see, with its value and without. The node's label is not included.
     pub(super) labels: Box<[u64]>,
@@ -349,14 +179,14 @@ pub struct Container {
     item: Template,
 }
 
-/// The index key of a label: the hash of `key=value`, or of `key` alone.
+/// Returns the index key of a label: the hash of `key=value`, or of `key` alone.
 pub(super) fn label_hash(key: &str, value: Option<&str>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (key, value).hash(&mut hasher);
     hasher.finish()
 }
 
-/// The index key of an image: the hash of its id.
+/// Returns the index key of an image: the hash of its ID.
 pub(super) fn image_hash(id: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     id.hash(&mut hasher);
@@ -369,7 +199,7 @@ pub enum BadItem {
     /// The item is not the expected JSON.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// The id is malformed.
+    /// The ID is malformed.
     #[error(transparent)]
     Id(#[from] BadId),
 }
@@ -386,25 +216,25 @@ impl Container {
                 id: &host.text.id,
                 address: host.address.as_deref(),
                 prefix_names: host.prefix_names,
-                network_id: &|id| host.networks.our_id(id).map(|ours| ours.to_string()),
+                network_id: &|id| host.networks.our_id(id).map(|id| id.to_string()),
             },
         )?;
         let cluster = head.label(labels::CLUSTER);
-        let ours = cluster.is_some_and(|cluster| *cluster == *host.cluster.to_string());
+        let is_managed = cluster.is_some_and(|cluster| *cluster == *host.cluster.to_string());
         let request = head
             .label(labels::ID)
-            .filter(|_| ours)
+            .filter(|_| is_managed)
             .and_then(|request| request.parse().ok());
         let status = ContainerStatus::parse(&head.status);
         // An empty value overrides an inherited one, except on a task without ports.
         let has_service = head
             .label(labels::SERVICE_ID)
             .is_some_and(|id| !id.is_empty());
-        let at_managers = head.label(labels::INGRESS);
-        let at_managers =
-            at_managers.filter(|ports| request.is_some() && (has_service || !ports.is_empty()));
+        let ingress_label = head.label(labels::INGRESS);
+        let ingress_label =
+            ingress_label.filter(|ports| request.is_some() && (has_service || !ports.is_empty()));
         let trusted = |name: &str| match name {
-            labels::INGRESS => at_managers.map(str::to_owned),
+            labels::INGRESS => ingress_label.map(str::to_owned),
             _ => head.label(name).map(str::to_owned),
         };
         Ok(Self {
@@ -421,19 +251,19 @@ impl Container {
             entry: labels::entry_group(trusted)
                 .filter(|_| !compose::is_hook(|name| head.label(name).is_some()))
                 .map(Into::into),
-            ingress: at_managers.map(|label| ingress(label, &head, host.address.as_deref())),
+            ingress: ingress_label.map(|label| ingress(label, &head, host.address.as_deref())),
             published: published(&head, host.address.as_deref()),
             networks: joined(&head, host),
             crossing: crossing(&head, host),
             switch_of: head
                 .label(labels::SWITCH)
-                .filter(|_| ours && is_switch_item(&head))
+                .filter(|_| is_managed && is_switch_item(&head))
                 .and_then(|network| network.parse().ok()),
             volumes: volumes(&head),
             is_helper: head.label(labels::HELPER).is_some()
                 && View::parse(raw).is_ok_and(is_helper),
             mounts_images: head.mounts.iter().any(is_image),
-            is_of_another_cluster: cluster.is_some() && !ours,
+            is_of_another_cluster: cluster.is_some() && !is_managed,
             labels: label_hashes(&head, host.name.as_str()),
             image: image_hash(&head.image_id),
             status_text: if status.since() == Age::Never {
@@ -452,68 +282,68 @@ impl Container {
         self.ingress.is_some() && group.is_some_and(labels::is_service_group)
     }
 
-    /// Returns true if an engine lists the container as it is known here. Ages do not count, and neither does the order of ports,
-    /// mounts and networks, which is another each time.
+    /// Returns true if `listed` matches this container, ignoring ages and the unstable order of ports, mounts and
+    /// networks.
     pub fn is_listed_as(&self, listed: &Self) -> bool {
         self.id == listed.id
             && self.state == listed.state
             && self.status == listed.status
             && self.names == listed.names
-            && same(&self.published, &listed.published)
-            && same(&self.volumes, &listed.volumes)
-            && same(&self.networks, &listed.networks)
-            && same(&self.crossing, &listed.crossing)
+            && same_elements(&self.published, &listed.published)
+            && same_elements(&self.volumes, &listed.volumes)
+            && same_elements(&self.networks, &listed.networks)
+            && same_elements(&self.crossing, &listed.crossing)
     }
 
     /// Creates a container from the state's data alone. It is shown while its node is down and has not been listed since
     /// the manager started. Its image, its command and the user's labels are unknown.
-    pub fn unlisted(promised: &Unlisted, host: &Arc<NodeInfo>) -> Result<Self, BadItem> {
-        let networks = promised.networks.iter();
+    pub fn unlisted(record: &Unlisted, host: &Arc<NodeInfo>) -> Result<Self, BadItem> {
+        let networks = record.networks.iter();
         let networks = networks.map(|(id, name)| (name, serde_json::json!({"NetworkID": id})));
-        let volumes = promised.volumes.iter();
+        let volumes = record.volumes.iter();
         let volumes = volumes.map(|name| serde_json::json!({"Type": "volume", "Name": name}));
         let item = serde_json::json!({
-            "Id": promised.id,
-            "Names": [format!("/{}", promised.name)],
-            "Image": NOT_KNOWN,
+            "Id": record.id,
+            "Names": [format!("/{}", record.name)],
+            "Image": UNKNOWN_IMAGE,
             "ImageID": "",
             "Command": "",
-            "Created": promised.created.as_second(),
+            "Created": record.created.as_second(),
             "Ports": [],
             "Labels": {
-                labels::ID: promised.request,
+                labels::ID: record.request,
                 labels::CLUSTER: host.cluster,
             },
-            "State": if promised.runs { "running" } else { "exited" },
-            "Status": if promised.runs { "Up" } else { "Exited" },
+            "State": if record.runs { "running" } else { "exited" },
+            "Status": if record.runs { "Up" } else { "Exited" },
             "HostConfig": {"NetworkMode": "default"},
             "NetworkSettings": {"Networks": networks.collect::<BTreeMap<_, _>>()},
             "Mounts": volumes.collect::<Vec<_>>(),
         });
         Ok(Self {
-            // The engine's ids for these networks are unknown.
-            networks: promised.networks.iter().map(|(id, _)| *id).collect(),
+            // The engine's IDs for these networks are unknown.
+            networks: record.networks.iter().map(|(id, _)| *id).collect(),
             ..Self::read(item.to_string().as_bytes(), host)?
         })
     }
 
-    /// Marks the container as superseded: the cluster created it, but it no longer belongs to the cluster. Clients see it
-    /// under a name that says so and without its labels, so that nobody finds it who looks for a project or for routes.
+    /// Marks the container as superseded: created by the cluster, but no longer managed. It is shown with a name suffix
+    /// and without its labels, so that lookups by project or route miss it.
     pub fn superseded(mut self, has_alias: bool) -> Result<Self, BadItem> {
         let Some(request) = self.request.take() else {
             return Ok(self);
         };
         let known_as = self.name();
-        let had = superseded::name_before(&known_as);
+        let original_name = superseded::name_before(&known_as);
         let superseded = Superseded {
             request,
             has_alias,
-            is_renamed: had.is_some(),
+            is_renamed: original_name.is_some(),
             is_task: self.is_task(),
             is_of_project: self.labels.contains(&label_hash(labels::GROUP, None)),
-            name: had.unwrap_or(&known_as).into(),
+            name: original_name.unwrap_or(&known_as).into(),
         };
-        let shown_as = match had {
+        let shown_as = match original_name {
             Some(_) => known_as.clone(),
             None => superseded::name(&known_as, 1),
         };
@@ -528,7 +358,7 @@ impl Container {
                 *name = shown_as.as_str().into();
             }
         }
-        // A client that asks for a port wants the container that replaced this one.
+        // Port lookups must find the replacement.
         self.published = Box::default();
         self.crossing = Box::default();
         self.ingress = None;
@@ -558,7 +388,7 @@ impl Container {
         })
     }
 
-    /// The first of its names, or its short id if it has none.
+    /// Returns the first of its names, or its short ID if it has none.
     pub fn name(&self) -> String {
         self.names.first().map_or_else(
             || self.id.to_string()[..12].to_owned(),
@@ -566,12 +396,12 @@ impl Container {
         )
     }
 
-    /// Returns true if the manager itself made it, to copy volumes. Nobody is shown such containers.
+    /// Returns true for the hidden helper containers that copy volumes.
     pub fn is_helper(&self) -> bool {
         self.is_helper
     }
 
-    /// The value of one of its labels.
+    /// Returns the value of one of its labels.
     pub fn label(&self, key: &str) -> Option<String> {
         let mut item = Vec::new();
         self.render(&mut item, ApiVersion::MAX, self.state.as_str(), "");
@@ -595,35 +425,35 @@ impl Container {
         matches!(self.status.health(), "none" | "healthy")
     }
 
-    /// The health in its status: `starting`, `healthy`, `unhealthy`, or `none` without a health check.
+    /// Returns the health in its status: `starting`, `healthy`, `unhealthy`, or `none` without a health check.
     pub fn health(&self) -> &str {
         self.status.health()
     }
 
-    /// The exit code in its status.
+    /// Returns the exit code in its status.
     pub fn exit_code(&self) -> Option<i32> {
         self.status.exit_code()
     }
 
-    /// The CPU and memory that it uses if it is unmanaged. Zero for a managed container.
+    /// Returns the CPU and memory that it uses if it is unmanaged. Zero for a managed container.
     pub fn unmanaged_claim(&self) -> Resources {
         self.unmanaged()
             .map_or(Resources::ZERO, |details| details.claim)
     }
 
-    /// Its details, if it is unmanaged.
+    /// Returns the details, if it is unmanaged.
     pub(super) fn unmanaged(&self) -> Option<&Details> {
         let details = self.details.as_ref();
         details.filter(|_| self.request.is_none())
     }
 
-    /// The host ports on which it may be listening, if it is unmanaged.
+    /// Returns the host ports on which it may be listening, if it is unmanaged.
     pub(super) fn exposed(&self) -> &[PublishedPort] {
         let details = self.unmanaged().filter(|_| self.state.is_up());
         details.map_or(&[], |details| &details.exposed)
     }
 
-    /// Its status text with its age at `now`, in nanoseconds since 1970.
+    /// Returns the status text with its age at `now`, in nanoseconds since the Unix epoch.
     pub fn status_at(&self, now: i64) -> String {
         let from = match self.status.since() {
             Age::Started => self.since.started,
@@ -644,7 +474,7 @@ impl Container {
         self.with_shown_id(out, |out| self.item.render(out, version, state, status));
     }
 
-    /// The id under which clients see it, if that is not its engine's.
+    /// Returns the ID under which clients see it, if that is not its engine's.
     pub fn alias(&self) -> Option<ContainerId> {
         let has_alias = self.superseded.as_ref()?.has_alias;
         has_alias.then(|| superseded::alias(self.id))
@@ -658,7 +488,7 @@ impl Container {
         }
     }
 
-    /// Like [`Self::render`], but with the id of its image in place of the name.
+    /// Like [`Self::render`], but with the ID of its image in place of the name.
     pub fn render_with_image_id(
         &self,
         out: &mut Vec<u8>,
@@ -676,7 +506,7 @@ impl Container {
         self.volumes.iter().any(|mounted| **mounted == *volume)
     }
 
-    /// The names of the images that it mounts, as its engine has them.
+    /// Returns the names of the images that it mounts, as its engine has them.
     pub fn mounted_images(&self) -> Vec<String> {
         let mut item = Vec::new();
         self.render(&mut item, ApiVersion::MAX, "", "");
@@ -686,136 +516,21 @@ impl Container {
         images.map(|mount| mount.name.to_string()).collect()
     }
 
-    /// The name of its image, as its engine has it, and the image's id. `None` if its engine has not said it yet.
+    /// Returns the image's name and ID, or `None` if the engine has not reported them yet.
     pub fn image(&self) -> Option<(String, String)> {
-        self.item.image().filter(|(name, _)| name != NOT_KNOWN)
+        self.item.image().filter(|(name, _)| name != UNKNOWN_IMAGE)
     }
 }
 
-fn own_names(head: &Head<'_>) -> Box<[Box<str>]> {
-    let own = bare_names(head).filter(|name| !name.contains('/'));
-    own.map(Box::from).collect()
-}
-
-fn link_names(head: &Head<'_>) -> Box<[Box<str>]> {
-    let links = bare_names(head).filter(|name| name.contains('/'));
-    links.map(Box::from).collect()
-}
-
-fn bare_names<'a>(head: &'a Head<'_>) -> impl Iterator<Item = &'a str> {
-    let names = head.names.iter();
-    names.map(|name| name.strip_prefix('/').unwrap_or(name))
-}
-
-/// The published ports. `node` is the address at which they are reached. A port on all addresses of one family counts as
-/// being on all addresses, if it can be reached there.
-fn published(head: &Head<'_>, node: Option<&str>) -> Box<[PublishedPort]> {
-    let node = node.unwrap_or_default();
-    let are_twins = |one: &Port<'_>, other: &Port<'_>| {
-        one.private == other.private && one.public == other.public && one.protocol == other.protocol
-    };
-    let is_there = |port: &Port<'_>| {
-        let mut twins = head.ports.iter().filter(|twin| are_twins(twin, port));
-        twins.any(|twin| is_reached_at(node, &twin.ip))
-    };
-    let read = |port: &Port<'_>| {
-        let address: Option<IpAddr> = port.ip.parse().ok();
-        let is_on_all = |address: &IpAddr| address.is_unspecified() && is_there(port);
-        Some(PublishedPort {
-            protocol: Protocol::read(&port.protocol)?,
-            address: address.filter(|address| !is_on_all(address)),
-            number: port.public,
-        })
-    };
-    let published = head.ports.iter().filter(|port| port.public != 0);
-    published.filter_map(read).collect()
-}
-
-/// The ports of a task's service that are open for it on its node, which is reached at `node`.
-/// Returns true if both have the same parts, in whatever order.
-fn same<T: PartialEq>(known: &[T], listed: &[T]) -> bool {
+/// Returns true if both slices have the same elements, in any order.
+fn same_elements<T: PartialEq>(known: &[T], listed: &[T]) -> bool {
     known.len() == listed.len() && known.iter().all(|part| listed.contains(part))
-}
-
-fn ingress(label: &str, head: &Head<'_>, node: Option<&str>) -> Box<[Ingress]> {
-    let node = node.unwrap_or_default();
-    let open = api_compat::ingress::read(label).into_iter();
-    let open = open.filter_map(|asked| {
-        let mut ports = head.ports.iter();
-        let port = ports.find(|port| {
-            let is_same = port.private == asked.target && port.protocol == *asked.protocol;
-            is_same && port.public != 0 && (is_reached_at(node, &port.ip) || port.ip == node)
-        })?;
-        Some(Ingress {
-            protocol: Protocol::read(&asked.protocol)?,
-            number: asked.published,
-            on_node: port.public,
-        })
-    });
-    open.collect()
-}
-
-fn joined(head: &Head<'_>, host: &NodeInfo) -> Box<[NetworkId]> {
-    let networks = head.networks.iter();
-    networks
-        .filter_map(|network| host.networks.joined(&network.name, &network.id))
-        .collect()
-}
-
-fn crossing(head: &Head<'_>, host: &NodeInfo) -> Box<[Membership]> {
-    if !host.networks.has_crossing() {
-        return Box::default();
-    }
-    let asked = head.label(labels::NAMES).and_then(AskedNames::read);
-    let asked = asked.unwrap_or_default();
-    let id_of = |network: &Network<'_>| host.networks.joined(&network.name, &network.id);
-    let has_unmanaged_network = head.networks.iter().any(|network| id_of(network).is_none());
-    let has_local_names = head.networks.iter().any(|network| {
-        network.name != "bridge" && !id_of(network).is_some_and(|id| host.networks.crosses(id))
-    });
-    let membership = |network: &Network<'_>| {
-        let id = id_of(network)?;
-        let aliases = asked.aliases.get(&*network.name);
-        let aliases = aliases.into_iter().flatten();
-        host.networks.subnet_across(id).map(|_| Membership {
-            network: id,
-            address: network.address.parse().ok(),
-            chosen: network.chosen_address.parse().ok(),
-            aliases: aliases.map(|alias| alias.as_str().into()).collect(),
-            has_own_servers: asked.servers.iter().flatten().next().is_some(),
-            has_unmanaged_network,
-            has_local_names,
-        })
-    };
-    head.networks.iter().filter_map(membership).collect()
-}
-
-fn is_image(mount: &Mount<'_>) -> bool {
-    mount.kind == "image"
-}
-
-/// The volumes without the one for secrets and configs, which nobody is shown.
-fn volumes(head: &Head<'_>) -> Box<[Box<str>]> {
-    let is_volume =
-        |mount: &&Mount<'_>| mount.kind == "volume" && task_files::task_of(&mount.name).is_none();
-    let mounts = head.mounts.iter().filter(is_volume);
-    mounts.map(|mount| Box::from(mount.name.as_ref())).collect()
-}
-
-fn label_hashes(head: &Head<'_>, node: &str) -> Box<[u64]> {
-    let both = |key: &str, value: &str| [label_hash(key, Some(value)), label_hash(key, None)];
-    let shows_engine = compose::shows_engine(|name| head.label(name).is_some());
-    let engine = shows_engine.then(|| both(compose::ENGINE, node));
-    head.labels
-        .iter()
-        .filter(|(key, _)| !labels::is_hidden(key) && key != labels::NODE)
-        .flat_map(|(key, value)| both(key, value))
-        .chain(engine.into_iter().flatten())
-        .collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use api_compat::swarm::task_files;
+
     use super::*;
     use crate::{ClusterId, NodeId};
 
@@ -839,7 +554,7 @@ mod tests {
             "State": "running",
             "Status": "Up 2 seconds",
         });
-        Container::read(item.to_string().as_bytes(), &tag).expect("reads")
+        Container::read(item.to_string().as_bytes(), &tag).expect("parses")
     }
 
     #[test]
@@ -866,13 +581,13 @@ mod tests {
             ],
         });
         let container = Container::read(item.to_string().as_bytes(), &created_at(0).host);
-        let container = container.expect("reads");
+        let container = container.expect("parses");
         assert_eq!(*container.volumes, [Box::from("data")]);
         assert!(container.mounts("data") && !container.mounts("dat"));
     }
 
     #[test]
-    fn a_task_answers_on_the_ports_of_its_service() {
+    fn task_ports_map_to_ingress_ports() {
         let item = serde_json::json!({
             "Id": ContainerId::from_bytes([5; 32]),
             "Labels": {
@@ -889,7 +604,7 @@ mod tests {
             ],
         });
         let task = Container::read(item.to_string().as_bytes(), &created_at(0).host);
-        let task = task.expect("reads");
+        let task = task.expect("parses");
         let ports = task.ingress.iter().flatten();
         let ports: Vec<_> = ports.map(|port| (port.number, port.on_node)).collect();
         assert_eq!(ports, [(8080, 32768), (8081, 32768), (53, 32769)]);
@@ -897,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_of_an_engine_is_too_far_to_reckon_with() {
+    fn extreme_timestamps_do_not_overflow() {
         let now = 1_764_000_000 * NANOS;
         assert_eq!(created_at(1_764_000_000).created_nanos, now);
         for seconds in [i64::MIN, i64::MAX] {

@@ -1,4 +1,4 @@
-//! What is known about a node's host and containers while its engine does not answer.
+//! What is known about a node's host and containers while its engine does not respond.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ pub enum HostStatus {
     Unknown,
     /// The host accepts or refuses connections, or the switch of another node receives its packets.
     Running,
-    /// Nothing comes from the host.
+    /// The host does not respond at all.
     Silent,
 }
 
-/// The results of the checks of a node whose engine does not answer. They have no meaning while it does.
+/// The results of probing a node whose engine is unresponsive. Meaningless while the engine responds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
     /// Whether the host is running.
@@ -31,7 +31,7 @@ impl Evidence {
         serving: None,
     };
 
-    /// The state of a host from which nothing comes.
+    /// The state of a completely unresponsive host.
     pub const SILENT: Self = Self {
         host: HostStatus::Silent,
         serving: Some(BTreeSet::new()),
@@ -45,7 +45,7 @@ impl Evidence {
         self.host = HostStatus::Running;
     }
 
-    /// The number of containers that are known to serve.
+    /// Returns the number of containers that are known to serve.
     pub fn serving_count(&self) -> usize {
         self.serving.as_ref().map_or(0, BTreeSet::len)
     }

@@ -15,9 +15,9 @@ const INSPECTS_WITH_MANIFESTS: ApiVersion = ApiVersion::new(1, 48);
 /// The facts that an engine reports about itself.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// The engine's own id. Two endpoints with one id are one engine.
+    /// The engine's own ID. Two endpoints with one ID are one engine.
     pub engine_id: String,
-    /// Its machine's name.
+    /// The machine's name.
     pub hostname: String,
     /// The engine's version, as in `28.5.2`.
     pub version: String,
@@ -33,20 +33,20 @@ pub struct Facts {
     pub generic: Counts,
     /// The engine's labels.
     pub labels: BTreeMap<String, String>,
-    /// Further facts, by the names that classic Swarm gave them as labels.
+    /// Additional attributes, keyed by their label names in classic Swarm.
     pub says: BTreeMap<String, String>,
     /// True if its experimental features are on.
     pub experimental: bool,
-    /// True if images are in containerd's store. There they have other ids than in the engine's own store.
+    /// True if images are in containerd's store. There they have other IDs than in the engine's own store.
     pub images_in_containerd: bool,
-    /// The engine's clock when it answered.
+    /// The engine's clock when it responded.
     pub system_time: Timestamp,
-    /// The engine's answer to `GET /info`.
+    /// The engine's response to `GET /info`.
     pub info: Bytes,
 }
 
 impl Facts {
-    /// The facts that the state has about an engine which has not been reached since the manager started.
+    /// Returns the stored facts of an engine that has not been reached since the manager started.
     pub fn remembered(engine: Option<&EngineFacts>, now: Timestamp) -> Self {
         let window = engine.map_or(
             ApiRange {
@@ -79,8 +79,8 @@ impl Facts {
         }
     }
 
-    /// Returns true if the engine sends an event for each changed image, and its inspects have all that lists have. From
-    /// other engines the whole list is read.
+    /// Returns true if images can be synced one by one: the engine emits an event for each change, and its inspects
+    /// contain all list fields. Otherwise the whole list is reread.
     pub fn tells_of_each_image(&self) -> bool {
         self.window.max >= INSPECTS_WITH_MANIFESTS && self.images_in_containerd
     }

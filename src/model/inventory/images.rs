@@ -1,4 +1,4 @@
-//! The images that one engine last listed, found by id, tag and digest.
+//! The images that one engine last listed, found by ID, tag and digest.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,28 +14,28 @@ use serde_json::value::RawValue;
 /// One image of one engine.
 #[derive(Debug)]
 pub struct Image {
-    /// The id: `sha256:` and 64 hexadecimal digits.
+    /// The ID: `sha256:` and 64 hexadecimal digits.
     pub id: String,
     /// The tags, as in `busybox:latest`.
     pub tags: Vec<String>,
     /// The digests, as in `busybox@sha256:…`.
     pub digests: Vec<String>,
-    /// The build time, in seconds since 1970.
+    /// The build time, in seconds since the Unix epoch.
     pub created: i64,
-    /// The engine's bytes of its list item.
+    /// The raw list item.
     pub raw: Box<RawValue>,
 }
 
 impl Image {
-    /// Its list item, if that may have labels that mean something to a cluster. Few images do, and this spares a create
-    /// from parsing the others.
+    /// Returns the list item if it may contain cluster labels. Few images do, so most creates skip parsing it.
     pub fn with_cluster_labels(&self) -> Option<&[u8]> {
         let item = self.raw.get();
         (item.contains(labels::PREFIX) || item.contains(labels::SERVICE_ID))
             .then_some(item.as_bytes())
     }
 
-    /// Returns its list item without these tags. With `digests_follow`, a repository's digest goes with its last name.
+    /// Returns the list item without these tags. With `digests_follow`, a repository's digest is removed with its last
+    /// tag.
     fn without_tags(
         &self,
         taken: &BTreeSet<String>,
@@ -69,19 +69,19 @@ impl Image {
 #[derive(Debug, Default)]
 pub struct Images {
     images: Vec<Image>,
-    /// The number of listed images at the start of `images`. The others are known only by id.
+    /// The number of listed images at the start of `images`. The others are known only by ID.
     listed: usize,
     names: HashMap<String, usize>,
-    /// Only a new list unsets this: the image itself is not kept.
+    /// Cleared only by a full list, because the image itself is not stored.
     has_switch_image: bool,
 }
 
 /// The result of inspecting images.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// The ids of the images that the engine has.
+    /// The IDs of the images that the engine has.
     pub there: BTreeSet<String>,
-    /// The ids of other images that have lost their last name to these. They may be gone: a build may delete the image
+    /// The IDs of other images that have lost their last name to these. They may be gone: a build may delete the image
     /// that it replaces, and sends no event for it.
     pub nameless: BTreeSet<String>,
 }
@@ -89,13 +89,14 @@ pub struct Found {
 /// One inspect of an image.
 #[derive(Debug)]
 pub struct Look {
-    /// The name or id that was looked up.
+    /// The name or ID that was looked up.
     pub reference: String,
-    /// The engine's answer. `None` if it has no such image.
+    /// The engine's response. `None` if it has no such image.
     pub inspected: Option<Bytes>,
 }
 
-/// The tag that a reference names, as clients see it: `busybox` is `busybox:latest`. `None` for a digest or an id.
+/// Returns the tag that a reference names, as clients see it: `busybox` is `busybox:latest`. `None` for a digest or an
+/// ID.
 pub fn tag_name(reference: &str) -> Option<String> {
     let Ok(Named::Reference(name)) = Named::parse(reference) else {
         return None;
@@ -120,7 +121,7 @@ struct Item {
 }
 
 impl Images {
-    /// Reads the engine's answer to `GET /images/json`.
+    /// Parses the engine's response to `GET /images/json`.
     pub fn read(body: &[u8]) -> serde_json::Result<Self> {
         let raw: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
         let items = raw.iter().map(|raw| serde_json::from_str(raw.get()));
@@ -181,7 +182,7 @@ impl Images {
         })
     }
 
-    /// Returns true if the engine may have the image of which switches are made. Clients do not see it.
+    /// Returns true if the engine may have the switch image, which is hidden from clients.
     pub fn has_switch_image(&self) -> bool {
         self.has_switch_image
     }
@@ -206,14 +207,14 @@ impl Images {
     }
 
     /// Returns the images after some were inspected again.
-    pub fn with(&self, looks: &[Look]) -> serde_json::Result<(Self, Found)> {
+    pub fn with(&self, inspects: &[Look]) -> serde_json::Result<(Self, Found)> {
         let malformed = serde_json::Error::custom::<api_compat::json_view::Malformed>;
         let (mut found, mut left) = (Found::default(), Vec::new());
-        // The names and ids that the inspects have shown to belong to no other image.
+        // The names and IDs that the inspects have shown to belong to no other image.
         let mut taken = BTreeSet::new();
-        for look in looks {
-            let Some(inspected) = &look.inspected else {
-                taken.insert(look.reference.clone());
+        for inspect in inspects {
+            let Some(inspected) = &inspect.inspected else {
+                taken.insert(inspect.reference.clone());
                 continue;
             };
             let image = View::parse(inspected).map_err(malformed)?;
@@ -255,29 +256,29 @@ impl Images {
         self
     }
 
-    /// The images of which more than the id is known.
+    /// Returns the images of which more than the ID is known.
     fn items(&self) -> impl Iterator<Item = &Image> {
         let all = self.images.iter();
         all.filter(|image| image.raw.get() != RawValue::NULL.get())
     }
 
-    /// All listed images, in the engine's order.
+    /// Returns all listed images, in the engine's order.
     pub fn all(&self) -> &[Image] {
         self.images.get(..self.listed).unwrap_or_default()
     }
 
-    /// The image with exactly this name: `busybox:latest` or `busybox@sha256:…`.
+    /// Returns the image with exactly this name: `busybox:latest` or `busybox@sha256:…`.
     pub fn named(&self, name: &str) -> Option<&Image> {
         self.names.get(name).and_then(|&at| self.images.get(at))
     }
 
-    /// The image with this full id.
+    /// Returns the image with this full ID.
     pub fn with_id(&self, id: &str) -> Option<&Image> {
         self.named(id)
     }
 
-    /// The image that the engine would use for `reference`: a name, a digest, an id or an id prefix. `None` also if
-    /// several ids match.
+    /// Returns the image that the engine would use for `reference`: a name, a digest, an ID or an ID prefix. `None`
+    /// also if several IDs match.
     pub fn find(&self, reference: &str) -> Option<&Image> {
         if let Ok(name) = ImageRef::parse(reference)
             && let Some(&at) = self.names.get(&name.looked_up())
@@ -304,14 +305,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_found_as_an_engine_finds_it() {
+    fn image_lookup_matches_the_engine() {
         let digest = |digit: &str| format!("sha256:{}", digit.repeat(64));
         let (one, other, unknown) = (digest("a"), digest("b"), digest("c"));
         let images = serde_json::json!([
             {"Id": "sha256:11", "RepoTags": ["reg:5000/it:1"], "RepoDigests": [format!("reg:5000/it@{one}")]},
             {"Id": "sha256:12", "RepoTags": ["it:latest"], "RepoDigests": [format!("reg:5000/it@{other}")]},
         ]);
-        let images = Images::read(images.to_string().as_bytes()).expect("reads");
+        let images = Images::read(images.to_string().as_bytes()).expect("parses");
         let check = |reference: &str, id: &str| {
             let found = images.find(reference).map(|image| image.id.as_str());
             assert_eq!(found.unwrap_or_default(), id, "{reference}");
@@ -319,7 +320,7 @@ mod tests {
         check("reg:5000/it:1", "sha256:11");
         check("docker.io/library/it", "sha256:12");
         check(&format!("reg:5000/it@{one}"), "sha256:11");
-        // Beside a digest the tag is ignored, even if it belongs to another image.
+        // With a digest the tag is ignored, even if it belongs to another image.
         check(&format!("reg:5000/it:1@{one}"), "sha256:11");
         check(&format!("reg:5000/it:1@{other}"), "sha256:12");
         check(&format!("reg:5000/it:1@{unknown}"), "");
@@ -329,9 +330,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_listed_is_found_by_id() {
+    fn unlisted_images_are_found_by_id() {
         let images = r#"[{"Id":"sha256:aa11","RepoTags":["a:1"]}]"#;
-        let images = Images::read(images.as_bytes()).expect("reads");
+        let images = Images::read(images.as_bytes()).expect("parses");
         let images = images.beside("sha256:bb22", 7).beside("sha256:aa11", 7);
         let found = |reference: &str| images.find(reference).map(|image| image.id.as_str());
         assert_eq!(found("bb2"), Some("sha256:bb22"));
@@ -346,17 +347,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_looked_at_again_takes_its_names_along() {
+    fn inspects_move_tags_between_images() {
         // Each word is `id=names`, with commas between names. `reference!` was not found.
-        let check = |before: &str, looks: &str, wanted: &str| {
+        let check = |before: &str, inspects: &str, expected: &str| {
             let item = |word: &str| {
                 let (id, names) = word.split_once('=').expect("id=names");
                 let names: Vec<_> = names.split(',').filter(|name| !name.is_empty()).collect();
                 serde_json::json!({"Id": format!("sha256:{id}"), "RepoTags": names, "RepoDigests": []})
             };
             let before: Vec<_> = before.split_whitespace().map(item).collect();
-            let before = Images::read(&serde_json::to_vec(&before).expect("JSON")).expect("reads");
-            let looks = looks
+            let before = Images::read(&serde_json::to_vec(&before).expect("JSON")).expect("parses");
+            let inspects = inspects
                 .split_whitespace()
                 .map(|word| match word.strip_suffix('!') {
                     Some(reference) => Look {
@@ -368,14 +369,19 @@ mod tests {
                         inspected: Some(item(word).to_string().into()),
                     },
                 });
-            let (now, found) = before.with(&looks.collect::<Vec<_>>()).expect("reads");
+            let (now, found) = before.with(&inspects.collect::<Vec<_>>()).expect("parses");
             let mut shown: Vec<_> = now
                 .all()
                 .iter()
                 .map(|image| format!("{}={}", &image.id["sha256:".len()..], image.tags.join(",")))
                 .collect();
             shown.sort_unstable();
-            assert_eq!(shown.join(" "), wanted, "{looks:?}", looks = before.all());
+            assert_eq!(
+                shown.join(" "),
+                expected,
+                "{inspects:?}",
+                inspects = before.all()
+            );
             // An image that lost its last name may be gone.
             let nameless = shown.iter().filter(|word| word.ends_with('='));
             let nameless = nameless.map(|word| format!("sha256:{}", word.trim_end_matches('=')));
@@ -395,10 +401,10 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_name_and_descendants_is_not_listed() {
+    fn untagged_parents_are_hidden() {
         let images = r#"[{"Id":"sha256:aa","RepoTags":["a:1"],"ParentId":"sha256:bb"},{"Id":"sha256:bb","ParentId":"sha256:cc"},
             {"Id":"sha256:cc","RepoTags":["c:1"],"ParentId":""},{"Id":"sha256:dd"}]"#;
-        let images = Images::read(images.as_bytes()).expect("reads");
+        let images = Images::read(images.as_bytes()).expect("parses");
         let listed = |images: &Images| {
             let ids = images.all().iter().map(|image| image.id.clone());
             ids.collect::<Vec<_>>().join(" ")
@@ -406,22 +412,22 @@ mod tests {
         assert_eq!(listed(&images), "sha256:aa sha256:cc sha256:dd");
         assert!(images.with_id("sha256:bb").is_some());
         // The image that it is based on is hidden while it exists.
-        let images = images.without("c:1").expect("reads");
+        let images = images.without("c:1").expect("parses");
         assert_eq!(listed(&images), "sha256:aa sha256:dd");
         let gone = |id: &str| Look {
             reference: id.to_owned(),
             inspected: None,
         };
-        let (images, _) = images.with(&[gone("sha256:aa")]).expect("reads");
+        let (images, _) = images.with(&[gone("sha256:aa")]).expect("parses");
         assert_eq!(listed(&images), "sha256:dd sha256:bb");
     }
 
     #[test]
-    fn what_was_removed_is_gone_from_the_picture() {
+    fn removed_images_and_tags_are_dropped() {
         let images = r#"[{"Id":"sha256:aa","RepoTags":["a:1","b:1"],"Size":7},{"Id":"sha256:bb","RepoTags":["c:1"]}]"#;
-        let images = Images::read(images.as_bytes()).expect("reads");
+        let images = Images::read(images.as_bytes()).expect("parses");
         let check = |name: &str, expected: &str| {
-            let left = images.without(name).expect("reads");
+            let left = images.without(name).expect("parses");
             let shown: Vec<_> = left
                 .all()
                 .iter()
@@ -433,7 +439,7 @@ mod tests {
         check("c:1", "sha256:aa=a:1+b:1");
         check("sha256:aa", "sha256:bb=c:1");
         check("d:1", "sha256:aa=a:1+b:1 sha256:bb=c:1");
-        let left = images.without("a:1").expect("reads");
+        let left = images.without("a:1").expect("parses");
         assert!(left.all()[0].raw.get().contains("\"Size\":7"));
     }
 }

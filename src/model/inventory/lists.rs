@@ -1,4 +1,4 @@
-//! The networks and volumes that one engine last listed: its own bytes, and indexes over them.
+//! An engine's last listed networks and volumes: the raw items, and indexes over them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -15,27 +15,28 @@ use serde_json::value::RawValue;
 use super::OwnNetwork;
 use crate::{ClusterId, TaskId, VolumeSpec};
 
-/// Digits in Docker's short form of an id.
+/// Digits in Docker's short form of an ID.
 const SHORT_ID: usize = 12;
 
 /// The networks of one engine.
 #[derive(Debug, Default)]
 pub struct Networks {
-    /// The engine's bytes, one item per network.
+    /// The raw list items.
     pub items: Arc<Vec<Box<RawValue>>>,
-    /// Names and ids of the unmanaged networks.
+    /// Names and IDs of the unmanaged networks.
     unmanaged: BTreeSet<String>,
     /// The compose projects of the unmanaged networks.
     groups: BTreeSet<String>,
-    /// The names of the builtin networks, by id.
+    /// The names of the builtin networks, by ID.
     builtin: BTreeMap<String, String>,
-    /// The time at which the engine started, in nanoseconds since 1970 by its own clock. An engine recreates its default
-    /// bridge at each start, unless `live-restore` has kept containers running. `None` if it has no default bridge.
+    /// The time at which the engine started, in nanoseconds since the Unix epoch by its own clock. An engine recreates
+    /// its default bridge at each start, unless `live-restore` has kept containers running. `None` if it has no default
+    /// bridge.
     pub engine_started: Option<i64>,
 }
 
 impl Networks {
-    /// Reads the engine's answer to `GET /networks`. The second value has the cluster's networks on this engine.
+    /// Parses the engine's response to `GET /networks`. The second value has the cluster's networks on this engine.
     pub fn read(body: &[u8], cluster: ClusterId) -> serde_json::Result<(Self, Vec<OwnNetwork>)> {
         let items: Vec<Box<RawValue>> = serde_json::from_slice(body)?;
         let mut networks = Self::default();
@@ -49,8 +50,8 @@ impl Networks {
                 let created = network.text_of("Created").parse::<Timestamp>().ok();
                 networks.engine_started = created.and_then(|at| at.as_nanosecond().try_into().ok());
             }
-            if let Some(ours) = OwnNetwork::read(network, cluster) {
-                own.push(ours);
+            if let Some(managed) = OwnNetwork::read(network, cluster) {
+                own.push(managed);
                 continue;
             }
             networks.unmanaged.extend([name, id]);
@@ -60,7 +61,7 @@ impl Networks {
         Ok((networks, own))
     }
 
-    /// Returns true if there is an unmanaged network with this name or id.
+    /// Returns true if there is an unmanaged network with this name or ID.
     pub fn has_unmanaged(&self, reference: &str) -> bool {
         self.unmanaged.contains(reference)
     }
@@ -70,7 +71,7 @@ impl Networks {
         self.groups.contains(group)
     }
 
-    /// The name of the builtin network with this id. The first `SHORT_ID` digits, as lists show them, suffice.
+    /// Returns the name of the builtin network with this ID. The first `SHORT_ID` digits, as lists show them, suffice.
     pub fn builtin(&self, id: &str) -> Option<&str> {
         if id.len() < SHORT_ID || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return None;
@@ -84,13 +85,14 @@ impl Networks {
 /// The volumes of one engine.
 #[derive(Debug, Default)]
 pub struct Volumes {
-    /// The engine's bytes, one item per volume.
+    /// The raw list items.
     pub items: Arc<Vec<Box<RawValue>>>,
     /// The volumes' names.
     pub names: BTreeSet<String>,
     /// The names of the volumes of each compose project.
     groups: BTreeMap<String, BTreeSet<String>>,
-    /// The tasks whose secrets and configs have volumes there, with the clusters that have made those. They are in no other list.
+    /// The tasks that have a volume for secrets and configs, each with the owning cluster. These volumes are in no
+    /// other list.
     pub with_files: BTreeSet<(TaskId, ClusterId)>,
 }
 
@@ -105,15 +107,15 @@ struct Listed {
 }
 
 impl Volumes {
-    /// Reads the engine's answer to `GET /volumes`.
+    /// Parses the engine's response to `GET /volumes`.
     pub fn read(body: &[u8]) -> serde_json::Result<Self> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct Response {
             #[serde(rename = "Volumes")]
             volumes: Option<Vec<Box<RawValue>>>,
         }
-        let answer: Answer = serde_json::from_slice(body)?;
-        let mut items = answer.volumes.unwrap_or_default();
+        let response: Response = serde_json::from_slice(body)?;
+        let mut items = response.volumes.unwrap_or_default();
         let mut volumes = Self::default();
         items.retain(|item| {
             let of_task = View::parse(item.get().as_bytes()).ok().and_then(files_of);
@@ -137,26 +139,26 @@ impl Volumes {
         self.names.contains(name)
     }
 
-    /// The names of a compose project's volumes.
+    /// Returns the names of a compose project's volumes.
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = &str> {
         let names = self.groups.get(group);
         names.into_iter().flatten().map(String::as_str)
     }
 
-    /// The compose project of a volume.
+    /// Returns the compose project of a volume.
     pub fn group_of(&self, name: &str) -> Option<&str> {
         let mut groups = self.groups.iter();
         let found = groups.find(|(_, volumes)| volumes.contains(name));
         found.map(|(group, _)| group.as_str())
     }
 
-    /// The spec from which a volume was created.
+    /// Returns the spec from which a volume was created.
     pub fn spec(&self, name: &str) -> Option<VolumeSpec> {
         let mut items = self.items.iter().map(|item| item.get());
-        let is_it = |item: &&str| {
+        let has_name = |item: &&str| {
             View::parse(item.as_bytes()).is_ok_and(|view| view.text_of("Name") == name)
         };
-        let item = items.find(is_it).filter(|_| self.has(name))?;
+        let item = items.find(has_name).filter(|_| self.has(name))?;
         let listed: Listed = serde_json::from_str(item).ok()?;
         Some(VolumeSpec {
             name: listed.name,
@@ -167,7 +169,7 @@ impl Volumes {
     }
 }
 
-/// The task whose secrets and configs are in a volume, and the cluster that has made it.
+/// Returns the task and cluster that own a volume of secrets and configs.
 fn files_of(volume: View<'_>) -> Option<(TaskId, ClusterId)> {
     let name = volume.text_of("Name");
     let task = task_files::task_of(&name)?.parse().ok()?;
@@ -180,7 +182,7 @@ fn views(items: &[Box<RawValue>]) -> impl Iterator<Item = View<'_>> {
     items.filter_map(|item| View::parse(item.get().as_bytes()).ok())
 }
 
-/// The compose project in an item's labels.
+/// Returns the compose project in an item's labels.
 fn group(item: View<'_>) -> Option<String> {
     let group = item.at(&["Labels", labels::GROUP])?.str()?;
     Some(group.into_owned())

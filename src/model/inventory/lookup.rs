@@ -13,7 +13,7 @@ pub enum Found {
     None,
     /// Several containers have that name: unmanaged ones on different nodes.
     SameName(Vec<Arc<Container>>),
-    /// Several ids begin with the reference.
+    /// Several IDs begin with the reference.
     SamePrefix,
 }
 
@@ -28,7 +28,7 @@ pub enum Ambiguous {
         /// The names of their nodes.
         nodes: Vec<String>,
     },
-    /// Several ids begin with the reference.
+    /// Several IDs begin with the reference.
     #[error("multiple IDs found with provided prefix: {prefix}")]
     Prefix {
         /// The reference.
@@ -50,10 +50,10 @@ impl Found {
             Self::SamePrefix => Err(Ambiguous::Prefix {
                 prefix: reference.to_owned(),
             }),
-            Self::SameName(twins) => {
-                let mut nodes: Vec<_> = twins
+            Self::SameName(matches) => {
+                let mut nodes: Vec<_> = matches
                     .iter()
-                    .map(|twin| twin.host.name.to_string())
+                    .map(|container| container.host.name.to_string())
                     .collect();
                 nodes.sort_unstable();
                 Err(Ambiguous::Name {

@@ -1,10 +1,9 @@
-//! The observed state of the engines, as plain values: their containers, images, networks and volumes, their facts and
-//! their health.
+//! The observed state of the engines: containers, images, networks, volumes, facts and health.
 //!
-//! Only the engine shell changes it (`engine::SharedInventory`). Containers are found by id, name and prefix, and listed
-//! newest first, at a cost that does not grow with the cluster.
+//! Only `SharedInventory` in `flotilla-engine` modifies it. Containers are indexed by ID, name, prefix and age, so
+//! lookups never scan the cluster.
 //!
-//! **Invariant**: nothing here awaits, reads a clock or is ever replicated. No decision is kept here.
+//! **Invariant**: no I/O or clock. The inventory holds no decisions and is never replicated.
 
 #![warn(clippy::wildcard_enum_match_arm)]
 
@@ -13,10 +12,13 @@ mod container;
 mod evidence;
 mod facts;
 mod images;
+mod list_item;
 mod lists;
 mod lookup;
 mod node;
+mod node_info;
 mod outage;
+mod run_state;
 mod standing;
 pub mod superseded;
 mod switches;
@@ -36,23 +38,24 @@ use container::{image_hash, label_hash};
 pub use crate::inventory::cluster_networks::{OwnNetwork, OwnNetworks};
 pub use crate::inventory::lookup::{Ambiguous, Found};
 pub use container::{
-    BadItem, Container, Details, Ingress, Membership, NodeInfo, RunState, Since, Superseded,
-    Unlisted,
+    BadItem, Container, Details, Ingress, Membership, Since, Superseded, Unlisted,
 };
 pub use evidence::{Evidence, HostStatus};
 pub use facts::Facts;
 pub use images::{Found as FoundImages, Image, Images, Look, tag_name};
 pub use lists::{Networks, Volumes};
 pub use node::{Health, Liveness, Node};
+pub use node_info::NodeInfo;
 pub use outage::{Contact, Outage};
+pub use run_state::RunState;
 pub use standing::Standing;
 pub use switches::Switches;
 pub use totals::{NodeCounts, NodeTotals};
 
-/// Removed containers that are remembered.
-const DESTROYED_KEPT: usize = 1024;
+/// The number of removed containers to remember.
+const MAX_DESTROYED: usize = 1024;
 
-/// The order of lists: newest first, then by id.
+/// The order of lists: newest first, then by ID.
 pub type Order = (Reverse<i64>, ContainerId);
 
 /// The observed state of all engines.
@@ -69,7 +72,7 @@ pub struct Inventory {
     links: BTreeSet<(Box<str>, ContainerId)>,
     labels: HashMap<u64, BTreeSet<ContainerId>>,
     totals: BTreeMap<NodeId, NodeTotals>,
-    /// The switches of networks that cross hosts, which are not among the containers.
+    /// The switches of overlay networks, which are not among the containers.
     pub switches: Switches,
     /// The nodes that became unreachable together.
     pub outage: Outage,
@@ -87,24 +90,24 @@ enum Holders {
 
 /// Nodes.
 impl Inventory {
-    /// All nodes, sorted by id.
+    /// Returns all nodes, sorted by ID.
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values()
     }
 
-    /// All nodes, sorted by name, as people see them.
+    /// Returns all nodes, sorted by name.
     pub fn nodes_by_name(&self) -> Vec<&Arc<Node>> {
         let mut nodes: Vec<_> = self.nodes().collect();
         nodes.sort_by(|a, b| a.info.name.cmp(&b.info.name));
         nodes
     }
 
-    /// The node with this id.
+    /// Returns the node with this ID.
     pub fn node(&self, id: NodeId) -> Option<&Arc<Node>> {
         self.nodes.get(&id)
     }
 
-    /// The node with this name or id.
+    /// Returns the node with this name or ID.
     pub fn node_called(&self, reference: &str) -> Option<&Arc<Node>> {
         self.nodes().find(|node| node.info.is(reference))
     }
@@ -129,7 +132,7 @@ impl Inventory {
         self.image_changes += u64::from(self.nodes.remove(&id).is_some());
     }
 
-    /// The name of the builtin network that has this id, or this beginning of its id, on any node.
+    /// Returns the name of the builtin network with this ID or ID prefix, on any node.
     pub fn builtin_network(&self, id: &str) -> Option<&str> {
         self.nodes().find_map(|node| node.networks.builtin(id))
     }
@@ -137,23 +140,23 @@ impl Inventory {
 
 /// Containers.
 impl Inventory {
-    /// Records a container's observed state. Returns the state known before.
+    /// Records a container's observed state and returns the previous one.
     pub fn put(&mut self, container: Arc<Container>) -> Option<Arc<Container>> {
         let before = self.remove(&container.id);
         self.insert(container);
         before
     }
 
-    /// Records all containers of a node. Others are gone from it. Returns the containers known before.
+    /// Replaces all containers of a node and returns the previous ones.
     pub fn replace_containers(
         &mut self,
         node: NodeId,
         containers: Vec<Container>,
     ) -> Vec<Arc<Container>> {
         let kept: BTreeSet<ContainerId> = containers.iter().map(|c| c.id).collect();
-        let there = self.totals.get(&node).map(|totals| &totals.containers);
-        let gone: Vec<_> = there
-            .map(|there| there.difference(&kept).copied().collect())
+        let present = self.totals.get(&node).map(|totals| &totals.containers);
+        let gone: Vec<_> = present
+            .map(|present| present.difference(&kept).copied().collect())
             .unwrap_or_default();
         let gone = gone.iter().filter_map(|id| self.remove(id));
         let mut before: Vec<_> = gone.collect();
@@ -194,7 +197,7 @@ impl Inventory {
 
     /// Remembers that an engine has reported a container as removed.
     pub fn note_destroyed(&mut self, id: ContainerId) {
-        if self.destroyed.len() == DESTROYED_KEPT {
+        if self.destroyed.len() == MAX_DESTROYED {
             self.destroyed.pop_front();
         }
         self.destroyed.push_back(id);
@@ -230,12 +233,12 @@ impl Inventory {
         self.containers.insert(id, container);
     }
 
-    /// The container with this full id.
+    /// Returns the container with this full ID.
     pub fn get(&self, id: &ContainerId) -> Option<&Arc<Container>> {
         self.containers.get(id)
     }
 
-    /// All containers, in no useful order.
+    /// Returns all containers, in no useful order.
     pub fn containers(&self) -> impl Iterator<Item = &Arc<Container>> {
         self.containers.values()
     }
@@ -248,7 +251,7 @@ impl Inventory {
         }
     }
 
-    /// Finds a container by full id, name, `/name`, `node/name` or id prefix, in this order. If there is no such node,
+    /// Finds a container by full ID, name, `/name`, `node/name` or ID prefix, in this order. If there is no such node,
     /// `node/name` may also be a name from another container's link.
     pub fn find(&self, reference: &str) -> Found {
         let reference = reference.strip_prefix('/').unwrap_or(reference);
@@ -277,19 +280,23 @@ impl Inventory {
         self.with_prefix(reference)
     }
 
-    /// The containers that the container `name` of `node` links.
+    /// Returns the containers that the container `name` of `node` links.
     pub fn linked_by(&self, node: &NodeId, name: &str) -> Vec<ContainerId> {
         let (first, under) = (ContainerId::from_bytes([0; 32]), format!("{name}/"));
         let links = self.links.range((Box::from(&*under), first)..);
         let links = links.take_while(|(link, _)| link.starts_with(&under));
-        let is_there = |id: &&ContainerId| {
+        let is_on_node = |id: &&ContainerId| {
             let linked = self.containers.get(id);
             linked.is_some_and(|linked| linked.host.id == *node)
         };
-        links.map(|(_, id)| id).filter(is_there).copied().collect()
+        links
+            .map(|(_, id)| id)
+            .filter(is_on_node)
+            .copied()
+            .collect()
     }
 
-    /// The containers with exactly this name, on any node.
+    /// Returns the containers with exactly this name, on any node.
     pub fn named(&self, name: &str) -> Vec<Arc<Container>> {
         let ids: &[ContainerId] = match self.names.get(name) {
             None => &[],
@@ -299,7 +306,7 @@ impl Inventory {
         self.all_of(ids)
     }
 
-    /// All containers, or only the running ones, newest first.
+    /// Returns all containers, or only the running ones, newest first.
     pub fn list(&self, running: bool) -> Vec<Arc<Container>> {
         self.all_of(self.order(running).iter().map(|(_, id)| id))
     }
@@ -319,8 +326,8 @@ impl Inventory {
             .collect()
     }
 
-    /// The containers that may have a label (with `value`, if given), newest first. Hashes may collide, so the caller
-    /// must check each.
+    /// Returns the containers that may have a label (with `value`, if given), newest first. Hashes may collide, so the
+    /// caller must check each.
     pub fn labelled(&self, key: &str, value: Option<&str>) -> Vec<Arc<Container>> {
         let mut found: Vec<_> = if key == labels::NODE {
             self.on_nodes_named(value).collect()
@@ -336,19 +343,19 @@ impl Inventory {
         found
     }
 
-    /// The totals over the containers of `node`.
+    /// Returns the totals over the containers of `node`.
     pub fn totals(&self, node: &NodeId) -> Option<&NodeTotals> {
         self.totals.get(node)
     }
 
-    /// The counts over the containers of `node`.
+    /// Returns the counts over the containers of `node`.
     pub fn counts(&self, node: &NodeId) -> NodeCounts {
         self.totals(node)
             .map(|totals| totals.counts)
             .unwrap_or_default()
     }
 
-    /// All containers of `node`.
+    /// Returns all containers of `node`.
     pub fn on_node(&self, node: &NodeId) -> impl Iterator<Item = &Arc<Container>> {
         let ids = self.totals(node).map(|totals| &totals.containers);
         ids.into_iter()
@@ -356,12 +363,12 @@ impl Inventory {
             .filter_map(|id| self.containers.get(id))
     }
 
-    /// The container that publishes this port of the node, or one that overlaps it.
+    /// Returns the container that publishes this port of the node, or one that overlaps it.
     pub fn publisher(&self, node: &NodeId, port: &PublishedPort) -> Option<&Arc<Container>> {
         self.user_of(node, port, |container| &container.published)
     }
 
-    /// An unmanaged container on the node's own network that exposes this port.
+    /// Returns an unmanaged container on the node's own network that exposes this port.
     pub fn exposer(&self, node: &NodeId, port: &PublishedPort) -> Option<&Arc<Container>> {
         self.user_of(node, port, Container::exposed)
     }
@@ -380,7 +387,7 @@ impl Inventory {
         users.find(|user| uses(user).iter().any(|other| other.overlaps(port)))
     }
 
-    /// The generic resources that unmanaged containers of `node` use.
+    /// Returns the generic resources that unmanaged containers of `node` use.
     pub fn unmanaged_generic(&self, node: &NodeId) -> Taken {
         let totals = self.totals(node);
         totals
@@ -388,7 +395,7 @@ impl Inventory {
             .unwrap_or_default()
     }
 
-    /// The number of containers of `node` that were created from the image with this id.
+    /// Returns the number of containers of `node` that were created from the image with this ID.
     pub fn made_from(&self, node: &NodeId, image: &str) -> usize {
         let images = self.totals(node).map(|totals| &totals.images);
         images
@@ -397,20 +404,20 @@ impl Inventory {
             .unwrap_or_default()
     }
 
-    /// The containers of `node` that were created from the image with this id.
+    /// Returns the containers of `node` that were created from the image with this ID.
     pub fn users_of(&self, node: &NodeId, image: &str) -> Vec<Arc<Container>> {
         if self.made_from(node, image) == 0 {
             return Vec::new();
         }
         let wanted = image_hash(image);
-        let there = self.on_node(node);
-        there
+        let present = self.on_node(node);
+        present
             .filter(|container| container.image == wanted)
             .cloned()
             .collect()
     }
 
-    /// The superseded containers of `node`.
+    /// Returns the superseded containers of `node`.
     pub fn superseded_on(&self, node: &NodeId) -> Vec<Arc<Container>> {
         let ids = self.labels.get(&label_hash(labels::SUPERSEDED, None));
         let mut all = self.all_of(ids.into_iter().flatten());
@@ -418,22 +425,22 @@ impl Inventory {
         all
     }
 
-    /// The containers of `node` that mount images, running or not.
+    /// Returns the containers of `node` that mount images, running or not.
     pub fn mounting_images(&self, node: &NodeId) -> Vec<Arc<Container>> {
-        let there = self.totals(node).map(|totals| &totals.image_mounts);
-        self.all_of(there.into_iter().flatten())
+        let present = self.totals(node).map(|totals| &totals.image_mounts);
+        self.all_of(present.into_iter().flatten())
     }
 
-    /// The containers of `node` that mount the volume of this name, running or not.
+    /// Returns the containers of `node` that mount the volume of this name, running or not.
     pub fn mounting(&self, node: &NodeId, volume: &str) -> Vec<Arc<Container>> {
-        let there = self.on_node(node);
-        there
+        let present = self.on_node(node);
+        present
             .filter(|container| container.mounts(volume))
             .cloned()
             .collect()
     }
 
-    /// The containers of `node` that join a network of the cluster, running or not.
+    /// Returns the containers of `node` that join a network of the cluster, running or not.
     pub fn joined(&self, node: &NodeId, network: NetworkId) -> Vec<Arc<Container>> {
         let first = ContainerId::from_bytes([0; 32]);
         let last = ContainerId::from_bytes([0xff; 32]);
@@ -451,8 +458,8 @@ impl Inventory {
         found.cloned().collect()
     }
 
-    /// The containers on the node of this name, or on any node. The node's label would be on every container, so it is
-    /// not in the label index.
+    /// Returns the containers on the node of this name, or on any node. The node's label would be on every container,
+    /// so it is not in the label index.
     fn on_nodes_named(&self, name: Option<&str>) -> impl Iterator<Item = Arc<Container>> {
         let nodes = self.totals.keys().filter(move |node| {
             let any = self.on_node(node).next();
@@ -478,7 +485,7 @@ impl Inventory {
         }
     }
 
-    /// The containers to which a link gives this name, on any node.
+    /// Returns the containers to which a link gives this name, on any node.
     fn linked_as(&self, link: &str) -> Vec<Arc<Container>> {
         let first = ContainerId::from_bytes([0; 32]);
         let links = self.links.range((Box::from(link), first)..);
@@ -506,7 +513,7 @@ fn order_of(container: &Container) -> Order {
     (Reverse(container.created_nanos), container.id)
 }
 
-/// The lowest and the highest id that begin with these hexadecimal digits.
+/// Returns the lowest and the highest ID that begin with these hexadecimal digits.
 fn prefix_range(prefix: &str) -> Option<(ContainerId, ContainerId)> {
     if prefix.is_empty() || prefix.len() > 64 {
         return None;
@@ -559,11 +566,11 @@ mod tests {
     fn container(number: u8, node: &Arc<NodeInfo>, names: &[&str]) -> Container {
         let names: Vec<_> = names.iter().map(|name| format!("/{name}")).collect();
         let item = serde_json::json!({"Id": ContainerId::from_bytes([number; 32]), "Names": names});
-        Container::read(item.to_string().as_bytes(), node).expect("reads")
+        Container::read(item.to_string().as_bytes(), node).expect("parses")
     }
 
     #[test]
-    fn names_that_links_give_come_after_nodes() {
+    fn node_names_take_precedence_over_links() {
         let (alpha, beta) = (node(1, "alpha"), node(2, "beta"));
         let mut inventory = Inventory::default();
         inventory.put(Arc::new(container(1, &alpha, &["db", "web/db", "beta/db"])));
@@ -598,13 +605,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ambiguous_says_how_to_be_clear() {
-        let twins = Ambiguous::Name {
+    fn ambiguous_names_suggest_qualified_ones() {
+        let error = Ambiguous::Name {
             name: "web".to_owned(),
             nodes: vec!["host1".to_owned(), "host2".to_owned()],
         };
         assert_eq!(
-            twins.to_string(),
+            error.to_string(),
             "container name web exists on host1 and host2: use host1/web, host2/web or an ID"
         );
     }

@@ -11,7 +11,7 @@ use super::{Evidence, Facts, Images, Networks, NodeInfo, Volumes};
 /// The result of an engine's recent probes, the best one first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// The engine answers.
+    /// The engine responds.
     Ready,
     /// The engine missed a probe: new work goes elsewhere if it can.
     Suspect,
@@ -24,12 +24,12 @@ pub enum Liveness {
 pub struct Health {
     /// Ready, suspect or down.
     pub liveness: Liveness,
-    /// The time of its last answer.
+    /// The time of the last response.
     pub last_seen: Timestamp,
-    /// The reason why it is not ready, in words. Empty if it is.
+    /// The reason why it is not ready. Empty if it is.
     pub reason: String,
-    /// The engine is away, and its containers may still run: its host refuses connections, or this manager has not reached
-    /// the engine since it started.
+    /// The engine is unreachable, but its containers may be running: the host refuses connections, or this manager has
+    /// not reached the engine since it started.
     pub may_still_run: bool,
 }
 
@@ -38,9 +38,9 @@ pub struct Health {
 pub struct Node {
     /// The node's identity.
     pub info: Arc<NodeInfo>,
-    /// Its health. [`Health::last_seen`] is as old as the last change.
+    /// The health. [`Health::last_seen`] is as old as the last change.
     pub health: Health,
-    /// What is known about its host while the engine does not answer.
+    /// What is known about its host while the engine does not respond.
     pub evidence: Arc<Evidence>,
     /// The facts that the engine last reported.
     pub facts: Arc<Facts>,
@@ -90,10 +90,10 @@ impl Node {
             return false;
         };
         let drivers = info.at(&["Plugins", "Volume"]);
-        let is_it = |name: &str| name == driver || name.strip_suffix(":latest") == Some(driver);
+        let is_match = |name: &str| name == driver || name.strip_suffix(":latest") == Some(driver);
         drivers.is_some_and(|list| {
             let mut names = list.elements().filter_map(|name| name.str());
-            names.any(|name| is_it(&name))
+            names.any(|name| is_match(&name))
         })
     }
 
@@ -103,7 +103,7 @@ impl Node {
         info.and_then(|info| info.get("LiveRestoreEnabled")?.bool()) == Some(true)
     }
 
-    /// The names of the volumes that the engine last listed.
+    /// Returns the names of the volumes that the engine last listed.
     pub fn volume_names(&self) -> &BTreeSet<String> {
         &self.volumes.names
     }

@@ -3,12 +3,12 @@
 //!
 //! A node joins an outage when it is down and
 //!
-//! - more than half of the nodes went down within [`TOGETHER`] of it (nodes that were down long before do not count),
+//! - more than half of the nodes went down within [`CORRELATION_WINDOW`] of it (nodes that were down long before do not count),
 //! - or the manager reaches no other machine,
-//! - or it has not answered since all managers started,
+//! - or it has not responded since all managers started,
 //! - or it fails again right after it came back from an outage that still lasts.
 //!
-//! **Invariant**: a node leaves an outage only by answering, or by leaving the cluster.
+//! **Invariant**: a node leaves an outage only by responding, or by leaving the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,12 +18,12 @@ use jiff::{SignedDuration, Timestamp};
 use super::Liveness;
 use crate::NodeId;
 
-/// Nodes whose last answers are at most this far apart became unreachable together.
-const TOGETHER: SignedDuration = SignedDuration::from_secs(10);
+/// Nodes whose last responses are at most this far apart became unreachable together.
+const CORRELATION_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 /// The shortest time that the remaining nodes get after one has returned.
-const SETTLING: Duration = Duration::from_secs(60);
+const MIN_SETTLING_TIME: Duration = Duration::from_secs(60);
 /// The interval between two nodes whose containers are rescheduled after an outage.
-const PACE: Duration = Duration::from_secs(10);
+const RESCHEDULE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The manager's contact with one node.
 #[derive(Debug, Clone, Copy)]
@@ -32,13 +32,13 @@ pub struct Contact {
     pub node: NodeId,
     /// The result of its recent probes.
     pub liveness: Liveness,
-    /// The time of its last answer.
+    /// The time of the last response.
     pub last_seen: Timestamp,
     /// True if reaching it proves nothing about the network: it is the machine of the only manager.
     pub is_local: bool,
     /// True if its host is known to be silent.
     pub is_silent: bool,
-    /// True if it has answered since this manager started.
+    /// True if it has responded since this manager started.
     pub was_reached: bool,
     /// True if it was up when the managers stopped, and none of them has reached it since.
     pub is_missing_since_boot: bool,
@@ -72,7 +72,7 @@ struct Member {
     since: Timestamp,
     /// It may still be booting: this manager has never reached it.
     is_booting: bool,
-    /// Its position in the order in which nodes are given up.
+    /// The node's position in the rescheduling order.
     rank: u32,
 }
 
@@ -85,12 +85,12 @@ impl Outage {
         let is_unready = |one: &Contact| one.liveness != Liveness::Ready;
         let unready = contacts.iter().filter(|one| is_unready(one));
         let latest = unready.map(|one| one.last_seen).max().unwrap_or(now);
-        let is_recent = |one: &Contact| latest.duration_since(one.last_seen) <= TOGETHER;
+        let is_recent = |one: &Contact| latest.duration_since(one.last_seen) <= CORRELATION_WINDOW;
         next.is_suspected = is_widespread(contacts, is_unready, is_recent);
         let joins_all = is_widespread(contacts, is_down, is_recent);
         for one in contacts.iter().filter(|one| is_down(one)) {
             let is_relapse = next.returned.contains(&one.node) && next.is_settling(now);
-            // The outage also cuts off the checks of a host whose engine stopped answering earlier.
+            // The outage also cuts off the checks of a host whose engine stopped responding earlier.
             let is_affected = is_recent(one) || !one.is_silent;
             if (joins_all && is_affected) || one.is_missing_since_boot || is_relapse {
                 next.members.entry(one.node).or_insert(Member {
@@ -114,15 +114,15 @@ impl Outage {
         } else {
             Extent::Minority
         };
-        // The wait does not run while there is nowhere to go.
+        // The grace period does not elapse while no node is available.
         if self.is_total() && !next.is_total() {
             next.restart_waits(now);
         }
         next
     }
 
-    /// Removes the members that answer again. Only a node's first return extends the wait of the others, so one that flaps
-    /// cannot delay them for ever.
+    /// Removes the members that respond again. Only a node's first return extends the wait of the others, so one that
+    /// flaps cannot delay them for ever.
     fn remove_returned(&mut self, contacts: &[Contact], now: Timestamp) {
         let mut before = std::mem::take(&mut self.members);
         let mut has_new_return = false;
@@ -149,7 +149,7 @@ impl Outage {
 
     fn is_settling(&self, now: Timestamp) -> bool {
         let last = self.last_return;
-        last.is_some_and(|last| elapsed(last, now) < SETTLING)
+        last.is_some_and(|last| elapsed(last, now) < MIN_SETTLING_TIME)
     }
 
     /// Returns true if the node is part of the outage.
@@ -157,7 +157,7 @@ impl Outage {
         self.members.contains_key(&node)
     }
 
-    /// The number of nodes in the outage.
+    /// Returns the number of nodes in the outage.
     pub fn size(&self) -> usize {
         self.members.len()
     }
@@ -172,25 +172,25 @@ impl Outage {
         self.extent == Extent::All
     }
 
-    /// The time for which the node's containers still stay because of the outage. Zero if the node is not part of it.
+    /// Returns how long the outage still delays rescheduling the node's containers. Zero if the node is not part of it.
     ///
-    /// While most nodes are away, the wait is `grace`. Once most are back, the rest get twice as long as the outage had
-    /// lasted by then: a short network fault ends everywhere at once, but hosts boot minutes apart.
+    /// While most nodes are down, the delay is `grace`. Once most are back, the rest get twice as long as the outage
+    /// had lasted by then: a short network fault ends everywhere at once, but hosts boot minutes apart.
     pub fn remaining(&self, node: NodeId, grace: Duration, now: Timestamp) -> Duration {
         let Some(member) = self.members.get(&node) else {
             return Duration::ZERO;
         };
         let wait = match self.extent {
-            // There is nowhere to go, however long it lasts.
-            Extent::All => return grace.max(SETTLING),
+            // No node is available to reschedule to.
+            Extent::All => return grace.max(MIN_SETTLING_TIME),
             Extent::Majority => grace,
             Extent::Minority if member.is_booting => grace,
             Extent::Minority => {
                 let lasted = elapsed(member.joined, member.since);
-                lasted.saturating_mul(2).max(SETTLING).min(grace)
+                lasted.saturating_mul(2).max(MIN_SETTLING_TIME).min(grace)
             }
         };
-        let wait = wait.saturating_add(PACE.min(grace).saturating_mul(member.rank));
+        let wait = wait.saturating_add(RESCHEDULE_INTERVAL.min(grace).saturating_mul(member.rank));
         wait.saturating_sub(elapsed(member.since, now))
     }
 }
@@ -199,17 +199,21 @@ fn is_down(contact: &Contact) -> bool {
     contact.liveness == Liveness::Down
 }
 
-/// Returns true if the nodes that are away are the majority, or all the other machines. Those that are away and do not `count`
-/// are left out.
+/// Returns true if the unreachable nodes are the majority, or all remote hosts. Unreachable nodes that fail `counts`
+/// are ignored.
 fn is_widespread(
     contacts: &[Contact],
-    is_away: impl Fn(&Contact) -> bool,
+    is_unreachable: impl Fn(&Contact) -> bool,
     counts: impl Fn(&Contact) -> bool,
 ) -> bool {
-    let away = || contacts.iter().filter(|one| is_away(one) && counts(one));
-    let present = || contacts.iter().filter(|one| !is_away(one));
-    let is_isolated = away().any(|one| !one.is_local) && present().all(|one| one.is_local);
-    is_isolated || away().count() > present().count()
+    let unreachable = || {
+        contacts
+            .iter()
+            .filter(|one| is_unreachable(one) && counts(one))
+    };
+    let present = || contacts.iter().filter(|one| !is_unreachable(one));
+    let is_isolated = unreachable().any(|one| !one.is_local) && present().all(|one| one.is_local);
+    is_isolated || unreachable().count() > present().count()
 }
 
 fn elapsed(from: Timestamp, to: Timestamp) -> Duration {
@@ -230,9 +234,9 @@ mod tests {
         NodeId::from_bytes([u8::try_from(index + 1).expect("few nodes"); 16])
     }
 
-    /// Plays steps like `+-?@7`: at second 7 the first node answers, the second is down and the third suspect. `L` is the
-    /// manager's own machine, `b` a node that is down since the manager started, `B` one that no manager has reached since,
-    /// `h` one whose engine hangs.
+    /// Plays steps like `+-?@7`: at second 7 the first node responds, the second is down and the third suspect. `L` is
+    /// the manager's own machine, `b` a node that is down since the manager started, `B` one that no manager has
+    /// reached since, `h` one whose engine hangs.
     fn play(script: &str) -> (Outage, usize) {
         let (mut outage, mut last_seen) = (Outage::default(), BTreeMap::new());
         for step in script.split(' ') {
@@ -272,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_is_no_outage() {
+    fn minority_failure_is_not_an_outage() {
         check("++-@0", 0, &[0, 0, 0]);
         check("+-@0", 0, &[0, 0]);
         check("++--@0", 0, &[0, 0, 0, 0]);
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_fail_far_apart_are_no_outage() {
+    fn uncorrelated_failures_are_not_an_outage() {
         check("++-@0 +--@11", 11, &[0, 0, 0]);
         check("++-@0 +--@10", 10, &[0, 600, 610]);
         // The node that failed long ago neither counts nor waits again.
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_waits_for_the_grace_and_is_given_up_node_by_node() {
+    fn majority_is_rescheduled_node_by_node_after_the_grace_period() {
         check("+--@0", 599, &[0, 1, 11]);
         check("+--@0", 605, &[0, 0, 5]);
     }
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_given_up_while_no_node_answers() {
+    fn total_outage_suspends_rescheduling() {
         check("---@0", 5000, &[600, 600, 600]);
         check("---@0 +--@5000", 5000, &[0, 600, 610]);
         check("---@0 +--@5 ---@10 +--@5000", 5000, &[0, 600, 610]);

@@ -1,6 +1,6 @@
-//! The switches that join nodes into one network. Nobody but the cluster sees them.
+//! The switch containers that connect nodes to overlay networks.
 //!
-//! **Invariant**: a switch is not among the other containers, so it is in no list and no count.
+//! **Invariant**: switches are stored apart from other containers, so they appear in no list or count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Switches {
         self.by_node.remove(&(node, *id))
     }
 
-    /// Records all switches of a node. Others are gone from it.
+    /// Replaces all switches of a node.
     pub fn replace(&mut self, node: NodeId, switches: Vec<Arc<Container>>) {
         let before: Vec<_> = self.on(node).map(|switch| switch.id).collect();
         before.iter().for_each(|id| drop(self.remove(id)));
@@ -52,13 +52,13 @@ impl Switches {
         self.nodes.contains_key(id)
     }
 
-    /// The switches of a node.
+    /// Returns the switches of a node.
     pub fn on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Container>> {
         let [first, last] = [0, u8::MAX].map(|byte| (node, ContainerId::from_bytes([byte; 32])));
         self.by_node.range(first..=last).map(|(_, switch)| switch)
     }
 
-    /// The switch of a network on a node.
+    /// Returns the switch of a network on a node.
     pub fn of(&self, node: NodeId, network: NetworkId) -> Option<&Arc<Container>> {
         self.on(node)
             .find(|switch| switch.switch_of == Some(network))

@@ -11,7 +11,7 @@ use crate::{ContainerId, NetworkId, Resources};
 /// The containers of one node, and their totals.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeTotals {
-    /// The containers' ids.
+    /// The containers' IDs.
     pub containers: BTreeSet<ContainerId>,
     /// The ports that containers publish or may listen on.
     pub(super) ports: BTreeSet<(u16, ContainerId)>,
@@ -19,7 +19,7 @@ pub struct NodeTotals {
     pub(super) generic: Taken,
     /// The counts.
     pub counts: NodeCounts,
-    /// The number of containers created from each image, by [`image_hash`].
+    /// The number of containers created from each image, by the hash of its ID.
     pub(super) images: BTreeMap<u64, usize>,
     /// The containers that mount images.
     pub(super) image_mounts: BTreeSet<ContainerId>,
@@ -38,7 +38,7 @@ pub struct NodeCounts {
     pub paused: usize,
     /// Unmanaged containers.
     pub unmanaged: usize,
-    /// Those among them that another cluster has made.
+    /// Unmanaged containers that another cluster created.
     pub of_another_cluster: usize,
     /// The CPU and memory that running unmanaged containers use.
     pub unmanaged_claims: Resources,
@@ -82,9 +82,9 @@ impl NodeTotals {
         for port in container.published.iter().chain(container.exposed()) {
             self.ports.remove(&(port.number, container.id));
         }
-        if let Some(made) = self.images.get_mut(&container.image) {
-            *made -= 1;
-            if *made == 0 {
+        if let Some(count) = self.images.get_mut(&container.image) {
+            *count -= 1;
+            if *count == 0 {
                 self.images.remove(&container.image);
             }
         }

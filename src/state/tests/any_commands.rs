@@ -3,13 +3,15 @@
 use flotilla_model::{Overlay, Sealed};
 
 use super::images::defer_image;
-use super::volumes::{asked, remove_volume};
+use super::volumes::{remove_volume, volume_spec};
 use super::*;
 
-/// The CPU time of this thread in nanoseconds, exact to some milliseconds. Other work on the machine does not count.
+/// Returns the CPU time of this thread in nanoseconds, exact to some milliseconds. Other work on the machine does not
+/// count.
 #[cfg(target_os = "linux")]
 fn time_on_cpu() -> u64 {
-    let times = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux tells");
+    let times =
+        std::fs::read_to_string("/proc/thread-self/schedstat").expect("schedstat is readable");
     let first = times.split(' ').next().expect("a number");
     first.parse().expect("a number")
 }
@@ -47,7 +49,7 @@ fn twenty_thousand_placements_cost_no_more_each_than_one() {
     assert_eq!(world.cluster.totals(node(1)).placements, 20_000);
 }
 
-fn any_promise() -> impl Strategy<Value = Reservation> {
+fn any_reservation() -> impl Strategy<Value = Reservation> {
     let ports = prop::collection::vec((0u16..3, 0usize..3), 0..2);
     let lists = (
         (ports, 0u64..3),
@@ -75,7 +77,7 @@ fn any_promise() -> impl Strategy<Value = Reservation> {
     })
 }
 
-/// A network that crosses hosts, with room for three nodes. One of them brings a number.
+/// Returns an overlay network for up to three nodes, one of which already has a number.
 fn any_overlay(subnet: u8) -> Overlay {
     Overlay {
         subnet: format!("10.0.{subnet}.0/26").parse().expect("a subnet"),
@@ -92,8 +94,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     let on = || (0u8..4).prop_map(node);
     let net = || (0u8..3).prop_map(network);
     prop_oneof![
-        8 => any_promise().prop_map(Command::Reserve),
-        4 => (any_promise(), 0u8..12, any::<bool>()).prop_map(|(reservation, number, holds_resources)| {
+        8 => any_reservation().prop_map(Command::Reserve),
+        4 => (any_reservation(), 0u8..12, any::<bool>()).prop_map(|(reservation, number, holds_resources)| {
             Command::Adopt { reservation, container: container(number), holds_resources }
         }),
         4 => (id(), 0u8..12).prop_map(|(request, number)| {
@@ -101,7 +103,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         2 => id().prop_map(|request| Command::Release { request }),
         2 => id().prop_map(|request| Command::Remove { request }),
-        3 => (any::<bool>(), prop::collection::vec((id(), prop::option::of(any_promise())), 1..3)).prop_map(|(lost, moves)| {
+        3 => (any::<bool>(), prop::collection::vec((id(), prop::option::of(any_reservation())), 1..3)).prop_map(|(lost, moves)| {
             let because = if lost { MoveReason::Lost } else { MoveReason::Planned };
             let moves = moves.into_iter().map(|(replaced, reservation)| Move { replaced, reservation, group: lost.then(|| request(0)) });
             Command::Move { because, moves: moves.collect(), volumes: None }
@@ -164,7 +166,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         3 => (0u8..3, prop::option::of(on()), any::<bool>(), 0u8..3).prop_map(|(name, on, made, kind)| {
             let kind = ["", "shared", "per-node"][usize::from(kind)];
-            let spec = asked(&format!("v{name}"), &[("com.flotilla.volume", kind)]);
+            let spec = volume_spec(&format!("v{name}"), &[("com.flotilla.volume", kind)]);
             Command::AddVolume { spec, on, made }
         }),
         3 => (0u8..3, prop::option::of(0u8..4), prop::option::of(0u8..4)).prop_map(|(name, on, due)| {
@@ -231,8 +233,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// Returns true if the command is a client's, which nothing obliges the cluster to accept. Others record what engines do.
-fn is_asked(command: &Command) -> bool {
+/// Returns true for requests, which are subject to capacity checks, and false for observations.
+fn is_request(command: &Command) -> bool {
     matches!(
         command,
         Command::Reserve(_)
@@ -245,7 +247,7 @@ fn is_asked(command: &Command) -> bool {
     )
 }
 
-/// The nodes that have promised more than they have, and more than before.
+/// Returns the nodes whose reservations grew and exceed their capacity.
 fn overbooked(before: &Cluster, now: &Cluster) -> Vec<String> {
     let nodes = now.nodes().filter(|node| {
         let (was, is) = (before.totals(node.id).claimed, now.totals(node.id).claimed);
@@ -258,29 +260,29 @@ fn overbooked(before: &Cluster, now: &Cluster) -> Vec<String> {
 }
 
 proptest! {
-    /// Any commands in any order break no invariant, and a refused command changes nothing (`apply` checks both). No client gets
-    /// what a node does not have. A second cluster that reads the same log is equal.
+    /// No command sequence violates an invariant, and rejected commands change nothing (`apply` checks both). Requests
+    /// never overcommit a node. A replica that applies the same log is equal.
     #[test]
-    fn the_same_log_gives_the_same_sound_cluster(
+    fn any_log_is_deterministic_and_preserves_invariants(
         commands in prop::collection::vec((any_command(), 0i64..500), 1..120),
     ) {
         let mut world = World::new();
         world.ok(Command::RaiseFeatureLevel { level: FEATURE_LEVEL });
-        let mut alternate_id = world.cluster.clone();
+        let mut replica = world.cluster.clone();
         for (command, passed) in commands {
             world.now += passed;
             let envelope =
                 Envelope::new(request(0), Caller::local(), second(world.now), command.clone());
             let bytes = envelope.encode();
-            let (is_asked, before) = (is_asked(&command), world.cluster.clone());
+            let (is_request, before) = (is_request(&command), world.cluster.clone());
             let outcome = world.apply(command);
-            if is_asked {
+            if is_request {
                 prop_assert_eq!(overbooked(&before, &world.cluster), Vec::<String>::new());
             }
-            let alternate_ids = raft_store::Machine::apply(&mut alternate_id, 1, &bytes);
-            prop_assert_eq!(read_outcome(&alternate_ids).expect("reads"), outcome);
+            let result = raft_store::Machine::apply(&mut replica, 1, &bytes);
+            prop_assert_eq!(read_outcome(&result).expect("parses"), outcome);
         }
-        prop_assert!(alternate_id == world.cluster);
+        prop_assert!(replica == world.cluster);
         // The store takes these after each command.
         drop(world.cluster.released());
         let mut restored = Cluster::new();

@@ -53,7 +53,7 @@ fn lose(world: &mut World) {
     world.ok(down(1));
     let cluster = &world.cluster;
     let moves = [1, 2].map(|number| {
-        let old = cluster.placement(request(number)).expect("there");
+        let old = cluster.placement(request(number)).expect("exists");
         let (new, recipe) = (request(number + 10), blob(number + 10));
         Move {
             replaced: old.request,
@@ -92,7 +92,7 @@ fn a_cancelled_move_restores_the_whole_group() {
     assert_eq!(released(&mut world), [11, 12]);
     let cluster = &world.cluster;
     assert_eq!(cluster.placement(request(1)), before.placement(request(1)));
-    let db = cluster.replacement_of(container(12)).expect("there");
+    let db = cluster.replacement_of(container(12)).expect("exists");
     assert_eq!(db.container, Some(container(2)));
     assert!(cluster.volumes().eq(before.volumes()));
     assert!(cluster.networks().eq(before.networks()));
@@ -112,7 +112,7 @@ fn a_cancelled_move_restores_the_whole_group() {
 }
 
 #[test]
-fn a_confirmed_move_releases_the_recipes_of_the_originals() {
+fn confirmation_releases_the_original_create_specs() {
     let mut world = moved();
     assert!(released(&mut world).is_empty());
     world.ok(confirm(11));

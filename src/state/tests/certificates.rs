@@ -32,7 +32,7 @@ pub(super) fn revoke(numbers: &[u8]) -> Command {
 }
 
 #[test]
-fn a_former_generation_of_tokens_does_not_come_back() {
+fn token_generation_never_decreases() {
     let mut world = World::new();
     assert_eq!(world.cluster.join_generation(), 0);
     for (generation, expected) in [(2, 2), (2, 2), (1, 2), (3, 3)] {
@@ -43,18 +43,18 @@ fn a_former_generation_of_tokens_does_not_come_back() {
 }
 
 #[test]
-fn the_first_authority_stays() {
+fn ca_is_initialised_once() {
     let mut world = World::new();
     assert!(world.cluster.authority().is_none());
     for number in [1, 2] {
         world.apply(authority(number)).expect("accepted");
-        let now = world.cluster.authority().expect("there");
+        let now = world.cluster.authority().expect("exists");
         assert_eq!(now.certificate, "certificate 1");
     }
 }
 
 #[test]
-fn only_a_recorded_certificate_that_nobody_revoked_lets_in() {
+fn only_recorded_unrevoked_certificates_are_accepted() {
     let mut world = World::new();
     let check = |world: &World, expected: [bool; 3]| {
         assert_eq!([1, 2, 3].map(|n| world.cluster.admits(serial(n))), expected);

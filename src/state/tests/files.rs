@@ -28,7 +28,7 @@ fn add(number: u8, kind: Kind, name: &str) -> Command {
 
 fn rotate(from: u8, to: u8, rolls: bool) -> Command {
     let Command::AddFile(new) = add(to, Kind::Secret, "key") else {
-        unreachable!("made above");
+        unreachable!("constructed above");
     };
     Command::RotateFile {
         from: file(from),
@@ -53,19 +53,19 @@ impl World {
 }
 
 #[test]
-fn a_name_has_one_object_of_each_kind() {
+fn names_are_unique_per_kind() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Secret, "key"));
     world.ok(add(2, Kind::Config, "key"));
     let refused = world.refused(add(3, Kind::Secret, "key"));
     assert_eq!(refused, "secret key already exists");
-    // Nobody keeps the data of what was refused.
+    // The blob of a rejected create is released.
     assert_eq!(world.released_blobs(), [blob(3)]);
     let named = world.cluster.file_named(Kind::Config, "key");
     assert_eq!(named.map(|known| known.id), Some(file(2)));
     // A repeated request has encrypted the data again.
     let Command::AddFile(again) = add(1, Kind::Secret, "key") else {
-        unreachable!("made above");
+        unreachable!("constructed above");
     };
     let data = blob(4);
     world
@@ -75,10 +75,10 @@ fn a_name_has_one_object_of_each_kind() {
 }
 
 #[test]
-fn labels_change_for_who_has_seen_the_latest() {
+fn label_update_requires_the_current_version() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Secret, "key"));
-    let version = |world: &World| world.cluster.file(file(1)).expect("there").version;
+    let version = |world: &World| world.cluster.file(file(1)).expect("exists").version;
     let label = |version| Command::LabelFile {
         file: file(1),
         version,
@@ -91,7 +91,7 @@ fn labels_change_for_who_has_seen_the_latest() {
 }
 
 #[test]
-fn what_a_service_uses_stays() {
+fn secret_in_use_cannot_be_removed() {
     let mut world = World::with_swarm();
     let remove = |number| Command::RemoveFile { file: file(number) };
     let create = |number| Command::AddService {
@@ -104,14 +104,14 @@ fn what_a_service_uses_stays() {
     world.ok(add(2, Kind::Secret, "new"));
     world.ok(create(1));
     assert_eq!(world.refused(remove(1)), "secret 'key' is used by web");
-    // Once the service has another one, it goes with its data.
+    // Once the service uses another secret, this one can be removed with its data.
     world
         .update(ServiceChange::Tasks(uses(2)))
         .expect("accepted");
     world.ok(remove(1));
     assert_eq!(world.released_blobs(), [blob(1)]);
     assert_eq!(world.cluster.blobs().collect::<Vec<_>>(), [blob(2)]);
-    // Only the cluster itself goes back to what lacks it.
+    // Only an automatic rollback may restore a spec whose secret is missing.
     let rollback = |is_automatic| ServiceChange::Rollback {
         why: String::new(),
         is_automatic,
@@ -122,7 +122,7 @@ fn what_a_service_uses_stays() {
 }
 
 #[test]
-fn former_data_stays_while_a_service_can_go_back_to_it() {
+fn retired_data_is_kept_for_rollback() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Secret, "key"));
     world.ok(Command::AddService {
@@ -155,7 +155,7 @@ fn former_data_stays_while_a_service_can_go_back_to_it() {
 }
 
 #[test]
-fn former_data_stays_until_the_last_task_with_it_is_replaced() {
+fn retired_data_is_kept_for_old_tasks() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Secret, "key"));
     world.ok(Command::AddService {
@@ -186,7 +186,7 @@ fn former_data_stays_until_the_last_task_with_it_is_replaced() {
 }
 
 #[test]
-fn a_snapshot_has_them_and_a_swarm_takes_them_along() {
+fn files_survive_snapshots_and_are_removed_with_the_swarm() {
     let mut world = World::with_swarm();
     world.ok(add(1, Kind::Config, "conf"));
     let mut restored = Cluster::new();

@@ -1,4 +1,4 @@
-//! Images: the meaning of tags, and removals that wait for a node.
+//! Tag resolution and deferred image removals.
 
 use super::*;
 
@@ -14,7 +14,7 @@ pub(super) fn defer_image(image: &str, nodes: &[NodeId]) -> Command {
 }
 
 #[test]
-fn a_removed_image_goes_when_its_node_is_back_unless_it_is_wanted_again() {
+fn deferred_image_removal_is_cancelled_by_reuse() {
     let mut world = World::new();
     let due = |world: &World, number| {
         let due = world.cluster.deferred_images_on(node(number));
@@ -48,15 +48,15 @@ fn a_removed_image_goes_when_its_node_is_back_unless_it_is_wanted_again() {
         force: true,
     });
     assert_eq!(due(&world, 1), [""; 0]);
-    let nobodys = world.apply(defer_image("a:1", &[node(1)]));
+    let outcome = world.apply(defer_image("a:1", &[node(1)]));
     assert!(
-        matches!(nobodys, Err(Refusal::NoSuchNode { .. })),
-        "{nobodys:?}"
+        matches!(outcome, Err(Refusal::NoSuchNode { .. })),
+        "{outcome:?}"
     );
 }
 
 #[test]
-fn a_tag_means_what_it_was_last_pointed_at() {
+fn tag_keeps_its_latest_target() {
     let mut world = World::new();
     let mut command = |command: Command| world.apply(command).map(drop).expect("never refused");
     let point = |image: &str| Command::PointTag {
@@ -70,9 +70,9 @@ fn a_tag_means_what_it_was_last_pointed_at() {
     };
     command(point("a"));
     command(alternate_id("a", "x"));
-    // The id comes from the other kind of image store: the tag has not moved.
+    // The ID comes from the other kind of image store: the tag has not moved.
     command(point("x"));
-    // An alternate id of an earlier image is not recorded.
+    // An alternate ID of an earlier image is not recorded.
     command(alternate_id("b", "y"));
     let ids = |world: &World| {
         let tag = world.cluster.tag(Realm::DEFAULT, "it:1")?;

@@ -1,4 +1,4 @@
-//! Where managers are.
+//! Manager locations.
 
 use flotilla_model::ManagerId;
 

@@ -63,7 +63,7 @@ fn port(number: u16, origin: PortOrigin) -> PortClaim {
     }
 }
 
-/// A reservation for request `number` with this name on node `on`. It needs no resources.
+/// Returns a reservation for request `number` with this name on node `on`. It needs no resources.
 fn reservation(number: u8, name: &str, on: u8) -> Reservation {
     Reservation {
         request: request(number),
@@ -82,7 +82,7 @@ fn reservation(number: u8, name: &str, on: u8) -> Reservation {
     }
 }
 
-fn found() -> Command {
+fn init_cluster() -> Command {
     let settings = Settings {
         name: "test".to_owned(),
         policy: Policy::default(),
@@ -165,7 +165,7 @@ impl World {
             cluster: Cluster::new(),
             now: 0,
         };
-        world.ok(found());
+        world.ok(init_cluster());
         for number in [1, 2] {
             world.ok(add_node(number));
             world.ok(report(number, Resources::new(4_000_000_000, 8 * GIB)));
@@ -177,11 +177,11 @@ impl World {
     fn apply(&mut self, command: Command) -> Result<Change, Refusal> {
         let at = second(self.now);
         let mut before = self.cluster.clone();
-        before.pass_time(at);
+        before.advance_time(at);
         let envelope = Envelope::new(request(0), Caller::local(), at, command.clone());
         let outcome = self.cluster.apply(envelope);
         if outcome.is_err() {
-            // A recipe that nobody took is no change.
+            // Releasing an unused create spec does not count as a change.
             before.released.clone_from(&self.cluster.released);
             assert!(before == self.cluster, "refused, but changed: {command:?}");
         }
@@ -207,16 +207,13 @@ impl World {
 }
 
 #[test]
-fn nothing_is_done_before_the_founding() {
+fn commands_before_init_are_rejected() {
     let mut world = World {
         cluster: Cluster::new(),
         now: 0,
     };
-    assert_eq!(
-        world.refused(add_node(1)),
-        "the cluster has not been founded"
-    );
-    world.ok(found());
+    assert_eq!(world.refused(add_node(1)), "the cluster is not initialised");
+    world.ok(init_cluster());
     let other = ClusterId::from_bytes([8; 16]);
     let settings = Settings {
         name: String::new(),
@@ -230,7 +227,7 @@ fn nothing_is_done_before_the_founding() {
 }
 
 #[test]
-fn a_name_has_one_holder_who_is_named() {
+fn name_conflict_reports_the_holder() {
     let mut world = World::new();
     world.ok(Command::Reserve(reservation(1, "web", 1)));
     assert_eq!(
@@ -258,7 +255,7 @@ fn a_name_has_one_holder_who_is_named() {
 }
 
 #[test]
-fn a_request_comes_once() {
+fn request_ids_cannot_be_reused() {
     let mut world = World::new();
     world.ok(Command::Reserve(reservation(1, "web", 1)));
     let text = world.refused(Command::Reserve(reservation(1, "web", 2)));
@@ -273,7 +270,7 @@ fn a_request_comes_once() {
         request: request(1),
     });
     let over = format!(
-        "request {} for container web was given up on node host1",
+        "request {} for container web was abandoned on node host1",
         request(1)
     );
     assert_eq!(
@@ -315,7 +312,7 @@ fn only_a_ready_and_active_node_takes_new_work() {
 }
 
 #[test]
-fn a_verdict_keeps_its_age() {
+fn new_reason_keeps_the_status_timestamp() {
     let mut world = World::new();
     world.now = 10;
     world.ok(down(1));
@@ -324,7 +321,7 @@ fn a_verdict_keeps_its_age() {
         node: node(1),
         reason: "refused".to_owned(),
     });
-    let node = world.cluster.node(node(1)).expect("there");
+    let node = world.cluster.node(node(1)).expect("exists");
     assert_eq!(
         (node.since, node.status.to_string()),
         (second(10), "down: refused".to_owned())
@@ -332,7 +329,7 @@ fn a_verdict_keeps_its_age() {
 }
 
 #[test]
-fn a_full_node_says_the_numbers() {
+fn insufficient_capacity_reports_amounts() {
     let mut world = World::new();
     let gib = |number, gib| {
         let claim = Resources::new(1_000_000_000, gib * GIB);
@@ -351,7 +348,7 @@ fn a_full_node_says_the_numbers() {
     };
     let lacks = "node host1 lacks memory (need 3GiB, 2GiB free of 8GiB)";
     assert_eq!(world.refused(set_claim(9)), lacks);
-    // The engine has applied the change, so it counts even without room.
+    // The engine has applied the change, so it counts even without capacity.
     world.ok(Command::SetClaim {
         request: request(1),
         claim: Resources::new(1_000_000_000, 9 * GIB),
@@ -374,7 +371,7 @@ fn a_full_node_says_the_numbers() {
 }
 
 #[test]
-fn an_exited_container_claims_again_when_it_starts() {
+fn restart_reserves_resources_again() {
     let mut world = World::new();
     let big = |number, name| Reservation {
         claim: Resources::new(0, 6 * GIB),
@@ -407,7 +404,7 @@ fn an_exited_container_claims_again_when_it_starts() {
 }
 
 #[test]
-fn what_nodes_have_a_number_of_is_not_promised_twice() {
+fn generic_resources_are_not_overcommitted() {
     let mut world = World::new();
     let gpus = |number, on, count| Reservation {
         generic: [("gpu", count)].into_iter().collect(),
@@ -447,7 +444,7 @@ fn what_nodes_have_a_number_of_is_not_promised_twice() {
 }
 
 #[test]
-fn what_no_node_states_is_not_counted() {
+fn undeclared_generic_resources_are_not_tracked() {
     let mut world = World::new();
     let tpus = |number| Reservation {
         generic: [("tpu", 1)].into_iter().collect(),
@@ -470,7 +467,7 @@ fn what_no_node_states_is_not_counted() {
 }
 
 #[test]
-fn an_exposed_port_keeps_others_away_and_refuses_nothing() {
+fn exposed_ports_are_tracked_but_never_conflict() {
     let mut world = World::new();
     let exposing = |number, origin| Reservation {
         ports: vec![port(80, origin)],
@@ -505,13 +502,13 @@ fn an_exit_of_an_earlier_run_is_recognised() {
         !world
             .cluster
             .placement(request(1))
-            .expect("there")
+            .expect("exists")
             .holds_resources
     );
 }
 
 #[test]
-fn a_start_is_refused_for_room_unless_it_has_happened() {
+fn start_needs_capacity_unless_already_running() {
     let mut world = World::new();
     let big = |number, name| Reservation {
         claim: Resources::new(0, 6 * GIB),
@@ -533,7 +530,7 @@ fn a_start_is_refused_for_room_unless_it_has_happened() {
 }
 
 #[test]
-fn a_successor_takes_over_what_its_predecessor_claimed() {
+fn successor_inherits_the_reservation() {
     let big = |number, name, on, gib| Reservation {
         claim: Resources::new(0, gib * GIB),
         ..reservation(number, name, on)
@@ -546,7 +543,7 @@ fn a_successor_takes_over_what_its_predecessor_claimed() {
     };
     let claims = |world: &World, number| {
         let placement = world.cluster.placement(request(number));
-        placement.expect("there").holds_resources
+        placement.expect("exists").holds_resources
     };
     let claimed = |world: &World| world.cluster.totals(node(1)).claimed.memory_bytes / GIB;
     let ends = [exited(1, 1), remove(1)];
@@ -571,7 +568,7 @@ fn a_successor_takes_over_what_its_predecessor_claimed() {
         world.ok(remove(1));
         assert!(claims(&world, 2) && claimed(&world) == 7);
     }
-    // Another container took a part of what the successor needs, so its start is refused.
+    // Another container took a part of what the successor needs, so its start is rejected.
     let mut world = World::new();
     world.ok(Command::Reserve(big(1, "one", 1, 6)));
     world.ok(in_place_of(1, big(2, "two", 1, 7)));
@@ -585,7 +582,7 @@ fn a_successor_takes_over_what_its_predecessor_claimed() {
     world.ok(Command::Reserve(big(1, "one", 1, 2)));
     world.ok(in_place_of(1, big(2, "two", 1, 2)));
     world.ok(acquire_resources(2));
-    let run = world.cluster.placement(request(2)).expect("there").run;
+    let run = world.cluster.placement(request(2)).expect("exists").run;
     world.ok(exited(2, run));
     world.ok(remove(1));
     assert!(!claims(&world, 2) && claimed(&world) == 0);
@@ -597,7 +594,7 @@ fn a_successor_takes_over_what_its_predecessor_claimed() {
 }
 
 #[test]
-fn a_port_is_held_on_its_node_and_a_chosen_one_in_the_pool() {
+fn requested_ports_are_unique_per_node_and_assigned_ones_per_cluster() {
     let mut world = World::new();
     let with = |number: u8, on, claim| {
         let ports = vec![claim];
@@ -656,7 +653,7 @@ fn a_port_is_held_on_its_node_and_a_chosen_one_in_the_pool() {
 }
 
 #[test]
-fn a_rename_holds_both_names_until_the_engine_has_answered() {
+fn rename_holds_both_names_until_it_ends() {
     let mut world = World::new();
     let rename = |number, name: &str| Command::BeginRename {
         request: request(number),
@@ -733,7 +730,7 @@ fn a_removal_on_a_lost_node_waits_for_it() {
 }
 
 #[test]
-fn tombstones_end() {
+fn tombstones_expire() {
     let mut world = World::new();
     for number in 1..=100 {
         world.ok(Command::Reserve(reservation(number, "web", 1)));
@@ -749,7 +746,7 @@ fn tombstones_end() {
 }
 
 #[test]
-fn a_found_container_is_adopted_if_nothing_is_in_its_way() {
+fn adoption_succeeds_without_conflicts() {
     let mut world = World::new();
     let adopt = |reservation, number, holds_resources| Command::Adopt {
         reservation,
@@ -763,13 +760,13 @@ fn a_found_container_is_adopted_if_nothing_is_in_its_way() {
     };
     world.ok(adopt(huge.clone(), 1, true));
     assert_eq!(world.cluster.free(node(1)).memory_bytes, 0);
-    let alternate_id = Reservation {
+    let duplicate = Reservation {
         request: request(2),
         ..huge.clone()
     };
     assert!(
         world
-            .refused(adopt(alternate_id, 2, true))
+            .refused(adopt(duplicate, 2, true))
             .starts_with("the container name web is held by")
     );
     let other = Reservation {
@@ -796,8 +793,8 @@ fn a_node_in_use_stays_unless_forced() {
     };
     assert_eq!(
         world.refused(remove(false)),
-        "node host1 has 1 container of the cluster: remove it, or force it (--force, force=1): what is on its engine then \
-         stays there as it is and is no longer the cluster's, and names become free"
+        "node host1 has 1 container of the cluster: remove it, or force it (--force, force=1): its containers \
+         then stay on the engine, unmanaged, and their names are released"
     );
     world.ok(remove(true));
     assert!(
@@ -806,14 +803,14 @@ fn a_node_in_use_stays_unless_forced() {
             .placement_named(Realm::DEFAULT, "web")
             .is_none()
     );
-    let alternate_id = Command::AddNode {
+    let duplicate = Command::AddNode {
         node: node(3),
         name: "host2".parse().expect("valid"),
         endpoint: "tcp://10.0.0.9:2375".to_owned(),
         address: None,
         labels: BTreeMap::new(),
     };
-    assert_eq!(world.refused(alternate_id), "another node is called host2");
+    assert_eq!(world.refused(duplicate), "another node is called host2");
 }
 
 #[test]
@@ -822,11 +819,11 @@ fn outcomes_survive_the_log() {
     let mut apply = |command| {
         let envelope = Envelope::new(request(0), Caller::local(), second(0), command);
         let bytes = raft_store::Machine::apply(&mut cluster, 1, &envelope.encode());
-        read_outcome(&bytes).expect("reads")
+        read_outcome(&bytes).expect("parses")
     };
     assert_eq!(apply(add_node(1)), Err(Refusal::NotFounded));
     assert_eq!(
-        apply(found()),
+        apply(init_cluster()),
         Ok(Change::Founded(ClusterId::from_bytes([9; 16])))
     );
     assert_eq!(apply(add_node(1)), Ok(Change::Node(node(1))));
@@ -838,7 +835,7 @@ fn outcomes_survive_the_log() {
 
 #[test]
 #[should_panic(expected = "entry 7 cannot be applied: the command has format 2")]
-fn a_manager_that_does_not_understand_stops() {
+fn unsupported_command_panics() {
     let bytes = br#"{"format":2,"feature_level":1}"#;
     raft_store::Machine::apply(&mut Cluster::new(), 7, bytes);
 }
@@ -849,14 +846,14 @@ fn a_newer_command_waits_until_all_managers_understand_it() {
     let mut check = |feature_level: u32, command: Command, expected: &str| {
         let mut envelope = Envelope::new(request(0), Caller::local(), second(0), command);
         envelope.feature_level = envelope.feature_level.max(feature_level);
-        let said = match cluster.apply(envelope) {
+        let message = match cluster.apply(envelope) {
             Ok(change) => format!("{change:?}"),
             Err(refusal) => refusal.to_string(),
         };
-        assert!(said.starts_with(expected), "{said}");
+        assert!(message.starts_with(expected), "{message}");
     };
     let raise = |level| Command::RaiseFeatureLevel { level };
-    check(1, found(), "Founded");
+    check(1, init_cluster(), "Founded");
     check(1, add_node(1), "Node");
     check(
         2,

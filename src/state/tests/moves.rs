@@ -1,4 +1,4 @@
-//! Containers that move off lost nodes, and their recipes.
+//! Containers that move off lost nodes, and their create specs.
 
 use super::*;
 
@@ -6,8 +6,8 @@ fn blob(number: u8) -> BlobId {
     BlobId::from_bytes([number; 32])
 }
 
-/// Container `number` on node 1, made with recipe `number`.
-fn made(number: u8, name: &str) -> World {
+/// Creates container `number` on node 1, with create spec `number`.
+fn with_container(number: u8, name: &str) -> World {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(Command::Reserve(Reservation {
@@ -26,10 +26,10 @@ fn bind(world: &mut World, number: u8) {
 }
 
 #[test]
-fn a_recipe_is_outdated_until_one_comes_that_has_the_change() {
-    let mut world = made(1, "web");
+fn create_spec_is_stale_until_it_covers_the_latest_change() {
+    let mut world = with_container(1, "web");
     let outdated = |world: &World| {
-        let placement = world.cluster.placement(request(1)).expect("there");
+        let placement = world.cluster.placement(request(1)).expect("exists");
         (placement.recipe_outdated, placement.recipe)
     };
     let set = |outdated: u64, number: u8| {
@@ -48,7 +48,7 @@ fn a_recipe_is_outdated_until_one_comes_that_has_the_change() {
         observed: false,
     };
     assert_eq!(outdated(&world), (0, Some(blob(1))));
-    // The recipe says all, so there is nothing to store.
+    // The create spec is current, so nothing is stored.
     world.ok(set(0, 2));
     assert_eq!(outdated(&world), (0, Some(blob(1))));
     world.ok(change());
@@ -61,7 +61,7 @@ fn a_recipe_is_outdated_until_one_comes_that_has_the_change() {
     assert_eq!(outdated(&world), (second, Some(blob(1))));
     world.ok(set(second, 4));
     assert_eq!(outdated(&world), (0, Some(blob(4))));
-    // Each command comes twice here.
+    // Each command was applied twice.
     let released = world.cluster.released();
     assert_eq!(
         released,
@@ -71,7 +71,7 @@ fn a_recipe_is_outdated_until_one_comes_that_has_the_change() {
 
 #[test]
 fn a_container_is_found_by_every_id_that_it_had() {
-    let mut world = made(1, "web");
+    let mut world = with_container(1, "web");
     for number in 2..=4 {
         let (from, to) = (1 + number % 2, 2 - number % 2);
         world.ok(down(from));
@@ -102,7 +102,7 @@ fn a_container_is_found_by_every_id_that_it_had() {
 
 #[test]
 fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
-    let mut world = made(1, "web");
+    let mut world = with_container(1, "web");
     let successor = |world: &World, number: u8| {
         let found = world.cluster.successor_of(request(number));
         found.map(|placement| placement.request)
@@ -138,8 +138,8 @@ fn a_rescheduled_placement_has_a_successor_until_that_is_removed() {
 }
 
 #[test]
-fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
-    let mut world = made(1, "web");
+fn retry_keeps_the_reservation_and_leaves_a_tombstone() {
+    let mut world = with_container(1, "web");
     let again = |request: RequestId, again: u8| Command::AskAgain {
         request,
         again: self::request(again),
@@ -164,9 +164,17 @@ fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
         }],
         volumes: None,
     });
-    let before = world.cluster.placement(request(2)).cloned().expect("there");
+    let before = world
+        .cluster
+        .placement(request(2))
+        .cloned()
+        .expect("exists");
     world.ok(again(request(2), 3));
-    let now = world.cluster.placement(request(3)).cloned().expect("there");
+    let now = world
+        .cluster
+        .placement(request(3))
+        .cloned()
+        .expect("exists");
     let expected = Placement {
         request: request(3),
         recipe: Some(blob(3)),
@@ -178,8 +186,11 @@ fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
         world.cluster.totals(node(2)).claimed,
         Resources::new(1, GIB)
     );
-    let stone = world.cluster.tombstone(request(2)).expect("there");
-    assert_eq!((stone.cause, stone.node), (Cause::Released, node(2)));
+    let tombstone = world.cluster.tombstone(request(2)).expect("exists");
+    assert_eq!(
+        (tombstone.cause, tombstone.node),
+        (Cause::Released, node(2))
+    );
     bind(&mut world, 3);
     let found = world.cluster.placement_that_had(&container(1).to_string());
     assert_eq!(
@@ -189,11 +200,11 @@ fn a_second_attempt_keeps_all_and_leaves_a_tombstone() {
 }
 
 #[test]
-fn a_node_that_is_lost_again_and_again_is_unsteady() {
+fn repeated_losses_count_as_flapping() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: MOVES });
     world.ok(Command::MarkNodeReady { node: node(1) });
-    let losses = |world: &World| world.cluster.node(node(1)).expect("there").losses;
+    let losses = |world: &World| world.cluster.node(node(1)).expect("exists").losses;
     let mut lose_after = |minutes: i64| {
         world.now += minutes * 60;
         world.ok(down(1));

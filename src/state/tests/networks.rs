@@ -7,7 +7,7 @@ use flotilla_model::Overlay;
 use super::*;
 
 #[test]
-fn a_network_goes_where_its_first_container_goes() {
+fn first_container_binds_the_network() {
     let mut world = World::new();
     let (name, spec) = ("front".to_owned(), "{}".to_owned());
     world.ok(Command::AddNetwork {
@@ -65,7 +65,7 @@ fn a_network_goes_where_its_first_container_goes() {
         request: request(1),
     });
     let realised = |world: &World| {
-        let front = world.cluster.network(network(1)).expect("there");
+        let front = world.cluster.network(network(1)).expect("exists");
         front.realised.clone()
     };
     assert_eq!(realised(&world), Realised::Unbound);
@@ -104,7 +104,7 @@ fn add_network(number: u8, on: Option<u8>, group: Option<&str>) -> Command {
 }
 
 #[test]
-fn a_network_is_joined_and_left_later_too() {
+fn existing_containers_connect_and_disconnect() {
     let mut world = World::new();
     world.ok(add_network(1, None, None));
     for (number, on) in [(1, 1), (2, 2)] {
@@ -147,7 +147,7 @@ fn a_network_is_joined_and_left_later_too() {
 }
 
 #[test]
-fn a_network_goes_from_containers_that_do_not_run() {
+fn network_removal_detaches_stopped_containers() {
     let mut world = World::new();
     world.ok(add_network(1, None, None));
     for number in [1, 2] {
@@ -166,7 +166,7 @@ fn a_network_goes_from_containers_that_do_not_run() {
     world.ok(remove(&[1, 2, 3]));
     assert!(world.cluster.network(network(1)).is_none());
     for number in [1, 2] {
-        let placement = world.cluster.placement(request(number)).expect("there");
+        let placement = world.cluster.placement(request(number)).expect("exists");
         assert!(placement.networks.is_empty());
     }
     // The old network does not get in the way of a new one.
@@ -175,7 +175,7 @@ fn a_network_goes_from_containers_that_do_not_run() {
 }
 
 #[test]
-fn a_container_is_cut_off_from_a_network_when_its_node_is_back() {
+fn disconnect_is_deferred_until_the_node_returns() {
     let mut world = World::new();
     world.ok(add_network(1, None, None));
     let with = |number: u8, on| {
@@ -200,7 +200,7 @@ fn a_container_is_cut_off_from_a_network_when_its_node_is_back() {
         job: DeferredJob::Disconnect { request, network },
     };
     let lists = |world: &World| {
-        let placement = world.cluster.placement(request).expect("there");
+        let placement = world.cluster.placement(request).expect("exists");
         (
             placement.networks.len(),
             world.cluster.deferred_on(node(1)).count(),
@@ -234,14 +234,14 @@ fn a_container_is_cut_off_from_a_network_when_its_node_is_back() {
 }
 
 #[test]
-fn a_container_has_its_names_for_as_long_as_it_is_in_the_network() {
+fn aliases_last_until_disconnect() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
     world.ok(add_network(1, None, None));
     world.ok(Command::Reserve(reservation(1, "c1", 1)));
     let (request, network) = (request(1), network(1));
     let aliases = |world: &World| {
-        let placement = world.cluster.placement(request).expect("there");
+        let placement = world.cluster.placement(request).expect("exists");
         placement.aliases.get(&network).cloned().unwrap_or_default()
     };
     let join = |names: &[&str]| Command::JoinNetwork {
@@ -251,7 +251,7 @@ fn a_container_has_its_names_for_as_long_as_it_is_in_the_network() {
         observed: false,
     };
     world.ok(join(&["web", "www"]));
-    // It was seen there.
+    // A join without aliases keeps the existing ones.
     world.ok(join(&[]));
     assert_eq!(aliases(&world), ["web", "www"]);
     world.ok(Command::LeaveNetwork { request, network });
@@ -276,7 +276,7 @@ fn a_delayed_connect_keeps_its_aliases() {
     let mut rejoin = |command| {
         world.ok(Command::LeaveNetwork { request, network });
         world.ok(command);
-        let placement = world.cluster.placement(request).expect("there");
+        let placement = world.cluster.placement(request).expect("exists");
         placement.aliases.get(&network).cloned().unwrap_or_default()
     };
     assert_eq!(rejoin(join(&[], true)), ["web"]);
@@ -286,7 +286,7 @@ fn a_delayed_connect_keeps_its_aliases() {
 }
 
 #[test]
-fn a_network_whose_user_named_a_node_stays_there() {
+fn pinned_network_stays_on_its_node() {
     let mut world = World::new();
     world.ok(add_network(1, Some(1), None));
     let with = |number: u8, on| {
@@ -322,7 +322,7 @@ fn a_network_whose_user_named_a_node_stays_there() {
 }
 
 #[test]
-fn networks_are_found_by_group_and_by_the_beginning_of_their_ids() {
+fn networks_are_found_by_group_and_id_prefix() {
     let mut world = World::new();
     for (number, group) in [(1, Some("a")), (2, Some("b")), (3, Some("a")), (4, None)] {
         world.ok(add_network(number, None, group));
@@ -342,9 +342,9 @@ fn networks_are_found_by_group_and_by_the_beginning_of_their_ids() {
     assert_eq!((by("03"), by("0"), by("1"), by("x")), (1, 3, 0, 0));
 }
 
-/// Adds a network that crosses hosts, with the numbers by which nodes have made their parts.
-fn crossing(number: u8, subnet: &str, brought: &[(u8, u32)]) -> Command {
-    let numbers = brought.iter().map(|(on, number)| (node(*on), *number));
+/// Adds an overlay network, with the node numbers found on existing copies.
+fn add_overlay(number: u8, subnet: &str, reported: &[(u8, u32)]) -> Command {
+    let numbers = reported.iter().map(|(on, number)| (node(*on), *number));
     Command::AddNetwork {
         network: network(number),
         name: format!("n{number}"),
@@ -362,7 +362,7 @@ fn crossing(number: u8, subnet: &str, brought: &[(u8, u32)]) -> Command {
     }
 }
 
-/// A container that joins network `n1`.
+/// Returns a container that joins network `n1`.
 fn joins(number: u8, on: u8) -> Command {
     Command::Reserve(Reservation {
         networks: vec![network(1)],
@@ -370,10 +370,10 @@ fn joins(number: u8, on: u8) -> Command {
     })
 }
 
-/// The numbers in network `n1`, by node.
+/// Returns the numbers in network `n1`, by node.
 fn numbers(world: &World) -> String {
-    let network = world.cluster.network(network(1)).expect("there");
-    let overlay = network.overlay.as_ref().expect("it crosses hosts");
+    let network = world.cluster.network(network(1)).expect("exists");
+    let overlay = network.overlay.as_ref().expect("an overlay network");
     let numbers = overlay.numbers.iter();
     let numbers = numbers.map(|(node, number)| format!("{}={number}", node.as_bytes()[0]));
     numbers.collect::<Vec<_>>().join(" ")
@@ -387,13 +387,13 @@ fn remove_node(number: u8) -> Command {
 }
 
 #[test]
-fn a_network_that_crosses_hosts_has_a_number_for_each_node() {
+fn overlay_assigns_a_number_to_each_node() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
-    world.ok(crossing(1, "10.9.0.0/26", &[]));
+    world.ok(add_overlay(1, "10.9.0.0/26", &[]));
     assert_eq!(
-        world.refused(crossing(2, "10.9.0.0/16", &[])),
-        "subnet 10.9.0.0/16 has addresses of network n1: choose another subnet"
+        world.refused(add_overlay(2, "10.9.0.0/16", &[])),
+        "subnet 10.9.0.0/16 overlaps network n1: choose another subnet"
     );
     for (number, on) in [(1, 1), (2, 2), (3, 1)] {
         world.ok(joins(number, on));
@@ -401,7 +401,7 @@ fn a_network_that_crosses_hosts_has_a_number_for_each_node() {
     assert_eq!(numbers(&world), "1=1 2=2");
     let nodes: Vec<_> = world.cluster.network_nodes(network(1)).collect();
     assert_eq!(nodes, [node(1), node(2)]);
-    // A node keeps its number, since what had its addresses may still run.
+    // A node keeps its number, because containers may still use its addresses.
     world.ok(remove(2));
     assert_eq!(numbers(&world), "1=1 2=2");
     assert_eq!(world.cluster.network_nodes(network(1)).count(), 1);
@@ -410,30 +410,30 @@ fn a_network_that_crosses_hosts_has_a_number_for_each_node() {
 }
 
 #[test]
-fn a_node_that_comes_back_brings_its_number() {
+fn rejoining_node_keeps_its_number() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
-    // After a lost log, one node brings the network, and the numbers of all that are known.
-    world.ok(crossing(1, "10.9.0.0/26", &[(2, 3), (9, 1)]));
+    // After the log is lost, the network is recovered from one node, with the numbers of all known nodes.
+    world.ok(add_overlay(1, "10.9.0.0/26", &[(2, 3), (9, 1)]));
     assert_eq!(numbers(&world), "2=3");
     world.ok(remove_node(2));
     for new in [3, 4] {
         world.ok(add_node(new));
     }
-    world.ok(crossing(1, "10.9.0.0/26", &[(3, 3)]));
+    world.ok(add_overlay(1, "10.9.0.0/26", &[(3, 3)]));
     assert_eq!(numbers(&world), "3=3");
-    // Another node has the number, the network has no such number, and a node keeps the one that it has.
-    for brought in [(4, 3), (4, 4), (3, 1)] {
-        world.ok(crossing(1, "10.9.0.0/26", &[brought]));
+    // Ignored: a taken number, one out of range, and a second number for a node.
+    for reported in [(4, 3), (4, 4), (3, 1)] {
+        world.ok(add_overlay(1, "10.9.0.0/26", &[reported]));
         assert_eq!(numbers(&world), "3=3");
     }
 }
 
 #[test]
-fn the_number_of_a_node_that_has_left_is_given_again_last() {
+fn retired_numbers_are_reused_last() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
-    world.ok(crossing(1, "10.9.0.0/26", &[(1, 1), (2, 2)]));
+    world.ok(add_overlay(1, "10.9.0.0/26", &[(1, 1), (2, 2)]));
     let mut replace = |gone: u8, new: u8, expected: &str| {
         world.ok(remove_node(gone));
         world.ok(add_node(new));
@@ -443,7 +443,7 @@ fn the_number_of_a_node_that_has_left_is_given_again_last() {
         assert_eq!(numbers(&world), expected, "{new} for {gone}");
     };
     replace(2, 3, "1=1 3=3");
-    // None of the three is left, and what ran on node 2 has been gone for longest.
+    // All three numbers were used, and that of node 2 was retired first.
     replace(1, 4, "3=3 4=2");
     replace(3, 5, "4=2 5=1");
 }
@@ -452,12 +452,12 @@ fn the_number_of_a_node_that_has_left_is_given_again_last() {
 fn a_network_is_renumbered_once_and_to_a_free_number() {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: OVERLAYS });
-    world.ok(crossing(1, "10.1.0.0/16", &[]));
-    world.ok(crossing(2, "10.2.0.0/16", &[]));
+    world.ok(add_overlay(1, "10.1.0.0/16", &[]));
+    world.ok(add_overlay(2, "10.2.0.0/16", &[]));
     for (from, to, expected) in [(1, 2, 1), (1, 7, 7), (1, 8, 7)] {
         let network = network(1);
         world.ok(Command::RenumberNetwork { network, from, to });
-        let record = world.cluster.network(network).expect("there");
+        let record = world.cluster.network(network).expect("exists");
         assert_eq!(record.overlay.as_ref().map(|it| it.vni), Some(expected));
     }
 }

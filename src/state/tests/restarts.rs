@@ -1,11 +1,11 @@
-//! Containers that must not run twice.
+//! Exclusive containers.
 
 use api_compat::restart_policy::RestartPolicy;
 use flotilla_model::IfLost;
 
 use super::*;
 
-/// Container `number` on node 1 that must not run twice, and runs.
+/// Creates the running exclusive container `number` on node 1.
 fn exclusive(number: u8, name: &str) -> World {
     let mut world = World::new();
     world.ok(Command::RaiseFeatureLevel { level: MOVES });
@@ -52,15 +52,15 @@ fn confirm(number: u8, is_off: bool) -> Command {
 }
 
 #[test]
-fn it_leaves_a_silent_node_only_if_that_is_known_to_be_off() {
+fn exclusive_container_is_rescheduled_only_after_confirmation() {
     let mut world = exclusive(1, "web");
     world.ok(down(1));
     let refused = world.apply(moved(MoveReason::Lost)).expect_err("may run");
-    let why = "web must not run twice, and node host1 may still run it: if host1 is off, say `flotilla node confirm-lost host1`";
+    let why = "web must not run twice, and node host1 may still run it: if host1 is off, run `flotilla node confirm-lost host1`";
     assert_eq!(refused.to_string(), why);
     world.ok(confirm(1, true));
     world.ok(moved(MoveReason::Lost));
-    // What is left there does not run.
+    // The container on the powered-off node cannot be running.
     assert_eq!(world.cluster.node_to_remove_from(container(1)), None);
     world.ok(confirm(1, false));
     assert_eq!(
@@ -69,12 +69,12 @@ fn it_leaves_a_silent_node_only_if_that_is_known_to_be_off() {
     );
     world.ok(confirm(1, true));
     world.ok(Command::MarkNodeReady { node: node(1) });
-    let known = world.cluster.node(node(1)).expect("there");
+    let known = world.cluster.node(node(1)).expect("exists");
     assert!(!known.confirmed_lost);
 }
 
 #[test]
-fn a_node_stays_until_what_has_to_leave_is_gone() {
+fn node_removal_waits_for_exclusive_containers() {
     let mut world = exclusive(1, "web");
     world.ok(moved(MoveReason::Planned));
     let remove = || Command::RemoveNode {
@@ -101,7 +101,7 @@ fn a_container_holds_its_resources_while_it_waits_for_its_restart() {
         step,
     };
     let now = |world: &World| {
-        let placement = world.cluster.placement(request(1)).expect("there");
+        let placement = world.cluster.placement(request(1)).expect("exists");
         let restarts = placement.restarts;
         let waits = restarts.due.is_some();
         (placement.is_meant_to_run(), waits, restarts.count)
@@ -110,15 +110,15 @@ fn a_container_holds_its_resources_while_it_waits_for_its_restart() {
     assert_eq!(now(&world), (true, true, 1));
     world.ok(step(1, RestartStep::RunsAgain));
     assert_eq!(now(&world), (true, false, 1));
-    // An end that was seen before the restart.
+    // A stale exit from before the restart.
     world.ok(step(1, RestartStep::Ended));
     assert_eq!(now(&world), (true, false, 1));
     world.ok(step(2, RestartStep::Stopped));
-    let placement = world.cluster.placement(request(1)).expect("there");
+    let placement = world.cluster.placement(request(1)).expect("exists");
     assert!(!placement.starts_again(1));
     world.ok(exited(1, 2));
     assert_eq!(now(&world), (false, false, 0));
     world.ok(acquire_resources(1));
-    let placement = world.cluster.placement(request(1)).expect("there");
+    let placement = world.cluster.placement(request(1)).expect("exists");
     assert!(placement.starts_again(1));
 }

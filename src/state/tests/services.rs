@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(super) fn update(&mut self, change: ServiceChange) -> Result<Change, Refusal> {
-        let known = self.cluster.service(service(1)).expect("there");
+        let known = self.cluster.service(service(1)).expect("exists");
         let version = known.version;
         self.apply(Command::UpdateService {
             service: service(1),
@@ -65,8 +65,8 @@ impl World {
     }
 
     /// Adds a task with a container on node 1.
-    fn runs_a_task(&mut self, number: u8) -> TaskId {
-        let task = self.has_a_node(number);
+    fn add_bound_task(&mut self, number: u8) -> TaskId {
+        let task = self.add_assigned_task(number);
         self.ok(Command::Bind {
             request: request(number),
             container: container(number),
@@ -74,8 +74,8 @@ impl World {
         task
     }
 
-    /// Adds a task whose container node 1 may make.
-    fn has_a_node(&mut self, number: u8) -> TaskId {
+    /// Adds a task that is assigned to node 1 but has no container yet.
+    fn add_assigned_task(&mut self, number: u8) -> TaskId {
         self.steps(vec![TaskStep::Add {
             slot: Slot::Replica(number.into()),
             desired: TaskState::Running,
@@ -126,7 +126,7 @@ fn a_reservation_for_another_slot_is_refused() {
 }
 
 #[test]
-fn a_name_and_a_port_have_one_service() {
+fn service_names_and_ports_are_unique() {
     let mut world = World::new();
     assert!(
         world
@@ -135,18 +135,18 @@ fn a_name_and_a_port_have_one_service() {
     );
     let mut world = World::with_swarm();
     world.ok(add(1, "web", 80));
-    let said = "name conflicts with an existing object: service web already exists";
-    assert_eq!(world.refused(add(2, "web", 81)), said);
+    let message = "name conflicts with an existing object: service web already exists";
+    assert_eq!(world.refused(add(2, "web", 81)), message);
     let taken = world.refused(add(2, "shop", 80));
-    let said = format!(
+    let message = format!(
         "port '80' is already in use by service 'web' ({}) as an ingress port",
         service(1)
     );
-    assert_eq!(taken, said);
+    assert_eq!(taken, message);
     world.ok(add(2, "shop", 81));
     let taken = world.update(ServiceChange::Settings(wanted("two", 81)));
     assert!(matches!(taken, Err(Refusal::IngressTaken { port: 81, .. })));
-    // The nodes of several services may have a port each, but then no service has it on all managers.
+    // Services may share a host-mode port, unless it is also an ingress port.
     let own = |number: u8, name: &str, port| {
         let mut wanted = wanted("one", port);
         wanted.ports[0].is_ingress = false;
@@ -169,15 +169,14 @@ fn a_name_and_a_port_have_one_service() {
         });
     }
     let leave = |force| Command::LeaveSwarm { force };
-    let said =
-        "the swarm has 2 services, which would be removed: use --force to leave it nevertheless";
-    assert_eq!(world.refused(leave(false)), said);
+    let message = "the swarm has 2 services, which would be removed: use --force to leave anyway";
+    assert_eq!(world.refused(leave(false)), message);
     world.apply(leave(true)).expect("accepted");
     assert_eq!(world.cluster.services().count(), 0);
 }
 
 #[test]
-fn tasks_keep_the_spec_that_they_are_made_from() {
+fn tasks_keep_their_original_spec() {
     let mut world = World::with_swarm();
     world.ok(add(1, "web", 80));
     let refused = ServiceChange::Rollback {
@@ -188,9 +187,9 @@ fn tasks_keep_the_spec_that_they_are_made_from() {
         service: service(1),
     };
     assert_eq!(world.update(refused.clone()), Err(none));
-    let task = world.runs_a_task(1);
+    let task = world.add_bound_task(1);
     let spec = |world: &World| {
-        let task = world.cluster.task(service(1), task).expect("there");
+        let task = world.cluster.task(service(1), task).expect("exists");
         world.cluster.spec_of(task).map(str::to_owned)
     };
     world
@@ -204,10 +203,10 @@ fn tasks_keep_the_spec_that_they_are_made_from() {
     assert_eq!(update.map(|update| update.slots), Some(1));
     // Back to the spec that the task has.
     world.update(refused).expect("accepted");
-    let known = world.cluster.service(service(1)).expect("there");
+    let known = world.cluster.service(service(1)).expect("exists");
     assert_eq!(known.spec.text, "one");
     assert_eq!(known.previous.as_ref().map(|spec| &*spec.text), Some("two"));
-    // A snapshot has all of it.
+    // The state survives a snapshot.
     world
         .update(ServiceChange::Tasks(wanted("three", 80)))
         .expect("accepted");
@@ -231,7 +230,7 @@ fn tasks_keep_the_spec_that_they_are_made_from() {
 fn a_task_that_has_ended_holds_nothing() {
     let mut world = World::with_swarm();
     world.ok(add(1, "web", 80));
-    let task = world.runs_a_task(1);
+    let task = world.add_bound_task(1);
     let placement = |world: &World| world.cluster.placement(request(1)).cloned();
     assert!(placement(&world).is_some_and(|one| one.is_meant_to_run()));
     let ended = || TaskStep::Ended {
@@ -245,11 +244,11 @@ fn a_task_that_has_ended_holds_nothing() {
     };
     world.steps(vec![ended()]);
     assert!(placement(&world).is_some_and(|one| !one.holds_resources && !one.is_meant_to_run()));
-    // A later sight of the same end changes nothing.
+    // Observing the same exit again changes nothing.
     world.steps(vec![ended()]);
-    // What a lost node may still run is removed once it is back. What it may have made without saying so is removed when it is
+    // A lost node's containers are removed when it returns. Those that it created unnoticed are removed when they are
     // listed.
-    let lost = [world.runs_a_task(2), world.has_a_node(3)];
+    let lost = [world.add_bound_task(2), world.add_assigned_task(3)];
     world.ok(down(1));
     let ended = lost.map(|task| TaskStep::Ended {
         task,
@@ -268,7 +267,7 @@ fn a_task_that_has_ended_holds_nothing() {
 }
 
 #[test]
-fn a_task_that_is_to_stop_gets_no_connection_and_time_for_those_it_has() {
+fn stopping_task_drains_its_connections() {
     let spec = |drain: &str| {
         let labels = format!(r#""Labels":{{"com.flotilla.drain":"{drain}"}}"#);
         let ports = r#""EndpointSpec":{"Ports":[{"TargetPort":80,"PublishedPort":80}]}"#;
@@ -281,9 +280,9 @@ fn a_task_that_is_to_stop_gets_no_connection_and_time_for_those_it_has() {
         name: "web".to_owned(),
         wanted: spec("20s"),
     });
-    let task = world.runs_a_task(1);
+    let task = world.add_bound_task(1);
     let seconds = |world: &World| {
-        let task = world.cluster.task(service(1), task).expect("there");
+        let task = world.cluster.task(service(1), task).expect("exists");
         let until = world.cluster.drains_until(task)?;
         Some(until.duration_since(task.desired_since).as_secs())
     };
@@ -309,11 +308,11 @@ fn a_task_that_is_to_stop_gets_no_connection_and_time_for_those_it_has() {
 }
 
 #[test]
-fn an_unhealthy_task_keeps_its_room_until_it_has_stopped() {
+fn unhealthy_task_holds_resources_until_stopped() {
     for still_runs in [true, false] {
         let mut world = World::with_swarm();
         world.ok(add(1, "web", 80));
-        let task = world.runs_a_task(1);
+        let task = world.add_bound_task(1);
         world.steps(vec![TaskStep::Ended {
             task,
             state: TaskState::Failed,
@@ -323,7 +322,7 @@ fn an_unhealthy_task_keeps_its_room_until_it_has_stopped() {
             still_runs,
             is_observed: false,
         }]);
-        let placement = world.cluster.placement(request(1)).expect("there");
+        let placement = world.cluster.placement(request(1)).expect("exists");
         assert_eq!(placement.holds_resources, still_runs);
         assert!(!placement.is_meant_to_run());
     }

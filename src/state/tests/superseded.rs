@@ -1,6 +1,6 @@
 //! Superseded containers and volumes.
 
-use super::volumes::{asked, remove_volume};
+use super::volumes::{remove_volume, volume_spec};
 use super::*;
 
 fn supersede(number: u8, on: u8) -> Command {
@@ -47,7 +47,7 @@ fn a_superseded_container_comes_back_under_another_name_only() {
 }
 
 #[test]
-fn what_held_a_name_lets_go_of_it_and_leaves_its_volumes_behind() {
+fn superseding_frees_the_name_and_supersedes_volumes() {
     let mut world = World::new();
     world.ok(adopt(1, 1, &["data", "shared"]));
     world.ok(adopt(2, 1, &["shared"]));
@@ -70,7 +70,7 @@ fn what_held_a_name_lets_go_of_it_and_leaves_its_volumes_behind() {
 }
 
 #[test]
-fn a_superseded_volume_is_taken_back_by_its_record_or_goes() {
+fn superseded_volume_can_be_adopted_or_removed() {
     let mut world = World::new();
     let supersede = |names: &[&str]| Command::SupersedeVolumes {
         node: node(1),
@@ -82,7 +82,7 @@ fn a_superseded_volume_is_taken_back_by_its_record_or_goes() {
         on: Some(node(1)),
         made: true,
     };
-    world.ok(take_back(asked("a", &[])));
+    world.ok(take_back(volume_spec("a", &[])));
     assert_eq!(superseded(&world, 1), ["b", "c"]);
     // A volume that is on the node by its record is not superseded.
     world.ok(supersede(&["a"]));
@@ -95,7 +95,7 @@ fn a_superseded_volume_is_taken_back_by_its_record_or_goes() {
 }
 
 #[test]
-fn what_was_removed_while_its_node_was_out_does_not_come_back() {
+fn objects_removed_from_a_down_node_stay_removed() {
     let mut world = World::new();
     world.ok(adopt(1, 1, &["data"]));
     world.ok(down(1));
@@ -113,9 +113,9 @@ fn what_was_removed_while_its_node_was_out_does_not_come_back() {
         labels: BTreeMap::new(),
     };
     world.ok(back);
-    let stone = world.cluster.tombstone(request(1)).expect("is remembered");
+    let tombstone = world.cluster.tombstone(request(1)).expect("is remembered");
     assert_eq!(
-        (stone.cause, stone.container),
+        (tombstone.cause, tombstone.container),
         (Cause::Superseded, Some(container(1)))
     );
     assert_eq!(superseded(&world, 3), ["data"]);

@@ -1,4 +1,4 @@
-//! Volumes that go to other nodes with the containers that mount them.
+//! Volume moves.
 
 use flotilla_model::{VolumeMove, VolumeMovePhase};
 
@@ -56,13 +56,13 @@ fn place(world: &World) -> Option<NodeId> {
 #[test]
 fn a_volume_moves_with_its_containers_in_one_commit() {
     let mut world = moving();
-    let says = "volume data is moving to node host2";
+    let expected = "volume data is moving to node host2";
     for command in [
         Command::Reserve(mounts(2, "other", 1)),
         begin(2, "data", 1, 2),
         remove_volume("data", None, &[]),
     ] {
-        assert!(world.refused(command).starts_with(says));
+        assert!(world.refused(command).starts_with(expected));
     }
     // No container may stay behind.
     assert!(world.refused(switch(Vec::new())).contains("is mounted by"));
@@ -86,7 +86,7 @@ fn a_volume_moves_with_its_containers_in_one_commit() {
 }
 
 #[test]
-fn what_is_given_up_leaves_all_where_it_was() {
+fn aborted_move_keeps_the_source_node() {
     let mut world = moving();
     let (id, why) = (request(101), "no room".to_owned());
     world.ok(Command::GiveUpVolumeMove { id, why });
@@ -96,7 +96,7 @@ fn what_is_given_up_leaves_all_where_it_was() {
     assert_eq!(due, ["data"]);
     assert_eq!(
         world.refused(switch(Vec::new())),
-        "the volumes do not move any more"
+        "the volume move is no longer in progress"
     );
     world.ok(Command::EndVolumeMove { id });
     assert!(world.cluster.waits_for_volumes(request(1)).is_none());

@@ -1,9 +1,9 @@
-//! Volumes: their nodes, and the containers that they tie to them.
+//! Volumes, and how they constrain placements.
 
 use super::*;
 
 #[test]
-fn a_volume_that_was_never_made_is_promised_to_its_users_only() {
+fn pending_volume_is_bound_only_while_reserved() {
     let mut world = World::new();
     let with = |number: u8, on| {
         let volumes = vec!["data".to_owned(), "data".to_owned()];
@@ -36,7 +36,7 @@ fn volumes_of(world: &World) -> Vec<String> {
         let place = match &volume.residence {
             Residence::Unbound => "unbound".to_owned(),
             Residence::On { node, made: true } => format!("on {}", label(node)),
-            Residence::On { node, made: false } => format!("promised on {}", label(node)),
+            Residence::On { node, made: false } => format!("reserved on {}", label(node)),
             Residence::Shared { nodes } => format!("shared by [{}]", list(nodes)),
             Residence::PerNode { nodes } => format!("one on each of [{}]", list(nodes)),
         };
@@ -45,7 +45,7 @@ fn volumes_of(world: &World) -> Vec<String> {
     shown.collect()
 }
 
-pub(super) fn asked(name: &str, labels: &[(&str, &str)]) -> VolumeSpec {
+pub(super) fn volume_spec(name: &str, labels: &[(&str, &str)]) -> VolumeSpec {
     let owned = labels
         .iter()
         .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -98,12 +98,12 @@ fn removed(number: u8) -> Command {
 }
 
 #[test]
-fn a_volume_goes_where_its_first_container_goes_and_stays() {
+fn first_container_binds_the_volume() {
     let mut world = World::new();
-    world.ok(add_volume(asked("data", &[])));
+    world.ok(add_volume(volume_spec("data", &[])));
     assert_eq!(volumes_of(&world), ["data unbound"]);
     world.ok(mounting(1, 2, &["data"]));
-    assert_eq!(volumes_of(&world), ["data promised on host2"]);
+    assert_eq!(volumes_of(&world), ["data reserved on host2"]);
     // The engine refused the container, so nothing binds the volume to that node.
     world.ok(release(1));
     assert_eq!(volumes_of(&world), ["data unbound"]);
@@ -131,9 +131,9 @@ fn a_volume_goes_where_its_first_container_goes_and_stays() {
 }
 
 #[test]
-fn a_volume_is_not_removed_under_its_containers() {
+fn mounted_volume_cannot_be_removed() {
     let mut world = World::new();
-    world.ok(add_volume(asked("data", &[])));
+    world.ok(add_volume(volume_spec("data", &[])));
     world.ok(mounting(1, 1, &["data"]));
     let in_use = "volume data is mounted by 1 containers";
     assert_eq!(world.refused(remove_volume("data", None, &[])), in_use);
@@ -148,13 +148,13 @@ fn a_volume_is_not_removed_under_its_containers() {
 }
 
 #[test]
-fn what_is_shared_or_per_node_ties_nobody() {
+fn shared_and_per_node_volumes_do_not_constrain_placement() {
     let mut world = World::new();
-    world.ok(add_volume(asked(
+    world.ok(add_volume(volume_spec(
         "all",
         &[("com.flotilla.volume", "shared")],
     )));
-    world.ok(add_volume(asked(
+    world.ok(add_volume(volume_spec(
         "own",
         &[("com.flotilla.volume", "per-node")],
     )));
@@ -185,7 +185,7 @@ fn what_is_shared_or_per_node_ties_nobody() {
 #[test]
 fn a_name_belongs_to_one_driver() {
     let mut world = World::new();
-    world.ok(add_volume(asked("data", &[])));
+    world.ok(add_volume(volume_spec("data", &[])));
     let other = VolumeSpec {
         driver: "other".to_owned(),
         ..VolumeSpec::plain("data")
@@ -195,18 +195,18 @@ fn a_name_belongs_to_one_driver() {
         "driver 'local' already has volume 'data': volume name must be unique"
     );
     // The first volume stays as it was, as on an engine.
-    world.ok(add_volume(asked("data", &[("a", "b")])));
+    world.ok(add_volume(volume_spec("data", &[("a", "b")])));
     let volume = world.cluster.volume(Realm::DEFAULT, "data");
-    assert_eq!(volume.expect("a record").spec, asked("data", &[]));
+    assert_eq!(volume.expect("a record").spec, volume_spec("data", &[]));
 }
 
 #[test]
-fn volumes_leave_with_their_node() {
+fn node_removal_drops_its_volumes() {
     let mut world = World::new();
-    world.ok(add_volume(asked("asked", &[])));
+    world.ok(add_volume(volume_spec("asked", &[])));
     world.ok(mounting(1, 1, &["asked", "data"]));
     world.ok(bound(1));
-    world.ok(add_volume(asked("later", &[])));
+    world.ok(add_volume(volume_spec("later", &[])));
     world.ok(mounting(2, 1, &["later", "unasked"]));
     world.ok(down(1));
     world.ok(remove_volume("gone", None, &[1]));
